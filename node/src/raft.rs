@@ -8,10 +8,12 @@
 //! **Architecture invariant:** openraft's types appear only in this module and below it, never in its public
 //! signatures.
 
+mod confirmations;
 #[cfg(test)]
 mod conformance;
 mod contact;
 mod error;
+mod gathering;
 mod hand_over;
 mod handle;
 mod heartbeats;
@@ -155,6 +157,7 @@ pub async fn start_on(
     let config = Arc::new(config(&options)?);
     let stores = open_stores(&options, log).await?;
     let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);
+    let confirmations = network.confirmations.clone();
     let unsaved = Unsaved::new(options.snapshot_bytes);
     let state_machine = StateMachine::new(
         options.replica,
@@ -175,7 +178,8 @@ pub async fn start_on(
         Arc::clone(&stores.snapshots),
         options.directory,
     );
-    let handle = RaftHandle::new(options.id, raft, stores.log, contact, &options.timing, unsaved);
+    let handle =
+        RaftHandle::new(options.id, raft, stores.log, contact, confirmations, &options.timing, unsaved);
     handle.lead_if_alone().await;
     Ok((handle, service))
 }

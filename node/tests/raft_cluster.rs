@@ -11,6 +11,9 @@
 #[allow(dead_code, reason = "each test file uses a part of the toy")]
 mod toy;
 
+#[path = "raft_cluster/reads.rs"]
+mod reads;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

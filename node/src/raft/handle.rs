@@ -14,12 +14,14 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::MAX_COMMAND_BYTES;
+use super::confirmations::{Confirmations, Sent};
 use super::contact::Contact;
 use super::error::{ChangeError, ProposeError, ReadError, Refusal, change_error, propose_error};
+use super::gathering::Gathering;
 use super::heartbeats::send_while_leading;
 use super::state_machine::StateMachine;
 use super::status::{Leadership, RaftStatus, Role};
-use super::types::{Applied, Payload, Peer, TypeConfig};
+use super::types::{Applied, Peer, TypeConfig, position};
 use super::unsaved::Unsaved;
 use crate::storage::log::EntryLog;
 
@@ -38,14 +40,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 pub struct RaftHandle {
     id: u64,
     pub(super) raft: OpenRaft,
+    proposals: Gathering,
     log: Arc<dyn EntryLog>,
     contact: Arc<Contact>,
+    confirmations: Confirmations,
     election_max: Duration,
     pub(super) heartbeat: Duration,
     /// Names successors until one leads.
     pub(super) hand_over: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
     /// They end with the last handle: a task must not keep Raft alive.
-    _tasks: Arc<[AbortOnDropHandle<()>; 2]>,
+    _tasks: Arc<[AbortOnDropHandle<()>; 3]>,
 }
 
 impl RaftHandle {
@@ -54,6 +58,7 @@ impl RaftHandle {
         raft: OpenRaft,
         log: Arc<dyn EntryLog>,
         contact: Arc<Contact>,
+        confirmations: Confirmations,
         timing: &Timing,
         unsaved: Unsaved,
     ) -> Self {
@@ -62,8 +67,20 @@ impl RaftHandle {
         let leadership = LeadershipWatch::of(&raft);
         let heartbeats = tokio::spawn(send_while_leading(raft.clone(), leadership, heartbeat));
         let snapshots = tokio::spawn(unsaved.keep_small(raft.clone()));
-        let tasks = Arc::new([heartbeats, snapshots].map(AbortOnDropHandle::new));
-        Self { id, raft, log, contact, election_max, heartbeat, hand_over: Arc::default(), _tasks: tasks }
+        let (proposals, gathering) = Gathering::new(raft.clone());
+        let tasks = Arc::new([heartbeats, snapshots, tokio::spawn(gathering)].map(AbortOnDropHandle::new));
+        Self {
+            id,
+            raft,
+            proposals,
+            log,
+            contact,
+            confirmations,
+            election_max,
+            heartbeat,
+            hand_over: Arc::default(),
+            _tasks: tasks,
+        }
     }
 
     /// This node.
@@ -85,9 +102,8 @@ impl RaftHandle {
             // A new leader takes nothing until a quorum has answered it once: that is worth a short wait.
             let give_up = Instant::now() + self.election_max;
             loop {
-                let written = self.raft.client_write(Payload(command.clone())).await;
-                match written {
-                    Ok(response) => return Ok(response.data),
+                match self.proposals.write(command.clone()).await {
+                    Ok(applied) => return Ok(applied),
                     Err(error) => match propose_error(error) {
                         // Refused before it was appended, so that repeating it can't apply it twice.
                         Refusal::NotYet if Instant::now() < give_up => tokio::time::sleep(RETRY_PAUSE).await,
@@ -106,8 +122,21 @@ impl RaftHandle {
     /// # Errors
     /// [`ReadError`].
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
+        let at = Instant::now();
+        // Each round needs new answers, and only so many are of requests from before.
+        loop {
+            let since = Sent { term: self.read_index().await?, at };
+            let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+            if self.confirmations.by_a_quorum(self.id, membership.membership().get_joint_config(), since) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// One round of openraft's; the term in which this node leads.
+    async fn read_index(&self) -> Result<u64, ReadError> {
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            Ok(_) => Ok(()),
+            Ok(read) => Ok(position(read.log_id()).term),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Err(ReadError::NotLeader { leader: to.leader_id })
             }

@@ -1,6 +1,7 @@
 //! What this node says to its Raft peers, over gRPC.
 
 mod append;
+mod commits;
 mod heartbeat;
 pub mod link;
 pub mod server;
@@ -26,6 +27,7 @@ use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::Channel;
 
 use self::link::{Link, Links, Locate};
+use super::confirmations::Confirmations;
 use super::state_machine::Snapshot;
 use super::types::{Peer, TypeConfig, Vote};
 use super::wire::{self, WireError};
@@ -63,6 +65,7 @@ pub(crate) struct Network {
     /// How long to wait after a failed connection before openraft may try again.
     reconnect_pause: Duration,
     links: Arc<Links>,
+    pub(super) confirmations: Confirmations,
 }
 
 impl Network {
@@ -79,6 +82,7 @@ impl Network {
             append_patience: Duration::from_millis(u64::from(timing.raft_election_max_ms)),
             reconnect_pause: Duration::from_millis(u64::from(timing.raft_heartbeat_ms)),
             links: Arc::new(Links::new(dialer, locate)),
+            confirmations: Confirmations::default(),
         }
     }
 }
@@ -100,6 +104,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             append_patience: self.append_patience,
             reconnect_pause: self.reconnect_pause,
             link: self.links.link(target, node),
+            confirmations: self.confirmations.clone(),
             beats: false,
             line: None,
         }
@@ -114,6 +119,7 @@ pub(crate) struct Client {
     append_patience: Duration,
     reconnect_pause: Duration,
     link: Arc<Link>,
+    confirmations: Confirmations,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,
     /// The stream that carries them.

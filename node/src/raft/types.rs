@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::storage::Position;
 
@@ -41,30 +40,16 @@ impl fmt::Display for Payload {
     }
 }
 
-// openraft asks for serde on its types. Muster's own wire and disk formats are protobuf (`raft::wire`).
-impl Serialize for Payload {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Payload {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Vec::<u8>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
-    }
-}
-
 /// What a replica answers to a command; only the node where it was proposed has someone to hand it to.
 pub type Reply = Arc<dyn Any + Send + Sync>;
 
 /// The outcome of a proposal: where it was applied, and the replica's answer.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default)]
 pub struct Applied {
     /// The index of the log entry.
     pub index: u64,
     /// The term of the log entry.
     pub term: u64,
-    #[serde(skip)]
     reply: Option<Reply>,
 }
 
@@ -87,7 +72,7 @@ impl fmt::Debug for Applied {
 }
 
 /// A member of the Raft group as its peers see it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
     /// The node's name, for people.
     pub name: String,

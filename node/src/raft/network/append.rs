@@ -1,8 +1,8 @@
 //! Replication to one peer: one gRPC stream carries requests one way and their answers the other, so that
 //! the next batch is under way while the peer still syncs the last one.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -15,30 +15,31 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendRe
 use tokio::sync::Notify;
 use tonic::Streaming;
 
-use super::Client;
+use super::{Client, commits};
+use crate::raft::confirmations::Sent;
 use crate::raft::types::TypeConfig;
 use crate::raft::wire;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Counts the requests that wait for their answers.
+/// The requests that wait for their answers, the oldest first.
 #[derive(Default)]
 struct InFlight {
-    count: AtomicU64,
+    waiting: Mutex<VecDeque<Sent>>,
     first: Notify,
 }
 
 impl InFlight {
-    fn sent(&self) {
-        if self.count.fetch_add(1, Ordering::AcqRel) == 0 {
-            self.first.notify_one();
-        }
+    fn waiting(&self) -> MutexGuard<'_, VecDeque<Sent>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn answered(&self) {
-        // An answer without a request would be the peer's error; the count must not wrap on it.
-        let fewer = |count: u64| Some(count.saturating_sub(1));
-        let _previous = self.count.fetch_update(Ordering::AcqRel, Ordering::Acquire, fewer);
+    fn sent(&self, request: &v1::AppendRequest) {
+        let mut waiting = self.waiting();
+        waiting.push_back(Sent::now(request));
+        if waiting.len() == 1 {
+            self.first.notify_one();
+        }
     }
 }
 
@@ -54,10 +55,8 @@ where
     let (number, mut rpc) = client.client()?;
     let in_flight = Arc::new(InFlight::default());
     let counted = Arc::clone(&in_flight);
-    let requests = input.map(move |request| {
-        counted.sent();
-        wire::append_to_wire(request)
-    });
+    let requests = commits::along_with_entries(input.map(wire::append_to_wire));
+    let requests = requests.inspect(move |request| counted.sent(request));
     let opening = rpc.append(client.request(requests));
     match client.within(option.soft_ttl(), RPCTypes::AppendEntries, number, opening).await {
         Ok(response) => {
@@ -108,7 +107,7 @@ struct Answers<'s> {
 impl Answers<'_> {
     async fn next(&mut self) -> Option<Answer> {
         let message = loop {
-            if self.in_flight.count.load(Ordering::Acquire) > 0 {
+            if !self.in_flight.waiting().is_empty() {
                 // The option's limit is meant for a round trip; a busy disk takes longer to sync, and
                 // tearing the stream down at each such pause would stall replication for good.
                 break match tokio::time::timeout(self.client.append_patience, self.incoming.message()).await {
@@ -124,8 +123,11 @@ impl Answers<'_> {
         };
         match message {
             Ok(Some(response)) => {
-                self.in_flight.answered();
+                let sent = self.in_flight.waiting().pop_front();
                 let outcome = wire::append_outcome_from_wire(response);
+                if let (Some(sent), Ok(answer)) = (sent, &outcome) {
+                    self.client.confirmations.note(self.client.target, sent, answer);
+                }
                 Some(outcome.map_err(|error| self.client.malformed(&error)))
             }
             Ok(None) => None,

@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Client;
+use crate::raft::confirmations::Sent;
 use crate::raft::types::TypeConfig;
 use crate::raft::wire;
 
@@ -38,6 +39,7 @@ where
 {
     let Some(request) = input.next().await else { return Ok(Box::pin(futures::stream::empty())) };
     let message = wire::append_to_wire(request);
+    let sent = Sent::now(&message);
     let limit = option.soft_ttl();
     // Taken out for the time of the call: when openraft gives the call up, the line goes with it, and no late
     // answer is taken for that of a later heartbeat.
@@ -55,6 +57,9 @@ where
         None => fresh(client, message, &option).await?,
     };
     let outcome = wire::append_outcome_from_wire(response).map_err(|error| client.malformed(&error));
+    if let Ok(answer) = &outcome {
+        client.confirmations.note(client.target, sent, answer);
+    }
     // The peer ends the stream after an answer that is not a success.
     if matches!(outcome, Ok(Ok(_))) {
         client.line = Some(line);

@@ -176,12 +176,14 @@ impl Controller {
             let view = Arc::clone(&state.borrow_and_update());
             self.act(&mut leading, &view);
             let wait = self.next_wakeup(&leading, &view);
+            // A turn looks at every session: it is not taken for each annotation, token or secret.
+            let matters = |new: &Arc<State>| (new.topology, new.observed) != (view.topology, view.observed);
             tokio::select! {
                 changed = leadership.changed() => match changed {
                     Some(now) if now.role == Role::Leader => {}
                     _ => return,
                 },
-                changed = state.changed() => if changed.is_err() { return },
+                is_over = async { state.wait_for(matters).await.is_err() } => if is_over { return },
                 Some(session) = fenced.recv() => self.fenced(&mut leading, &view, session),
                 Some(news) = heard.recv() => {
                     self.hear(&mut leading, &view, news);

@@ -226,7 +226,7 @@ where
     let ended = tokio::select! {
         () = stop.cancelled() => Ok(()),
         why = parts.raft.stopped() => Err(NodeError::RaftStopped(why)),
-        () = parts.boots.twin(parts.published.state.clone()) => Err(NodeError::Twin(parts.origin.name.clone())),
+        () = parts.boots.twin(parts.published.calm.clone()) => Err(NodeError::Twin(parts.origin.name.clone())),
     };
     notify::stopping();
     let state = parts.published.state.borrow().clone();
@@ -330,7 +330,7 @@ impl Parts {
         let heartbeats =
             (ground.heartbeats)(self.acks.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
         let options = self.agent_options(ground.guard, &peers);
-        let agent = agent::start(options, state.clone(), Arc::new(proposer.clone()));
+        let agent = agent::start(options, self.published.calm.clone(), Arc::new(proposer.clone()));
         let followers = Followers::default();
         let planner = ground.planner;
         let controller = self.controller_options(&proposer, &peers, &followers, fenced, healths, planner);
@@ -394,7 +394,7 @@ impl Parts {
         peers: Peers,
         is_in_touch: watch::Sender<bool>,
     ) -> follow::Follower {
-        let (me, state) = (self.origin.me, self.published.state.clone());
+        let (me, state) = (self.origin.me, self.published.calm.clone());
         let mut who = sender(&state.borrow(), me);
         who.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
         who.incarnation = self.origin.incarnation.0;
@@ -422,7 +422,7 @@ impl Parts {
         tasks: &TaskTracker,
     ) -> Result<(), NodeError> {
         let me = self.origin.me;
-        let state = self.published.state.clone();
+        let state = self.published.calm.clone();
         let keeper = Keeper {
             me,
             keyring: self.keyring.clone(),

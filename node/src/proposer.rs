@@ -142,7 +142,7 @@ impl Proposer {
                 Ok(reply) => Try::Done(reply),
                 Err(error) => Try::Again(error.to_string()),
             },
-            Some(node) => self.forward(node, encoded).await,
+            Some(node) => Box::pin(self.forward(node, encoded)).await,
             None => Try::Again("there is no leader".to_owned()),
         }
     }

@@ -30,6 +30,9 @@ const EVENT_QUEUE: usize = 1024;
 pub struct Published {
     /// The state after each batch.
     pub state: watch::Receiver<Arc<State>>,
+    /// The same state, but nobody is woken for annotations and observations: they are most of all entries, and give an agent
+    /// nothing to do on its own host.
+    pub calm: watch::Receiver<Arc<State>>,
     /// The events of each entry that had some.
     pub events: broadcast::Sender<Arc<Vec<Event>>>,
     /// The last entries, for followers by stream.
@@ -40,6 +43,9 @@ pub struct Published {
 pub struct NodeReplica {
     state: State,
     publish: watch::Sender<Arc<State>>,
+    publish_calmly: watch::Sender<Arc<State>>,
+    /// The first and the last of the newest entries in a row that wake nobody there.
+    quiet: (u64, u64),
     events: broadcast::Sender<Arc<Vec<Event>>>,
     entries: Entries,
     acks: Acks,
@@ -51,10 +57,23 @@ impl NodeReplica {
     #[must_use]
     pub fn new(acks: Acks, history: History) -> (Self, Published) {
         let (publish, state) = watch::channel(Arc::default());
+        let (publish_calmly, calm) = watch::channel(Arc::default());
         let (events, _) = broadcast::channel(EVENT_QUEUE);
         let entries = Entries::default();
-        let published = Published { state, events: events.clone(), entries: entries.clone() };
-        (Self { state: State::default(), publish, events, entries, acks, history }, published)
+        let published = Published { state, calm, events: events.clone(), entries: entries.clone() };
+        (
+            Self {
+                state: State::default(),
+                publish,
+                publish_calmly,
+                quiet: (0, 0),
+                events,
+                entries,
+                acks,
+                history,
+            },
+            published,
+        )
     }
 
     /// Another empty replica that publishes to the same readers: for a node outside Raft, which grants no leases.
@@ -63,6 +82,8 @@ impl NodeReplica {
         Self {
             state: State::default(),
             publish: self.publish.clone(),
+            publish_calmly: self.publish_calmly.clone(),
+            quiet: (0, 0),
             events: self.events.clone(),
             entries: self.entries.clone(),
             acks,
@@ -85,6 +106,11 @@ impl NodeReplica {
             detail: format!("{error}; install the version of Muster that the other agents run"),
         })?;
         let outcome = self.state.apply(Revision(index), &proposal);
+        let is_noted_only = matches!(proposal.command, Command::AnnotateService { .. } | Command::Observe(_));
+        // An observation may end a rollout.
+        if is_noted_only && self.state.topology.0 < index {
+            self.quiet = (if self.quiet.1 + 1 == index { self.quiet.0 } else { index }, index);
+        }
         self.tell_acks(&proposal, outcome.reply.is_ok());
         self.entries.push(index, v1::follow_entry::Content::Proposal(payload.clone()));
         self.tell_events(outcome.events.clone());
@@ -125,11 +151,19 @@ impl NodeReplica {
 
     /// Publishes the state, unless what is published is newer.
     pub fn publish_state(&mut self) {
+        let state = Arc::new(self.state.clone());
+        self.publish_calmly.send_if_modified(|published| {
+            let (known, now) = (published.revision.0, state.revision.0);
+            if now > known {
+                *published = Arc::clone(&state);
+            }
+            now > known && (self.quiet.0 > known + 1 || self.quiet.1 < now)
+        });
         self.publish.send_if_modified(|published| {
             // A worker that became a standby has two replicas for a while: the newer one counts.
             let newer = self.state.revision > published.revision;
             if newer {
-                *published = Arc::new(self.state.clone());
+                *published = Arc::clone(&state);
             }
             newer
         });
@@ -258,5 +292,43 @@ impl Frozen for FrozenState {
         muster_wire::write_state(&self.0, SessionKeys::Include, |record| {
             records.record(&record.encode_to_vec())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::{BootId, ClusterId, Incarnation, RequestId, ServiceName};
+    use muster_core::lease::voter::VoterIdentity;
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn the_calm_state_is_always_the_newest_and_wakes_for_all_but_annotations() {
+        let identity = VoterIdentity {
+            cluster: ClusterId(1),
+            incarnation: Incarnation(1),
+            node: NodeId(1),
+            boot: BootId(1),
+        };
+        let (mut replica, Published { mut calm, .. }) =
+            NodeReplica::new(Acks::new(identity), History::nowhere());
+        let service = ServiceName::new("web").unwrap();
+        let command = Command::AnnotateService { service, key: "a".to_owned(), value: None };
+        let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "".into(), command };
+        for batch in ["-", "a", "aa", "-a", "a-", "a-a", "a", ""] {
+            for entry in batch.chars() {
+                let index = replica.state().revision.0 + 1;
+                match entry {
+                    'a' => {
+                        drop(replica.apply_encoded(index, &muster_wire::encode_proposal(&proposal)).unwrap())
+                    }
+                    _ => replica.apply_nothing(index),
+                }
+            }
+            replica.publish_state();
+            assert_eq!(calm.has_changed().unwrap(), batch.contains('-'), "{batch}");
+            assert_eq!(calm.borrow_and_update().revision, replica.state().revision);
+        }
     }
 }

@@ -36,7 +36,8 @@ impl Api {
             Err(SubmitError::Refused(refusal)) => Err(ApiError::Judged(refusal)),
             Err(SubmitError::Unavailable(why)) => {
                 tracing::debug!(why, "a write was not taken in time");
-                Err(self.why_no_leader().await)
+                // Boxed: it is large and rare, and every write would carry it around.
+                Err(Box::pin(self.why_no_leader()).await)
             }
         }
     }
@@ -56,7 +57,7 @@ impl Api {
             if self.handles.raft.status().leader.is_some() {
                 continue;
             }
-            let why = self.why_no_leader().await;
+            let why = Box::pin(self.why_no_leader()).await;
             if matches!(why, ApiError::NoQuorum { .. }) {
                 return why;
             }

@@ -26,7 +26,7 @@ use muster_guard::key::SessionKey as DatagramKey;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::sync::mpsc;
 
-use self::socket::Listening;
+use self::socket::{Listening, Reply, Space};
 use crate::clock;
 use crate::raft::VoterGate;
 
@@ -36,6 +36,11 @@ const TICK: Duration = Duration::from_millis(20);
 const KEPT_CLOSED_KEYS: usize = 1024;
 /// How many datagrams are read from one socket before the others get their turn.
 const BATCH: usize = 64;
+/// With so many open sessions it costs more to wake up for each heartbeat than to answer it:
+const CROWD: usize = 100;
+/// they are left to gather for so long. A lease counts from when its heartbeat was sent, so none gets longer by that.
+const GATHER: Duration = Duration::from_millis(1);
+
 /// The voter's half, shared by the datagram thread, the replica, the log store and the controller.
 #[derive(Clone)]
 pub struct Acks {
@@ -238,6 +243,10 @@ impl VoterGate for Acks {
 }
 
 impl Inner {
+    fn is_crowded(&self) -> bool {
+        self.keys.len() >= self.closed.len() + CROWD
+    }
+
     fn hold_back(&mut self, index: u64) {
         if index > self.applied.0 {
             self.pending.insert(MembershipId(index));
@@ -335,11 +344,13 @@ pub fn serve(
     let seen = Arc::clone(&stop);
     let thread = std::thread::Builder::new().name("acks".to_owned()).spawn(move || {
         raise_priority();
+        let mut spaces = vec![[0; _]; BATCH];
         while !seen.load(Ordering::Relaxed) {
             wait_readable(&sockets);
             acks.tick();
-            for socket in &mut sockets {
-                drain(&acks, socket, &fenced);
+            let most = sockets.iter_mut().map(|socket| drain(&acks, socket, &mut spaces, &fenced)).max();
+            if most < Some(BATCH) && acks.lock().is_crowded() {
+                std::thread::sleep(GATHER);
             }
         }
     })?;
@@ -354,23 +365,26 @@ fn wait_readable(sockets: &[Listening]) {
     let _ready = poll(&mut fds, timeout);
 }
 
-fn drain(acks: &Acks, listening: &mut Listening, fenced: &mpsc::Sender<SessionId>) {
-    let mut bytes = [0u8; _];
-    for _ in 0..BATCH {
-        let received = match listening.receive(&mut bytes) {
-            Ok(received) => received,
-            // An ICMP answer to an earlier datagram is reported as an error of the socket.
-            Err(nix::errno::Errno::ECONNREFUSED) => continue,
-            Err(_) => return,
-        };
-        acks.counters.overflowed.fetch_add(u64::from(received.dropped), Ordering::Relaxed);
-        // A lost answer is what the protocol is made for.
-        if let Some((answer, length)) = acks.answer(&bytes[..received.length], fenced)
-            && listening.answer(&received, &answer[..length])
-        {
-            acks.counters.answered.fetch_add(1, Ordering::Relaxed);
+/// Answers one batch; how many datagrams it had.
+fn drain(
+    acks: &Acks,
+    listening: &mut Listening,
+    spaces: &mut [Space],
+    fenced: &mpsc::Sender<SessionId>,
+) -> usize {
+    // An error is that nothing waits, or is about an earlier datagram.
+    let batch = listening.receive(spaces).unwrap_or_default();
+    let count = batch.len();
+    let mut replies = Vec::with_capacity(count);
+    for (to, datagram) in batch.into_iter().zip(spaces) {
+        acks.counters.overflowed.fetch_add(u64::from(to.dropped), Ordering::Relaxed);
+        if let Some((bytes, length)) = acks.answer(&datagram[..to.length], fenced) {
+            replies.push(Reply { to, bytes, length });
         }
     }
+    // A lost answer is what the protocol is made for.
+    acks.counters.answered.fetch_add(listening.answer(&replies) as u64, Ordering::Relaxed);
+    count
 }
 
 /// Real-time priority where it is allowed: contention for the CPU matters more than lost datagrams.

@@ -20,6 +20,7 @@ mod cluster;
 mod convert;
 mod follow;
 mod forward;
+mod heartbeat_load;
 pub mod joining;
 mod link;
 mod logs;

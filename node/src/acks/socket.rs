@@ -5,18 +5,13 @@ use std::io::{IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
-use muster_guard::datagram::DATAGRAM_BYTES_MAX;
+use muster_guard::datagram::{Buffer, DATAGRAM_BYTES_MAX};
+use nix::cmsg_space;
 use nix::libc::{in_addr, in_pktinfo, in6_pktinfo};
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, sendmmsg,
+    setsockopt, sockopt,
 };
-
-/// Room for what the kernel says beside a datagram: a count, and the address that was asked.
-const CONTROL_BYTES: usize = 128;
-
-/// That room, aligned as the kernel's headers in it are read.
-#[repr(align(8))]
-struct Control([u8; CONTROL_BYTES]);
 
 /// Room for a datagram; a longer one shows by its length.
 pub(super) type Space = [u8; DATAGRAM_BYTES_MAX + 1];
@@ -36,8 +31,15 @@ pub(super) struct Received {
     pub(super) dropped: u32,
 }
 
-/// Which address of this host was asked.
-#[derive(Clone, Copy)]
+/// What is said to one.
+pub(super) struct Reply {
+    pub(super) to: Received,
+    pub(super) bytes: Buffer,
+    pub(super) length: usize,
+}
+
+/// Which address of this host was asked, but not by which link: the kernel chooses the way back.
+#[derive(Clone, Copy, PartialEq)]
 enum Asked {
     V4(in_pktinfo),
     V6(in6_pktinfo),
@@ -54,45 +56,62 @@ impl Listening {
         Ok(Self { socket, overflowed: 0 })
     }
 
-    /// The next datagram, if there is one.
-    pub(super) fn receive(&mut self, bytes: &mut Space) -> nix::Result<Received> {
-        let mut control = Control([0; CONTROL_BYTES]);
-        let mut space = [IoSliceMut::new(bytes)];
+    /// The datagrams that wait, one in each space.
+    pub(super) fn receive(&mut self, spaces: &mut [Space]) -> nix::Result<Vec<Received>> {
+        // New ones for each call: the kernel writes into them how much of their room it took.
+        let control = cmsg_space!(u32, in6_pktinfo);
+        let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(spaces.len(), Some(control));
+        let mut spaces: Vec<_> = spaces.iter_mut().map(|space| [IoSliceMut::new(space)]).collect();
         let fd = self.socket.as_raw_fd();
-        let message =
-            recvmsg::<SockaddrStorage>(fd, &mut space, Some(&mut control.0), MsgFlags::MSG_DONTWAIT)?;
-        let (mut asked, mut total) = (None, self.overflowed);
-        for part in message.cmsgs().into_iter().flatten() {
-            match part {
-                ControlMessageOwned::RxqOvfl(count) => total = count,
-                ControlMessageOwned::Ipv4PacketInfo(info) => asked = Some(Asked::V4(info)),
-                ControlMessageOwned::Ipv6PacketInfo(info) => asked = Some(Asked::V6(info)),
-                _ => {}
+        let messages = recvmmsg(fd, &mut headers, &mut spaces, MsgFlags::MSG_DONTWAIT, None)?;
+        let received = messages.map(|message| {
+            let (mut asked, mut total) = (None, self.overflowed);
+            for part in message.cmsgs().into_iter().flatten() {
+                match part {
+                    ControlMessageOwned::RxqOvfl(count) => total = count,
+                    ControlMessageOwned::Ipv4PacketInfo(info) => {
+                        let ipi_addr = in_addr { s_addr: 0 };
+                        asked = Some(Asked::V4(in_pktinfo { ipi_ifindex: 0, ipi_addr, ..info }));
+                    }
+                    ControlMessageOwned::Ipv6PacketInfo(info) => {
+                        asked = Some(Asked::V6(in6_pktinfo { ipi6_ifindex: 0, ..info }));
+                    }
+                    _ => {}
+                }
             }
-        }
-        // The kernel counts since the socket was opened, and wraps.
-        let dropped = total.wrapping_sub(std::mem::replace(&mut self.overflowed, total));
-        Ok(Received { length: message.bytes, from: message.address, asked, dropped })
+            // The kernel counts since the socket was opened, and wraps.
+            let dropped = total.wrapping_sub(std::mem::replace(&mut self.overflowed, total));
+            Received { length: message.bytes, from: message.address, asked, dropped }
+        });
+        Ok(received.collect())
     }
 
-    /// Sends an answer to where a datagram came from; says whether it is on its way.
-    pub(super) fn answer(&self, received: &Received, bytes: &[u8]) -> bool {
-        let Some(to) = &received.from else { return false };
-        let (fd, parts) = (self.socket.as_raw_fd(), [IoSlice::new(bytes)]);
+    /// Sends each to where its datagram came from; says how many are on their way.
+    pub(super) fn answer(&self, replies: &[Reply]) -> usize {
+        let mut all = 0;
+        for mut rest in replies.chunk_by(|one, next| one.to.asked == next.to.asked) {
+            while let [first, ..] = rest {
+                let sent = self.send(first.to.asked, rest).unwrap_or_default();
+                all += sent;
+                // The kernel stops at one that it can't send: those behind it are for other hosts.
+                rest = &rest[sent.max(1)..];
+            }
+        }
+        all
+    }
+
+    fn send(&self, asked: Option<Asked>, replies: &[Reply]) -> nix::Result<usize> {
+        let (from, control) = match &asked {
+            Some(Asked::V4(info)) => Some((ControlMessage::Ipv4PacketInfo(info), cmsg_space!(in_pktinfo))),
+            Some(Asked::V6(info)) => Some((ControlMessage::Ipv6PacketInfo(info), cmsg_space!(in6_pktinfo))),
+            None => None,
+        }
+        .unzip();
+        let mut headers = MultiHeaders::preallocate(replies.len(), control);
+        let (parts, to): (Vec<_>, Vec<_>) =
+            replies.iter().map(|reply| ([IoSlice::new(&reply.bytes[..reply.length])], reply.to.from)).unzip();
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        let sent = match received.asked {
-            // The kernel chooses the way there, whichever link the question came by.
-            Some(Asked::V4(info)) => {
-                let info = in_pktinfo { ipi_ifindex: 0, ipi_addr: in_addr { s_addr: 0 }, ..info };
-                sendmsg(fd, &parts, &[ControlMessage::Ipv4PacketInfo(&info)], flags, Some(to))
-            }
-            Some(Asked::V6(info)) => {
-                let info = in6_pktinfo { ipi6_ifindex: 0, ..info };
-                sendmsg(fd, &parts, &[ControlMessage::Ipv6PacketInfo(&info)], flags, Some(to))
-            }
-            None => sendmsg(fd, &parts, &[], flags, Some(to)),
-        };
-        sent.is_ok()
+        Ok(sendmmsg(self.socket.as_raw_fd(), &mut headers, &parts, to, from.as_slice(), flags)?.count())
     }
 }
 
@@ -100,31 +119,42 @@ impl Listening {
 mod tests {
     use super::*;
 
-    /// Asks a socket that listens everywhere, by one of the host's addresses; who answers.
-    fn answerer(listen: &str, ask: &str, from: &str) -> SocketAddr {
+    /// Asks a socket by these addresses of the host, and has it answer all at once but the `lost` one; who answers.
+    fn answerers(listen: &str, asked: &[&str], from: &str, lost: Option<usize>) -> Vec<String> {
         let mut listening = Listening::new(UdpSocket::bind(listen).unwrap()).unwrap();
         let port = listening.socket.local_addr().unwrap().port();
         let guard = UdpSocket::bind(from).unwrap();
-        guard.send_to(b"question", (ask, port)).unwrap();
-        let mut bytes = [0; _];
-        let received = loop {
-            match listening.receive(&mut bytes) {
-                Ok(received) => break received,
-                Err(_) => std::thread::yield_now(),
-            }
-        };
-        assert!(listening.answer(&received, &bytes[..received.length]));
-        guard.recv_from(&mut bytes).unwrap().1
+        for ask in asked {
+            guard.send_to(b"question", (*ask, port)).unwrap();
+        }
+        let mut replies = Vec::new();
+        while replies.len() < asked.len() {
+            let received = listening.receive(&mut [[0; _]; 3]).unwrap_or_default();
+            replies.extend(received.into_iter().map(|to| Reply { length: to.length, bytes: [0; _], to }));
+        }
+        if let Some(lost) = lost {
+            replies[lost].to.from = None;
+        }
+        let answerer = |_| guard.recv_from(&mut [0; 8]).unwrap().1.ip().to_string();
+        (0..listening.answer(&replies)).map(answerer).collect()
     }
 
     #[test]
     fn an_answer_comes_from_the_address_that_was_asked() {
-        assert_eq!(answerer("0.0.0.0:0", "127.0.0.7", "127.0.0.1:0").ip().to_string(), "127.0.0.7");
-        assert_eq!(answerer("127.0.0.8:0", "127.0.0.8", "127.0.0.1:0").ip().to_string(), "127.0.0.8");
+        let several = ["127.0.0.7", "127.0.0.7", "127.0.0.9", "127.0.0.7"];
+        assert_eq!(answerers("0.0.0.0:0", &several, "127.0.0.1:0", None), several);
+        assert_eq!(answerers("127.0.0.8:0", &["127.0.0.8"], "127.0.0.1:0", None), ["127.0.0.8"]);
         // Where there is no IPv6 at all, nobody listens there.
         if UdpSocket::bind("[::1]:0").is_ok() {
-            assert_eq!(answerer("[::]:0", "::1", "[::1]:0").ip().to_string(), "::1");
-            assert_eq!(answerer("[::]:0", "127.0.0.9", "127.0.0.1:0").ip().to_string(), "127.0.0.9");
+            assert_eq!(answerers("[::]:0", &["::1"], "[::1]:0", None), ["::1"]);
+            assert_eq!(answerers("[::]:0", &several, "127.0.0.1:0", None), several);
+        }
+    }
+
+    #[test]
+    fn an_answer_that_can_not_be_sent_holds_back_no_other() {
+        for lost in 0..4 {
+            assert_eq!(answerers("127.0.0.1:0", &["127.0.0.1"; 4], "127.0.0.1:0", Some(lost)).len(), 3);
         }
     }
 }

@@ -199,9 +199,9 @@ fn what_the_kernel_drops_is_counted() {
     (0..200).for_each(|_| drop(sender.send_to(&[0; 1000], address)));
     let (fenced, _proofs) = mpsc::channel(1);
     // The count comes with the next datagram that finds room.
-    drain(&acks, &mut listening, &fenced);
+    drain(&acks, &mut listening, &mut [[0; _]; BATCH], &fenced);
     sender.send_to(&[0; 10], address).unwrap();
-    drain(&acks, &mut listening, &fenced);
+    drain(&acks, &mut listening, &mut [[0; _]; BATCH], &fenced);
     let counters = acks.counters();
     let (dropped, seen) =
         (counters.overflowed.load(Ordering::Relaxed), counters.rejected(Rejection::Foreign));

@@ -68,6 +68,8 @@ impl Api {
             warnings.push(format!("{dropped} events are missing in the history of {}", self.handles.name));
         }
         warnings.extend(super::certificates::warnings(state, clock::wall_now()));
+        warnings
+            .extend(state.cluster.as_ref().and_then(|c| super::heartbeat_load::warning(state, &c.timing)));
         let lacks = |key: &&SecretKey| key.counts && self.handles.keyring.get(key.id).is_none();
         if let Some(key) = state.secret_keys.iter().find(lacks).filter(|_| state.is_in_raft(self.handles.me))
         {

@@ -193,6 +193,7 @@ impl Api {
         if reply.changed {
             answer.warnings.push("open sessions keep the timing that they were opened with".to_owned());
         }
+        answer.warnings.extend(super::heartbeat_load::warning(&self.state(), &timing));
         Ok(answer)
     }
 }

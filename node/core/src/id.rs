@@ -1,6 +1,8 @@
 //! Identifiers, each with a type of its own so that they cannot be mixed up.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -93,12 +95,68 @@ fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
     if starts && rest && name.len() <= 63 { Ok(()) } else { Err(NameError { what, name: name.to_owned() }) }
 }
 
+/// The text of a name. Plans compare names more than they do anything else, so its beginning is at hand as numbers, which have the
+/// order of the text.
+#[derive(Clone, Eq)]
+struct Name {
+    beginning: (u64, u64),
+    text: Arc<str>,
+}
+
+impl Name {
+    const BEGINNING_BYTES: usize = 16;
+
+    fn new(text: &str) -> Self {
+        // No name has a zero byte, so a shorter one comes first.
+        let number = |from: usize| {
+            u64::from_be_bytes(std::array::from_fn(|at| text.as_bytes().get(from + at).copied().unwrap_or(0)))
+        };
+        Self { beginning: (number(0), number(8)), text: text.into() }
+    }
+}
+
+impl Ord for Name {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.beginning.cmp(&other.beginning).then_with(|| {
+            let is_same = self.text.len() < Self::BEGINNING_BYTES || Arc::ptr_eq(&self.text, &other.text);
+            if is_same { Ordering::Equal } else { self.text.cmp(&other.text) }
+        })
+    }
+}
+
+impl PartialOrd for Name {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Name {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl std::hash::Hash for Name {
+    fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+        self.text.hash(hasher);
+    }
+}
+
+impl fmt::Debug for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.text.fmt(f)
+    }
+}
+
 macro_rules! name_id {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(std::sync::Arc<str>);
+        pub struct $name(Name);
 
         impl $name {
             /// Checks the name.
@@ -106,19 +164,19 @@ macro_rules! name_id {
             /// # Errors
             /// [`NameError`] when it is empty, too long or has an illegal character.
             pub fn new(name: &str) -> Result<Self, NameError> {
-                check_name($what, name).map(|()| Self(name.into()))
+                check_name($what, name).map(|()| Self(Name::new(name)))
             }
 
             /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
-                &self.0
+                &self.0.text
             }
         }
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&self.0)
+                f.pad(self.as_str())
             }
         }
 
@@ -131,7 +189,7 @@ macro_rules! name_id {
 
         impl From<$name> for String {
             fn from(name: $name) -> String {
-                name.0.as_ref().to_owned()
+                name.as_str().to_owned()
             }
         }
     };
@@ -191,5 +249,21 @@ pub struct SlotId {
 impl fmt::Display for SlotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.service, self.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tables, snapshots and plans go by that order, and must do so in every version.
+    #[test]
+    fn names_have_the_order_of_their_texts() {
+        let texts = (1..20).flat_map(|length| ["", "-", "z", "-z"].map(|end| "a".repeat(length) + end));
+        let names: Vec<_> = texts.map(|text| ServiceName::new(&text).unwrap()).collect();
+        for (one, other) in names.iter().flat_map(|one| names.iter().map(move |other| (one, other))) {
+            let other = &ServiceName::new(other.as_str()).unwrap();
+            assert_eq!(one.cmp(other), one.as_str().cmp(other.as_str()), "{one} {other}");
+        }
     }
 }

@@ -1,9 +1,9 @@
 //! What a plan has to look at: the slots with which something is to be done, may have to be done, or is under way. Each other
 //! slot holds one instance that runs as declared, so that only who compares nodes needs to look at it; or its service waits
-//! for one that does not run, which no plan changes.
+//! for one that does not run, or for a node that suits it, which no plan changes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::desk::Desk;
 use crate::id::{NodeId, SlotId};
@@ -23,6 +23,8 @@ impl Agenda {
         let mut agenda = Self::default();
         let draining = desk.state.nodes.values().filter(|node| node.drain.is_some());
         let draining: BTreeSet<NodeId> = draining.map(|node| node.id).collect();
+        // Many require the same.
+        let mut suited = BTreeMap::new();
         // Services and slots are both in the order of the services' names.
         let mut slots = desk.state.slots.iter().peekable();
         for (name, service) in &desk.state.services {
@@ -49,13 +51,19 @@ impl Agenda {
                 }
             }
             wanted.for_each(vacant);
-            if agenda.vacant.len() > before && desk.waits(service) {
+            let required = service.spec.placement.require.as_slice();
+            let mut is_suited = || *suited.entry(required).or_insert_with(|| desk.has_open_node(required));
+            if agenda.vacant.len() > before && (desk.waits(service) || !is_suited()) {
                 agenda.vacant.truncate(before);
             }
         }
         agenda.held.extend(slots.map(|(orphan, _)| orphan.clone()));
         agenda.vacant.sort_by_key(|(priority, _)| *priority);
         agenda
+    }
+
+    pub(super) fn retain_vacant(&mut self, stays: impl Fn(&SlotId) -> bool) {
+        self.vacant.retain(|(_, slot)| stays(slot));
     }
 
     /// Those that hold nothing, the most important first.

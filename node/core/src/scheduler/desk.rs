@@ -18,6 +18,7 @@ use super::residents::Residents;
 use crate::command::Role;
 use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
+use crate::spec::selector::Requirement;
 use crate::spec::{Mode, Preference, ServiceSpec};
 use crate::state::State;
 use crate::state::labels::suits;
@@ -245,6 +246,12 @@ impl<'a> Desk<'a> {
         let suiting: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(wish)).collect();
         self.suiting.borrow_mut().insert(words, Rc::clone(&suiting));
         suiting
+    }
+
+    /// Whether any node that takes new instances is as required.
+    pub(super) fn has_open_node(&self, required: &[Requirement]) -> bool {
+        let mut open = self.sites(self.everywhere()).filter(|site| site.is_open);
+        open.any(|site| required.iter().all(|one| one.holds(site.node.name.as_str(), site.labels())))
     }
 
     /// Whether what runs there may be touched.

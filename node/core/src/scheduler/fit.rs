@@ -73,9 +73,11 @@ impl<'a> Fit<'a> {
         let partners = if alone { BTreeSet::new() } else { group::partners(state, name) };
         let led_to = group::leading_homes(state, &partners, left);
         let enemies = occupancy.apart(name).collect();
-        let judged = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
-        let guarded = judged.filter(|service| state.guards_secrets(&service.spec));
-        let guarded = guarded.map(|service| service.spec.name.clone()).collect();
+        let mut guarded = BTreeSet::new();
+        if !state.secrets.is_empty() {
+            let judged = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
+            guarded.extend(judged.filter(|s| state.guards_secrets(&s.spec)).map(|s| s.spec.name.clone()));
+        }
         Self { state, service, entry, enemies, partners, guarded, led_to }
     }
 
@@ -87,16 +89,18 @@ impl<'a> Fit<'a> {
     /// The first demand of the declaration that is not met on the node where the instance is: it should move. What is on
     /// its way out counts as gone: it is no reason to leave.
     pub(super) fn grievance(&self, site: &Site<'_>) -> Option<Refused> {
-        let demands: [Filter; 7] = [
-            |fit, site| fit.requirements(site),
-            |fit, site| fit.enforcement(site),
-            |fit, site| fit.keeps_apart(site, Host::is_home_of),
-            |fit, site| fit.with(site),
-            |fit, site| fit.siblings(site, Counting::AtHome),
-            |fit, site| fit.ports(site, Counting::AtHome),
-            |fit, site| fit.crowding(site),
-        ];
-        demands.iter().find_map(|filter| filter(self, site).into_iter().next())
+        // It is asked of every instance with every plan: what the declaration does not demand is not looked at.
+        let spec = self.spec();
+        let first = |matters: bool, filter: Filter| {
+            if matters { filter(self, site).into_iter().next() } else { None }
+        };
+        first(!self.suits(site), |fit, site| fit.requirements(site))
+            .or_else(|| first(true, |fit, site| fit.enforcement(site)))
+            .or_else(|| first(!self.enemies.is_empty(), |fit, site| fit.keeps_apart(site, Host::is_home_of)))
+            .or_else(|| first(!spec.placement.with.is_empty(), |fit, site| fit.with(site)))
+            .or_else(|| first(true, |fit, site| fit.siblings(site, Counting::AtHome)))
+            .or_else(|| first(!spec.ports.is_empty(), |fit, site| fit.ports(site, Counting::AtHome)))
+            .or_else(|| first(true, |fit, site| fit.crowding(site)))
     }
 
     fn is_guarded(&self, service: &ServiceName) -> bool {
@@ -235,13 +239,17 @@ impl<'a> Fit<'a> {
             let own = if is_counted { needs } else { 0 };
             let free = u64::from(has).saturating_sub(used.saturating_sub(own));
             // A capacity of 0 is unknown, and limits nothing.
-            (has > 0 && needs > free).then_some(Refused::Room { resource, needs, free })
+            (has > 0 && needs > free).then_some((resource, needs, free))
         };
         let cpu = check(Resource::Cpu, needs.cpu_millis, has.cpu_millis, used.cpu_millis);
         let memory = check(Resource::Memory, needs.memory_mib, has.memory_mib, used.memory_mib);
         match (cpu, memory) {
             (None, None) => Vec::new(),
-            (cpu, memory) => cpu.into_iter().chain(memory).collect(),
+            (cpu, memory) => cpu
+                .into_iter()
+                .chain(memory)
+                .map(|(resource, needs, free)| Refused::Room { resource, needs, free })
+                .collect(),
         }
     }
 }

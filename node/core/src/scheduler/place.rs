@@ -1,5 +1,7 @@
 //! Vacant slots get a node.
 
+use std::sync::Arc;
+
 use super::desk::Desk;
 use super::moves::ask;
 use super::preempt::make_room;
@@ -7,9 +9,12 @@ use super::question::Purpose;
 use super::refused::ago;
 use crate::id::SlotId;
 use crate::plan::ActionKind;
-use crate::spec::Mode;
+use crate::spec::{Enforcement, Mode, ServiceSpec};
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Placement, Slot};
+
+/// So many kinds of services are remembered that found no place: in a full cluster thousands wait, and most are alike.
+const REFUSED_KEPT: usize = 16;
 
 /// Places all vacant slots, those of the most important services first.
 pub(super) fn place_vacant(desk: &mut Desk<'_>) {
@@ -23,22 +28,48 @@ pub(super) fn place_vacant_exclusive(desk: &mut Desk<'_>) {
 
 fn place_each(desk: &mut Desk<'_>, counts: impl Fn(&Service) -> bool) {
     desk.forget_kept();
-    let (mut tenants, mut refused) = (None, None);
+    // The services for which there was no place since the last step, the newest first.
+    let (mut tenants, mut refused) = (None, Vec::<Arc<Service>>::new());
     for slot in desk.agenda.by_importance(desk, true) {
         let Some(service) = desk.service(&slot.service).filter(|service| counts(service)) else { continue };
-        let Some(occasion) = occasion(desk, &slot).filter(|_| desk.state.wants(&slot)) else { continue };
-        // Where there was no place for one of its instances there is none for the next, unless something was done since.
         let (steps, is_alike) = (desk.steps(), is_like_others(desk, &service, &slot));
-        if is_alike && refused.as_ref() == Some(&(slot.service.clone(), steps)) {
+        if is_alike && refused.iter().any(|other| asks_the_same(desk, &other.spec, &service.spec)) {
             continue;
         }
+        let Some(occasion) = occasion(desk, &slot).filter(|_| desk.state.wants(&slot)) else { continue };
         if let Some(choice) = ask(desk, &slot, Purpose::Place) {
             desk.step(&slot, ActionKind::Assign(choice.target), format!("{occasion}{}", choice.why));
         } else {
             make_room(desk, &mut tenants, &slot);
-            refused = Some((slot.service, steps)).filter(|_| is_alike);
+            if is_alike {
+                refused.truncate(REFUSED_KEPT - 1);
+                refused.insert(0, service);
+            }
+        }
+        if desk.steps() > steps {
+            refused.clear();
         }
     }
+}
+
+/// Whether there is no place for an instance of a service because there was none for one of the `refused`, which came before it.
+fn asks_the_same(desk: &Desk<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    // Nothing was held against it for being the very service that it is.
+    let was_anybody = || {
+        let placement = &refused.placement;
+        placement.with.is_empty()
+            && placement.max_per_node.is_none()
+            && desk.occupancy.apart(&refused.name).next().is_none()
+            && refused.needs().next().is_none()
+            && !desk.keeps_any()
+            && !desk.state.guards_secrets(refused)
+    };
+    let is_enforced_alike = |host| refused.is_enforced_by(host) == spec.is_enforced_by(host);
+    refused.name == spec.name
+        || ((refused.resources, &refused.ports, &refused.placement)
+            == (spec.resources, &spec.ports, &spec.placement)
+            && [Enforcement::Kernel, Enforcement::User].into_iter().all(is_enforced_alike)
+            && was_anybody())
 }
 
 /// Whether a vacant slot differs in nothing but its number from the others of its service that do so too.

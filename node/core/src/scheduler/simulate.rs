@@ -191,8 +191,7 @@ pub(super) fn settle(mut state: State, now: Stamp, budget: &Budget<'_>) -> State
 /// Every host stops what it is told to stop and runs what it is told to run.
 fn obey(state: &mut State, now: Stamp) {
     for report in reports(state) {
-        // One that came too late changes nothing, here as in the log.
-        run(state, report, now);
+        state.suppose(&report, now);
     }
 }
 
@@ -231,7 +230,7 @@ pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Comm
     entry.placements.iter().filter(|p| p.session.is_some()).filter_map(report).collect()
 }
 
-pub(super) fn run(state: &mut State, command: Command, now: Stamp) -> Outcome {
+fn run(state: &mut State, command: Command, now: Stamp) -> Outcome {
     let at = Revision(state.revision.0 + 1);
     let actor = "simulation".into();
     state.apply(at, &Proposal { stamp: now, request: RequestId::default(), actor, command })

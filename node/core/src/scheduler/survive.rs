@@ -10,9 +10,7 @@ use super::budget::Budget;
 use super::desk::Desk;
 use super::item::{Item, ItemAction};
 use super::occupancy::Occupancy;
-use super::simulate::{
-    MAX_ROUNDS, keeps_quorum, patience, reports_of, run, settle, simulate, without_quorum,
-};
+use super::simulate::{MAX_ROUNDS, keeps_quorum, patience, reports_of, settle, simulate, without_quorum};
 use super::{place, run_agenda};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
@@ -96,7 +94,7 @@ struct Rest {
     /// When the wait for each lost host is over.
     then: Stamp,
     occupancy: Occupancy,
-    /// What waits for room in vain.
+    /// Of what waits in vain only what goes by other services, which may move: fewer hosts have no more room.
     agenda: Agenda,
     /// What is on each node.
     held: BTreeMap<NodeId, Vec<SlotId>>,
@@ -113,7 +111,12 @@ impl Rest {
             }
         }
         let then = settled_at.plus(patience(&state));
-        let Desk { occupancy, agenda, .. } = Desk::new(&state, then);
+        let Desk { occupancy, mut agenda, .. } = Desk::new(&state, then);
+        agenda.retain_vacant(|slot| {
+            let follows =
+                state.services.get(&slot.service).is_some_and(|s| !s.spec.placement.with.is_empty());
+            follows || occupancy.apart(&slot.service).next().is_some()
+        });
         Self { state, then, occupancy, agenda, held }
     }
 
@@ -168,7 +171,7 @@ impl Rest {
             }
             charge(occupancy, state, slot, false);
             for report in reports {
-                run(state, report, self.then);
+                state.suppose(&report, self.then);
             }
             charge(occupancy, state, slot, true);
             has_acted = true;

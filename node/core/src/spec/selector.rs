@@ -24,7 +24,7 @@ fn is_bare(c: char) -> bool {
 pub const NODE_LABEL: &str = "node";
 
 /// One condition on a node's labels.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Requirement {
     /// The label; `node` stands for the node's name.
     pub label: String,
@@ -33,7 +33,7 @@ pub struct Requirement {
 }
 
 /// What must hold for a label's value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Test {
     /// It is one of these (`==`, `in`).
     In(Vec<String>),

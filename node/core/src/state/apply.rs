@@ -256,6 +256,13 @@ impl State {
         state
     }
 
+    /// Takes in what a host would report, on a copy that is only thought about: nothing is noted for late plans or retries.
+    pub(crate) fn suppose(&mut self, report: &Command, now: crate::time::Stamp) {
+        (self.revision, self.now) = (Revision(self.revision.0 + 1), self.now.max(now));
+        // One that came too late changes nothing, here as in the log.
+        let _refused = self.dispatch(report, &mut Vec::new());
+    }
+
     /// The state after a plan, judged as `apply` would: what `simulate` shows.
     #[must_use]
     pub fn with_plan(&self, plan: &Plan) -> Self {

@@ -21,7 +21,7 @@ const LOST_HOST_MS: f64 = 20.0;
 /// Measures how long a new service waits for its place, and what the plan for a dead host takes.
 pub fn measure(report: &mut Report) {
     let mut cluster = Cluster::new(NODES);
-    cluster.declare(Mix::Waiting.services(NODES, SERVICES));
+    cluster.declare(Mix::Waiting.services(NODES, SERVICES - 1));
     cluster.settle();
     let new = mix::single("new");
     let slot = SlotId { service: new.name.clone(), index: 0 };
@@ -64,4 +64,17 @@ fn change(cluster: &mut Cluster, number: u64) {
     let node = nodes[usize::try_from(number).unwrap_or(0) % nodes.len()];
     let label = NodeChange::Label { key: "turn".to_owned(), value: Some(number.to_string()) };
     cluster.must(Command::ChangeNode { node, change: label });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Its times are not judged here, but what it asserts on its way is.
+    #[test]
+    fn services_start_and_fail_over_while_something_always_changes() {
+        let mut report = Report::default();
+        measure(&mut report);
+        assert_eq!(report.amounts.len(), 2);
+    }
 }

@@ -25,10 +25,14 @@ pub enum Mix {
     Everywhere,
     /// They wait for a service that nobody has declared; one in ten runs.
     Waiting,
+    /// They require what no node has; one in ten runs.
+    Unsuited,
+    /// They need more room than any node has; one in ten runs.
+    TooLarge,
 }
 
 impl Mix {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Exclusive,
         Self::Failback,
         Self::Groups,
@@ -36,6 +40,8 @@ impl Mix {
         Self::Large,
         Self::Everywhere,
         Self::Waiting,
+        Self::Unsuited,
+        Self::TooLarge,
     ];
 
     pub fn name(self) -> &'static str {
@@ -47,6 +53,8 @@ impl Mix {
             Self::Large => "large services",
             Self::Everywhere => "everywhere",
             Self::Waiting => "waiting",
+            Self::Unsuited => "unsuited",
+            Self::TooLarge => "too large",
         }
     }
 
@@ -70,6 +78,16 @@ impl Mix {
                 spec.placement.spread = Some("zone".to_owned());
             }),
             Self::Everywhere => all(instances / nodes, Mode::Everywhere, |_, _| {}),
+            Self::Unsuited => all(single, Mode::Exclusive, |number, spec| {
+                if number % 10 > 0 {
+                    spec.placement.require = impossible(1).placement.require;
+                }
+            }),
+            Self::TooLarge => all(single, Mode::Exclusive, |number, spec| {
+                if number % 10 > 0 {
+                    spec.resources.memory_mib = 1 << 20;
+                }
+            }),
             Self::Waiting => all(single, Mode::Exclusive, |number, spec| {
                 if number % 10 > 0 {
                     spec.placement.after = vec![name("nobody")];

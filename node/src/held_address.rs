@@ -12,12 +12,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use muster_core::spec::driver::vip::{NO_NETWORK, OWN, TAKEN};
+use nix::sys::signal::{SigSet, Signal};
 
 use self::device::Device;
 use self::frame::{Heard, Mac};
 use self::link::Link;
 use crate::{clock, notify};
 
+/// What an orderly stop sends.
+const STOP: Signal = Signal::SIGTERM;
 /// Neighbours are asked so often whether somebody has the address, and have so long to say so. On a LAN that takes them less than a
 /// millisecond; every failover takes all of it.
 const ANSWER_TIMES: [Duration; 2] = [Duration::from_millis(8); 2];
@@ -70,6 +73,9 @@ pub enum HoldError {
     /// The interface is not the one any more on which the address was held.
     #[error("the interface {0} was removed or made anew")]
     Replaced(String),
+    /// It is told to stop.
+    #[error("it was stopped")]
+    Stopped,
     /// A step failed in the system.
     #[error("cannot {step}: {source}")]
     System {
@@ -88,7 +94,7 @@ impl HoldError {
             Self::Taken { .. } => TAKEN,
             Self::Own { .. } => OWN,
             Self::NoNetwork(_) | Self::NoInterface(_) => NO_NETWORK,
-            Self::Replaced(_) | Self::System { .. } => 1,
+            Self::Replaced(_) | Self::Stopped | Self::System { .. } => 1,
         };
         u8::try_from(status).unwrap_or(1)
     }
@@ -109,7 +115,15 @@ pub fn run(address: IpAddr, interface: Option<&str>, said: impl Fn(&str)) -> Res
     let device = Device::with(address)?;
     said(&format!("{address} is held on {}, as {}", link.name, device.name));
     notify::ready();
-    answer(&link, address, said)
+    let stop = SigSet::from(STOP);
+    stop.thread_block().map_err(failed("hear signals"))?;
+    let ended = answer(&link, address, said);
+    if matches!(ended, Err(HoldError::Stopped)) {
+        // The kernel takes 10 ms and more to close the socket: clients are served meanwhile. Then the signal ends this process.
+        drop(link);
+        stop.thread_unblock().map_err(failed("stop"))?;
+    }
+    ended
 }
 
 /// Looks again and again for as long as a holder that was killed may still have the address.

@@ -45,24 +45,37 @@ pub fn make_device() -> io::Result<(File, String)> {
     Ok((device, String::from_utf8_lossy(name).into_owned()))
 }
 
-/// A socket for whole frames, which hears only what neighbours ask and answer. It hears all interfaces until it is bound to one.
+/// A socket for whole frames, which hears only what neighbours ask and answer on the interface of that number.
 ///
 /// # Errors
 /// When the system refuses.
-pub fn open_socket(neighbours: Neighbours) -> io::Result<OwnedFd> {
+pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd> {
     let protocol = match neighbours {
         Neighbours::V4 => libc::ETH_P_ARP,
         Neighbours::V6 => libc::ETH_P_IPV6,
     };
     let protocol = u16::try_from(protocol).expect("it has 16 bits").to_be();
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+    // Without a protocol it hears nothing yet. To bind one that does, the kernel takes 10 ms and more.
     // SAFETY: integers only; the result is a new descriptor that nobody else owns.
-    let socket = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, i32::from(protocol)) })?;
+    let socket = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
     // SAFETY: as above.
     let socket = unsafe { OwnedFd::from_raw_fd(socket) };
     if neighbours == Neighbours::V6 {
         hear_neighbours_only(&socket)?;
     }
+    let place = libc::sockaddr_ll {
+        sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
+        sll_protocol: protocol,
+        sll_ifindex: interface.cast_signed(),
+        sll_hatype: 0,
+        sll_pkttype: 0,
+        sll_halen: 0,
+        sll_addr: [0; 8],
+    };
+    let length = libc::socklen_t::try_from(size_of_val(&place)).expect("a small structure");
+    // SAFETY: the address is that long and outlives the call.
+    Errno::result(unsafe { libc::bind(socket.as_raw_fd(), (&raw const place).cast(), length) })?;
     Ok(socket)
 }
 

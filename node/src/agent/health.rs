@@ -19,7 +19,9 @@ use crate::driver::{Driver, TaskId};
 
 /// Until a task was healthy once it is tried at this pace for a while, so that it is known to be up soon after it is.
 const STARTUP_PACE: Duration = Duration::from_millis(50);
-/// The same for commands, each of which is a process.
+/// In its first moments it is tried after this part of the time that it has had, and no sooner than that: the next task waits for it.
+const EAGER: (u32, Duration) = (4, Duration::from_millis(4));
+/// The pace for commands, each of which is a process.
 const STARTUP_PACE_EXEC: Duration = Duration::from_millis(250);
 /// Who takes longer than this to start is in no hurry.
 const STARTUP_PACE_FOR: Duration = Duration::from_secs(10);
@@ -191,7 +193,9 @@ impl<'a> Tally<'a> {
 
     fn pace(&self, now: Instant) -> Duration {
         let startup = match self.spec.check {
-            Check::Tcp(_) | Check::Http(_) | Check::Notify => STARTUP_PACE,
+            Check::Tcp(_) | Check::Http(_) | Check::Notify => {
+                ((now - self.began) / EAGER.0).clamp(EAGER.1, STARTUP_PACE)
+            }
             Check::Exec(_) => STARTUP_PACE_EXEC,
         };
         let is_quick = self.healthy.is_none() && now - self.began < STARTUP_PACE_FOR;
@@ -229,8 +233,9 @@ mod tests {
         let spec = spec();
         let begin = Instant::now();
         let mut tally = Tally::new(&spec, false, begin);
-        assert_eq!(tally.pace(begin), STARTUP_PACE);
-        let (mut now, mut told) = (begin, Vec::new());
+        let pace_ms = |ms| tally.pace(begin + Duration::from_millis(ms)).as_millis();
+        assert_eq!([0, 40, 200, 900].map(pace_ms), [4, 10, 50, 50]);
+        let (mut now, mut told) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
         loop {
             let why = format!("refused {}", (now - begin).as_millis());
             if let Some(verdict) = tally.count(Err(why), now) {

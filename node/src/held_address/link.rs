@@ -9,10 +9,11 @@ use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrStorage, bind, recv, send};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrStorage, recv, send};
 
 use super::frame::{self, Heard, Mac};
-use super::{HoldError, failed};
+use super::{HoldError, STOP, failed};
 use crate::clock;
 
 /// Longer than any frame that is meant here.
@@ -32,6 +33,8 @@ pub struct Link {
     /// The number by which the socket knows the interface; one that is made anew has another.
     index: u32,
     socket: OwnedFd,
+    /// Can be read while a stop is held back.
+    stop: SignalFd,
     /// Keeps the interface, and switches that look, listening to questions about an address of IPv6.
     _member: Option<UdpSocket>,
 }
@@ -83,9 +86,10 @@ impl Link {
             IpAddr::V4(_) => (Neighbours::V4, None),
             IpAddr::V6(v6) => (Neighbours::V6, Some(join(v6, index)?)),
         };
-        let socket = lan::open_socket(kind).map_err(failed("open a socket for the LAN"))?;
-        bind(socket.as_raw_fd(), place).map_err(failed("listen on the LAN"))?;
-        Ok(Self { name, mac, own, index, socket, _member: member })
+        let socket = lan::open_socket(kind, index).map_err(failed("listen on the LAN"))?;
+        let stop =
+            SignalFd::with_flags(&STOP.into(), SfdFlags::SFD_CLOEXEC).map_err(failed("hear signals"))?;
+        Ok(Self { name, mac, own, index, socket, stop, _member: member })
     }
 
     /// Sends a frame. An interface that is down now may be up again for the next one.
@@ -104,7 +108,8 @@ impl Link {
             let left = limit.saturating_sub(begin.elapsed()).min(LOOK_EVERY);
             // Rounded up: to look too early would be to look again and again.
             let left_ms = u16::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
-            let mut wanted = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
+            let mut wanted =
+                [self.socket.as_fd(), self.stop.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             match poll(&mut wanted, PollTimeout::from(left_ms)) {
                 Ok(0) => {
                     check_there(&self.name, self.index)?;
@@ -112,6 +117,7 @@ impl Link {
                         return Ok(None);
                     }
                 }
+                Ok(_) if wanted[1].any() == Some(true) => return Err(HoldError::Stopped),
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(errno) => return Err(failed("wait for the LAN")(errno)),
             }

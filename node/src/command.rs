@@ -135,6 +135,12 @@ pub enum Command {
         /// The device
         device: PathBuf,
     },
+    /// Take away what a container's task has lent to the host (what cleans up after it)
+    #[command(hide = true)]
+    TakeBackMounts {
+        /// Where the host has it
+        folder: PathBuf,
+    },
     /// Stamp the clock into a file every millisecond (the example service of `dev`)
     #[command(hide = true)]
     Stamp {

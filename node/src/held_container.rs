@@ -2,6 +2,7 @@
 //! the kernel ends it with the lease, whatever becomes of the engine, the guard or this process (decision 32).
 
 mod inside;
+pub mod loan;
 mod main_process;
 mod namespace;
 pub mod order;
@@ -23,6 +24,7 @@ use tokio::task::JoinHandle;
 use crate::engine::{Engine, EngineError, Kind, Question, escaped};
 use crate::{clock, notify};
 pub use inside::{Inside, run as run_inside};
+use loan::{Lent, Loan, Taken};
 use main_process::{Found, MainProcess};
 use namespace::Namespace;
 use order::Order;
@@ -101,8 +103,12 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
 /// [`HoldError`].
 pub fn run() -> Result<i32, HoldError> {
     let order = Order::of_environment().map_err(failed("read what to run"))?;
+    // First: the name of the namespace covers a directory.
+    let taken =
+        order.loan.clone().map(Loan::take).transpose().map_err(failed("use a directory of its mounts"))?;
     let namespace = Namespace::find().map_err(failed("find the task's namespace"))?;
-    in_runtime(hold(order, &namespace))
+    let lent = taken.map(Taken::lend).transpose().map_err(failed("show its mounts to the engine"))?;
+    in_runtime(hold(order, &namespace, lent))
 }
 
 /// Runs it without waiting for what it leaves behind.
@@ -114,7 +120,7 @@ fn in_runtime(work: impl Future<Output = Result<i32, HoldError>>) -> Result<i32,
     outcome
 }
 
-async fn hold(order: Order, namespace: &Namespace) -> Result<i32, HoldError> {
+async fn hold(order: Order, namespace: &Namespace, lent: Option<Lent>) -> Result<i32, HoldError> {
     // Heard from here on, so that one that comes while secrets lie on the host does not leave them there.
     let mut signals = Signals::listen().map_err(failed("hear signals"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
@@ -125,6 +131,7 @@ async fn hold(order: Order, namespace: &Namespace) -> Result<i32, HoldError> {
             return Ok(KILLED + signal as i32);
         }
     };
+    drop(lent);
     begun.until_its_end(&mut signals).await
 }
 
@@ -132,6 +139,8 @@ async fn hold(order: Order, namespace: &Namespace) -> Result<i32, HoldError> {
 struct Begun {
     engine: Engine,
     id: String,
+    /// What the engine was told of it.
+    told: Value,
     output: Output,
     /// The status with which it ends, if the engine can say so.
     status: JoinHandle<Option<i32>>,
@@ -151,12 +160,12 @@ async fn begin(mut order: Order, namespace: &Namespace) -> Result<Begun, HoldErr
     ask(&engine, "starting the container", Method::POST, &format!("/containers/{id}/start"), None).await?;
     // The container has them. Nobody else needs to.
     drop(files);
-    Ok(Begun { engine, id, output, status })
+    Ok(Begun { engine, id, told: order.container, output, status })
 }
 
 impl Begun {
     async fn until_its_end(self, signals: &mut Signals) -> Result<i32, HoldError> {
-        let Self { engine, id, output, status } = self;
+        let Self { engine, id, told, output, status } = self;
         let path = format!("/containers/{id}/json");
         let known = match ask(&engine, "looking at the container", Method::GET, &path, None).await {
             // It has ended already, and is removed.
@@ -164,6 +173,12 @@ impl Begun {
             known => known?,
         };
         if known["State"]["Running"] == json!(true) {
+            for key in dropped_limits(&told, &known) {
+                eprintln!(
+                    "muster: {key} is not enforced: {} has no controller for it on this host",
+                    engine.kind.name()
+                );
+            }
             let number = known["State"]["Pid"].as_i64().unwrap_or_default();
             match MainProcess::find(number).map_err(failed("watch the container"))? {
                 Found::Here(process) => {
@@ -185,6 +200,13 @@ impl Begun {
             _ => Ok(UNKNOWN),
         }
     }
+}
+
+/// Engines leave out a limit that the kernel can't keep, and go on.
+fn dropped_limits<'a>(told: &'a Value, known: &'a Value) -> impl Iterator<Item = &'static str> + 'a {
+    let has = |container: &Value, name: &str| container["HostConfig"][name].as_u64() > Some(0);
+    let limits = [("memory_max", "Memory"), ("cpu_max", "NanoCpus")].into_iter();
+    limits.filter(move |(_, name)| has(told, name) && !has(known, name)).map(|(key, _)| key)
 }
 
 async fn ask(
@@ -248,5 +270,18 @@ async fn remove(engine: &Engine, id: &str) -> Result<(), EngineError> {
     match ask(engine, "removing a container", Method::DELETE, &path, None).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_that_an_engine_left_out_is_noticed() {
+        let told = json!({ "HostConfig": { "Memory": 64, "NanoCpus": 5 } });
+        let known = json!({ "HostConfig": { "Memory": 0, "NanoCpus": 5 } });
+        assert_eq!(dropped_limits(&told, &known).collect::<Vec<_>>(), ["memory_max"]);
+        assert_eq!(dropped_limits(&json!({}), &known).count(), 0);
     }
 }

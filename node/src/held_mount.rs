@@ -10,6 +10,7 @@ mod options;
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -51,6 +52,9 @@ pub struct Order {
     /// The storage shuts out hosts that lost it
     #[arg(long)]
     fenced: bool,
+    /// Where to leave a link to the host's mount namespace, for containers
+    #[arg(long)]
+    way_to_host: Option<PathBuf>,
 }
 
 /// Why a file system can't be held.
@@ -74,6 +78,10 @@ impl MountError {
 /// # Errors
 /// [`MountError`].
 pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
+    let _way = order.way_to_host.as_deref().map(WayToHost::open).transpose().map_err(|error| MountError {
+        obstacle: Obstacle::NotAllowed,
+        what: format!("containers can't get {}: no link can be made in /run: {error}", order.path),
+    })?;
     order.mount().map_err(|(obstacle, errno)| {
         let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();
         MountError { obstacle, what: obstacle.describe(&order.device, &order.path, &order.kind) + &reason }
@@ -129,6 +137,31 @@ fn is_free_within(device: &Path, limit: Duration) -> bool {
 
 fn is_busy(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EBUSY as i32)
+}
+
+/// A link that leads to the host's mount namespace while this process lives. Tasks may not look into the host's own processes.
+struct WayToHost<'a> {
+    link: &'a Path,
+    _namespace: File,
+}
+
+impl<'a> WayToHost<'a> {
+    fn open(link: &'a Path) -> io::Result<Self> {
+        let namespace = File::open("/proc/self/ns/mnt")?;
+        // That of one that was killed.
+        let _absent = std::fs::remove_file(link);
+        std::os::unix::fs::symlink(
+            format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd()),
+            link,
+        )?;
+        Ok(Self { link, _namespace: namespace })
+    }
+}
+
+impl Drop for WayToHost<'_> {
+    fn drop(&mut self) {
+        let _absent = std::fs::remove_file(self.link);
+    }
 }
 
 /// A file system that is mounted.

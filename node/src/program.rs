@@ -88,6 +88,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             held_mount::await_device(&device, command::say);
             Ok(())
         }
+        Command::TakeBackMounts { folder } => held_container::loan::take_back(&folder)
+            .map_err(|source| CommandError::Io { what: folder.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
     }

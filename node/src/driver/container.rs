@@ -11,7 +11,8 @@ use muster_guard::protocol::{self as guard, EnvText, ExitHow};
 use serde_json::{Map, Value, json};
 
 use super::under_guard::environment;
-use super::{Cause, SecretValues, StartOrder};
+use super::{Cause, SecretValues, StartOrder, mount};
+use crate::held_container::loan::Loan;
 use crate::held_container::order::Order;
 
 /// What the program is told that runs a command in a container.
@@ -42,12 +43,18 @@ pub(super) fn work(
     } else {
         format!("{TASK_LABEL}={task}")
     };
+    let (binds, loan) = binds(container, order);
+    // It may be killed while the host has them.
+    let clean_up = loan
+        .as_ref()
+        .map(|loan| mount::clean_up(order, muster, "take-back-mounts", &loan.folder.to_string_lossy()));
     let told = Order {
         name: name_of(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
         leftovers: vec![leftovers],
         secrets: container.secrets.iter().filter_map(value).collect(),
-        container: description(container, order, company),
+        loan,
+        container: description(container, order, company, &binds),
     };
     let told = told.variables().map_err(|error| Cause::Guard(error.to_string()))?;
     Ok(guard::TaskSpec {
@@ -55,8 +62,29 @@ pub(super) fn work(
         env: environment(order, told.into_iter().map(|(name, piece)| (name, EnvText::from(piece)))),
         // It passes the signal on to the container's main process, as engines do.
         kill_mode: guard::KillMode::Main,
+        clean_up,
         ..guard::TaskSpec::default()
     })
+}
+
+/// Its volumes and mounts as the engine finds them, and what has to be lent to the host for that.
+fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<Loan>) {
+    let mounts = &order.spec.mounts;
+    // No name has a '+'.
+    let folder = format!("{}+{}", mount::way_to_host(order), order.id.task);
+    let mut loan = Loan { host: mount::way_to_host(order).into(), folder: folder.into(), parts: Vec::new() };
+    let targets = || container.volumes.iter().filter_map(|volume| volume.split(':').nth(1));
+    let free =
+        mounts.iter().filter(|mount| targets().all(|target| target.trim_end_matches('/') != mount.path));
+    let all = container.volumes.iter().cloned().chain(free.map(|mount| format!("{0}:{0}", mount.path)));
+    let bind = |volume: String| {
+        let lent = volume.split_once(':').and_then(|(source, rest)| {
+            let mount = mounts.iter().rfind(|mount| mount.covers(source))?;
+            Some(format!("{}:{rest}", loan.add(&mount.path, source.strip_prefix(&mount.path)?)))
+        });
+        lent.unwrap_or(volume)
+    };
+    (all.map(bind).collect(), (!loan.parts.is_empty()).then_some(loan))
 }
 
 /// The name that the engine knows a container by.
@@ -98,7 +126,7 @@ fn sociable(service: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &Containe
 }
 
 /// What the engine is told.
-fn description(container: &ContainerSpec, order: &StartOrder, company: Company) -> Value {
+fn description(container: &ContainerSpec, order: &StartOrder, company: Company, binds: &[String]) -> Value {
     let texts = container.env.iter().map(|(name, text)| (name.clone(), EnvText::from(text.as_str())));
     let base = ["PATH", "LANG"];
     // The image has its own base.
@@ -109,7 +137,7 @@ fn description(container: &ContainerSpec, order: &StartOrder, company: Company) 
         "AutoRemove": true,
         "RestartPolicy": { "Name": "no" },
         "LogConfig": { "Type": "none" },
-        "Binds": container.volumes,
+        "Binds": binds,
     });
     let mut labels = json!({ INSTANCE_LABEL: order.id.slot.to_string(), TASK_LABEL: order.id.to_string() });
     if company != Company::Alone {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_core::spec::HeldMount;
+use muster_core::spec::{HeldMount, TaskSpec};
 use muster_guard::disk::LET_GO;
 use muster_guard::protocol as guard;
 
@@ -16,8 +16,8 @@ const FREE_WITHIN: Duration = Duration::from_secs(10);
 /// What the guard is told to run; `muster`: this host's program.
 pub(super) fn work(held: &HeldMount, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
     let mount = &held.mount;
-    let muster = muster.display().to_string();
-    let words = [muster.as_str(), "hold-mount", mount.device.as_str(), &mount.path, "--type", &mount.kind];
+    let program = muster.display().to_string();
+    let words = [program.as_str(), "hold-mount", mount.device.as_str(), &mount.path, "--type", &mount.kind];
     let mut argv: Vec<String> = words.map(str::to_owned).into();
     if !mount.options.is_empty() {
         // In one word: it may begin like an option itself.
@@ -27,13 +27,12 @@ pub(super) fn work(held: &HeldMount, order: &StartOrder, muster: &Path) -> guard
         argv.push("--shared".to_owned());
         argv.extend(held.is_fenced.then(|| "--fenced".to_owned()));
     }
+    if !held.is_further && order.service.tasks.iter().any(TaskSpec::lends_mounts) {
+        argv.push(format!("--way-to-host={}", way_to_host(order)));
+    }
     // The kernel still writes when the last process has ended: until it is done another host must not begin.
-    let clean_up = mount.has_block_device().then(|| guard::CleanUp {
-        argv: vec![muster, "await-device".to_owned(), mount.device.as_str().to_owned()],
-        env: environment(order, std::iter::empty()),
-        timeout_ms: u64::try_from(FREE_WITHIN.as_millis()).unwrap_or(u64::MAX),
-        ..guard::CleanUp::default()
-    });
+    let clean_up =
+        mount.has_block_device().then(|| clean_up(order, muster, "await-device", mount.device.as_str()));
     guard::TaskSpec {
         argv,
         env: environment(order, std::iter::empty()),
@@ -41,6 +40,21 @@ pub(super) fn work(held: &HeldMount, order: &StartOrder, muster: &Path) -> guard
         among_held: held.is_further,
         clean_up,
         ..guard::TaskSpec::default()
+    }
+}
+
+/// Where the first holder of an instance leaves a link to the host's mount namespace.
+pub(super) fn way_to_host(order: &StartOrder) -> String {
+    format!("/run/muster-{}-{}.mounts", order.id.slot.service, order.id.slot.index)
+}
+
+/// A verb of Muster's own that ends the use of a file system.
+pub(super) fn clean_up(order: &StartOrder, muster: &Path, verb: &str, path: &str) -> guard::CleanUp {
+    guard::CleanUp {
+        argv: vec![muster.display().to_string(), verb.to_owned(), path.to_owned()],
+        env: environment(order, std::iter::empty()),
+        timeout_ms: u64::try_from(FREE_WITHIN.as_millis()).unwrap_or(u64::MAX),
+        ..guard::CleanUp::default()
     }
 }
 

@@ -7,6 +7,8 @@ use muster_core::spec::driver::container;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::loan::Loan;
+
 /// The variable that it stands in, and with a number behind it those for the rest: arguments are shown to everybody.
 const VARIABLE: &str = "MUSTER_CONTAINER";
 /// The kernel takes no variable of 128 KiB.
@@ -23,6 +25,8 @@ pub struct Order {
     pub leftovers: Vec<String>,
     /// Files with secrets.
     pub secrets: BTreeMap<String, String>,
+    /// Its mounts.
+    pub loan: Option<Loan>,
     /// What the engine is told, but for its namespace and its secrets.
     pub container: Value,
 }

@@ -11,7 +11,8 @@ use super::{Check, ServiceSpec, TaskSpec};
 /// # Errors
 /// The first thing that never can.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
-    spec.tasks.iter().try_for_each(check_task)
+    spec.tasks.iter().try_for_each(check_task)?;
+    super::mount::check_volumes(spec)
 }
 
 /// What is probably no mistake of others, but of most: words in which a shell would replace a variable.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::driver::mount::HeldMount;
 use super::{Driver, Enforcement, HostPath, ServiceSpec, TaskSpec};
 use crate::id::TaskName;
-pub(super) use check::check;
+pub(super) use check::{check, check_volumes};
 
 /// The type of a mount that shows a directory of the host elsewhere.
 const BIND: &str = "bind";
@@ -99,7 +99,8 @@ impl Mount {
     }
 
     /// Whether a path is on it.
-    pub(super) fn covers(&self, path: &str) -> bool {
+    #[must_use]
+    pub fn covers(&self, path: &str) -> bool {
         path.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 

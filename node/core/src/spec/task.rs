@@ -54,10 +54,17 @@ impl TaskSpec {
         self.mounts.iter().map(Mount::enforcement).fold(self.driver.enforcement(), Ord::min)
     }
 
-    /// What its volumes need on the host.
+    /// Whether it has mounts that an engine has to get.
+    #[must_use]
+    pub fn lends_mounts(&self) -> bool {
+        !self.mounts.is_empty() && self.driver.as_container().is_some()
+    }
+
+    /// What its volumes need on the host, but for what lies on its mounts.
     pub(super) fn folders(&self) -> impl Iterator<Item = HostPath> {
         let folders = self.driver.as_container().into_iter().flat_map(|container| container.folders());
-        folders.map(|folder| HostPath::Exists(folder.to_owned()))
+        let of_host = folders.filter(|folder| !self.mounts.iter().any(|mount| mount.covers(folder)));
+        of_host.map(|folder| HostPath::Exists(folder.to_owned()))
     }
 
     /// How its health is judged: as declared, or else as its driver does it. Without a check, running is
@@ -76,6 +83,9 @@ impl TaskSpec {
     /// The feature level that agents need to know all of it.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self.lends_mounts() {
+            return features::CONTAINER_MOUNTS;
+        }
         if !self.mounts.is_empty() || self.on_failure != OnTaskFailure::Restart {
             return features::DRIVERS;
         }

@@ -12,6 +12,7 @@
 //! | 4 | what declarations say of programs, updates and ports: [`PROGRAMS`] |
 //! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LOOKS`] |
 //! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`DRIVERS`] |
+//! | 7 | containers may have mounts: [`CONTAINER_MOUNTS`] |
 
 use super::State;
 #[cfg(doc)]
@@ -20,7 +21,7 @@ use crate::command::Command;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 6;
+pub const HIGHEST: u32 = 7;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -34,6 +35,8 @@ pub const LOOKS: u32 = 5;
 /// Agents know the drivers `ocf`, `unit` and `vip`; one that does not would stop at a declaration with them. A plan that comes late is
 /// carried out as far as nothing has changed by which it goes.
 pub const DRIVERS: u32 = 6;
+/// Agents hand the mounts of a container to its engine; one that does not would refuse the declaration.
+pub const CONTAINER_MOUNTS: u32 = 7;
 
 impl State {
     /// Whether the rules of this level hold.

@@ -125,3 +125,28 @@ fn commands_check_a_container_from_inside() {
     assert!(!says_nothing(command, Some(ExitHow::Code(1))));
     assert!(!says_nothing(&["/bin/a".to_owned()], Some(ExitHow::Code(PODMAN_SILENT))));
 }
+
+#[test]
+fn what_lies_on_its_mounts_is_lent_and_taken_back() {
+    let volumes = ["/srv/a/db:/data:ro", "/srv/ab:/more", "/srv/b/in:/srv/b"].map(str::to_owned).into();
+    let mut order = order(&[ContainerSpec { volumes, ..container("db") }], 0, &[]);
+    assert_eq!(told(&order, &SecretValues::new()).loan, None);
+    let mount = |path: &str| spec::Mount {
+        device: spec::mount::Device::new("tmpfs".to_owned()),
+        path: path.to_owned(),
+        kind: "tmpfs".to_owned(),
+        options: String::new(),
+        is_local: false,
+    };
+    order.spec.mounts = vec![mount("/srv/a"), mount("/srv/b")];
+    let (told, folder) = (told(&order, &SecretValues::new()), "/run/muster-shop-2.mounts+db");
+    let lent = |rest| format!("{folder}/{rest}");
+    let binds = json!([lent("1:/data:ro"), "/srv/ab:/more", lent("2:/srv/b"), lent("3:/srv/a")]);
+    assert_eq!(told.container["HostConfig"]["Binds"], binds);
+    assert_eq!(
+        json!(told.loan.unwrap().parts),
+        json!([["/srv/a", "/db"], ["/srv/b", "/in"], ["/srv/a", ""]])
+    );
+    let work = work(order.spec.driver.as_container().unwrap(), &order, &SecretValues::new(), Path::new("/m"));
+    assert_eq!(work.unwrap().clean_up.unwrap().argv, ["/m", "take-back-mounts", folder]);
+}

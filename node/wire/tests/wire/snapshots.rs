@@ -101,7 +101,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 5, known: 4 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 6, known: 5 })));
 }
 
 #[test]
@@ -111,8 +111,16 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         let Some(Record::Header(header)) = &records[0].record else { panic!("the header comes first") };
         header.version
     };
-    let versions = [0, features::EDGES, features::PROGRAMS, features::LOOKS, features::DRIVERS].map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4]);
+    let versions = [
+        0,
+        features::EDGES,
+        features::PROGRAMS,
+        features::LOOKS,
+        features::DRIVERS,
+        features::CONTAINER_MOUNTS,
+    ]
+    .map(version);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What is wrong with the mounts of a service.
 
+use std::path::Path;
+
 use super::{BIND, Device, GUARDED_TYPE, HOLDER, Mount, READ_ONLY, SYNC, TMPFS};
 use crate::spec::validate::{MAX_PATH_BYTES, SpecError, wrong};
 use crate::spec::{Enforcement, ServiceSpec, TaskSpec};
@@ -121,11 +123,10 @@ fn check_task(task: &TaskSpec, mounts: &[&Mount]) -> Result<(), SpecError> {
         let problem = format!("'{}' is what a task is called that holds one of its mounts", task.name);
         return Err(wrong("task.name", problem, "use another name"));
     }
-    if !task.mounts.is_empty() && task.driver.as_container().is_some() {
-        // Its engine would bind the empty directory of the host.
-        let at = format!("task.{}.mounts", task.name);
-        let remedy = "mount it on the host, and name it in requires_mount and volumes";
-        return Err(wrong(at, "a container does not see it", remedy));
+    let has_colon = |mount: &&Mount| mount.path.contains(':') && task.lends_mounts();
+    if let Some(mount) = task.mounts.iter().find(has_colon) {
+        let problem = format!("an engine takes the ':' in {} for the end of a path", mount.path);
+        return Err(wrong(format!("task.{}.mounts", task.name), problem, "mount it elsewhere"));
     }
     let is_inside = |path: &str| mounts.iter().any(|mount| mount.covers(path));
     match task.needs.iter().find(|need| is_inside(need.path())) {
@@ -135,5 +136,42 @@ fn check_task(task: &TaskSpec, mounts: &[&Mount]) -> Result<(), SpecError> {
             "remove it: no task starts before what it mounts is there",
         )),
         None => Ok(()),
+    }
+}
+
+/// Volumes that would have a container write to its host what is meant for a mount. Older versions took some of them, so this is
+/// no rule of `apply`.
+pub(in crate::spec) fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecError> {
+    for task in &spec.tasks {
+        for volume in task.driver.as_container().into_iter().flat_map(|container| &container.volumes) {
+            let mut mounts = spec.tasks.iter().flat_map(|task| &task.mounts);
+            if let Some((mount, remedy)) =
+                mounts.find_map(|mount| Some((mount, misses(task, volume, mount)?)))
+            {
+                let problem = format!(
+                    "'{volume}' leads to the host's own disk, not to what is mounted at {}",
+                    mount.path
+                );
+                return Err(wrong(format!("task.{}.container.volumes", task.name), problem, remedy));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The remedy, if a volume misses that mount.
+fn misses(task: &TaskSpec, volume: &str, mount: &Mount) -> Option<&'static str> {
+    let mut parts = volume.split(':');
+    let (source, target, path) = (parts.next()?, Path::new(parts.next()?), Path::new(&mount.path));
+    if task.mounts.iter().any(|own| own.covers(source)) {
+        None
+    } else if !task.mounts.contains(mount) {
+        mount.covers(source).then_some("give this task the same mounts")
+    } else if target == path {
+        Some("remove the volume: the container has the mount there")
+    } else {
+        let is_above = path.starts_with(source) && target != Path::new(source);
+        (is_above || Path::new(source).starts_with(path))
+            .then_some("begin the volume with the path of the mount")
     }
 }

@@ -74,7 +74,6 @@ fn what_can_not_be_mounted_is_named() {
         ("'noatime' }]", "'rw,ro' }]", "with 'ro' nobody looks whether another host has /dev/sdb1 mounted"),
         ("/dev/sdb1", "nas:/db", "may still send nas:/db what its ended tasks have written"),
         ("'ext4'", "'tmpfs'", "tmpfs is in memory"),
-        ("exec]\ncommand = ['/bin/b']", "container]\nimage = 'redis:7'", "a container does not see it"),
         ("'noatime' }]", "'sync' }]", "/srv/db is mounted in two ways"),
         ("path = '/srv/db'", "path = '/srv/d'", "/dev/sdb1 is mounted in two ways"),
         ("'prepare'", "'mount-1'", "is what a task is called that holds"),
@@ -125,4 +124,33 @@ fn what_lies_on_a_mount_before_is_not_looked_for_on_the_host() {
     assert_eq!(needs, [0, 1, 0, 0, 0, 0]);
     spec.tasks.remove(0);
     assert_eq!(spec.needs().count(), 1);
+}
+
+#[test]
+fn a_volume_on_a_mount_of_its_container_is_not_looked_for_on_the_host() {
+    let container = "container]\nimage = 'redis:7'\nvolumes = ['/srv/db/main:/data', '/srv/dbx:/more']";
+    let text = DATABASE.replace("exec]\ncommand = ['/bin/b']", container);
+    let spec = read(&text).unwrap();
+    assert_eq!(spec.features(), features::CONTAINER_MOUNTS);
+    assert_eq!(spec.tasks[1].all_needs(), [HostPath::Exists("/srv/dbx".to_owned())].into());
+    assert!(read(&text.replace("'/srv/db'", "'/srv/d:b'")).unwrap_err().contains("takes the ':'"));
+}
+
+#[test]
+fn a_volume_that_misses_a_mount_is_refused() {
+    // Task a does not name the mount, task b does.
+    for (task, volume, remedy) in [
+        ("a", "/srv/db/x:/data", Some("give this task the same mounts")),
+        ("a", "/srv:/data", None),
+        ("b", "data:/srv/db/", Some("remove the volume: the container has the mount there")),
+        ("b", "/srv:/data", Some("begin the volume with the path of the mount")),
+        ("b", "/srv//db:/data", Some("begin the volume with the path of the mount")),
+        ("b", "/srv:/srv", None),
+        ("b", "/srv/db/x:/srv/db", None),
+        ("b", "/etc/db.conf:/srv/db/db.conf", None),
+    ] {
+        let container = format!("container]\nimage = 'redis:7'\nvolumes = ['{volume}']");
+        let spec = read(&DATABASE.replace(&format!("exec]\ncommand = ['/bin/{task}']"), &container)).unwrap();
+        assert_eq!(futile::check(&spec).err().map(|error| error.remedy), remedy, "{task}: {volume}");
+    }
 }

@@ -1,0 +1,144 @@
+//! Mounts on their way into a container. Only their instance sees them, and an engine takes only what the host sees: so they are
+//! lent to the host, in a folder of root's, until the container has them (decision 35).
+//!
+//! The folders are removed again and not only unmounted. That takes along every copy which another mount namespace got meanwhile,
+//! and which would keep the device in use.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MntFlags, umount2};
+use nix::sched::{CloneFlags, setns};
+use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
+use rustix::io::Errno;
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use serde::{Deserialize, Serialize};
+
+/// What is lent for one container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loan {
+    /// Leads to the host's mount namespace, by way of the instance's first holder.
+    pub host: PathBuf,
+    /// Where the host has them, each by its number.
+    pub folder: PathBuf,
+    /// Each a mount point, and a directory on it.
+    pub parts: Vec<(String, String)>,
+}
+
+/// The parts, cut loose from where this process sees them.
+pub(super) struct Taken(Loan, Vec<OwnedFd>);
+
+/// The host has them until this is dropped.
+pub(super) struct Lent(PathBuf);
+
+impl Loan {
+    /// Adds a part; where an engine will find it.
+    pub fn add(&mut self, mount: &str, below: &str) -> String {
+        self.parts.push((mount.to_owned(), below.to_owned()));
+        format!("{}/{}", self.folder.display(), self.parts.len())
+    }
+
+    pub(super) fn take(self) -> io::Result<Taken> {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE
+            | OpenTreeFlags::OPEN_TREE_CLOEXEC
+            | OpenTreeFlags::AT_EMPTY_PATH
+            | OpenTreeFlags::AT_RECURSIVE;
+        let copy = |(mount, below): &(String, String)| {
+            let copied =
+                directory(Path::new(mount), below).and_then(|found| Ok(open_tree(found, "", flags)?));
+            copied.map_err(|error| io::Error::new(error.kind(), format!("{mount}{below}: {error}")))
+        };
+        let trees = self.parts.iter().map(copy).collect::<io::Result<_>>()?;
+        Ok(Taken(self, trees))
+    }
+}
+
+/// What is missing is made, as on a new disk. No link is followed on the mount: a container may have put it there, to get at the
+/// host's files when it is started next.
+fn directory(mount: &Path, below: &str) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let mut names = below.split('/').filter(|name| !name.is_empty());
+    let root = openat(CWD, mount, flags, Mode::empty())?;
+    names.try_fold(root, |above, name| match mkdirat(&above, name, Mode::from(0o755)) {
+        Ok(()) | Err(Errno::EXIST) => Ok(openat(above, name, flags | OFlags::NOFOLLOW, Mode::empty())?),
+        Err(errno) => Err(errno.into()),
+    })
+}
+
+impl Taken {
+    /// Needs the host's `/proc`, and a process with one thread. After an error it may be left among the host's mounts.
+    pub(super) fn lend(self) -> io::Result<Lent> {
+        let Self(Loan { host, folder, .. }, trees) = self;
+        let own = File::open("/proc/self/ns/mnt")?;
+        setns(File::open(host)?, CloneFlags::CLONE_NEWNS)?;
+        take_back(&folder)?;
+        DirBuilder::new().mode(0o700).create(&folder)?;
+        let lent = Lent(folder);
+        for (number, tree) in (1_u32..).zip(trees) {
+            let place = lent.0.join(number.to_string());
+            fs::create_dir(&place)?;
+            move_mount(tree, "", CWD, &place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        }
+        setns(own, CloneFlags::CLONE_NEWNS)?;
+        Ok(lent)
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        // A file keeps the place: for 'docker cp' Docker would make the folders anew, and copy into them. What fails here the
+        // task's clean-up tries again.
+        let _left = take_back(&self.0).and_then(|()| File::create_new(&self.0));
+    }
+}
+
+/// Takes away from the host whatever is lent in this folder. Nothing on those file systems is touched.
+///
+/// # Errors
+/// When something is left.
+pub fn take_back(folder: &Path) -> io::Result<()> {
+    let places = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return fs::remove_file(folder),
+        places => places?,
+    };
+    for place in places {
+        let place = place?.path();
+        // It may be mounted in other namespaces only.
+        let _not_here = umount2(&place, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+        fs::remove_dir(place)?;
+    }
+    fs::remove_dir(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_link_leads_out_of_a_mount() {
+        let mount = tempfile::tempdir().unwrap();
+        fs::create_dir_all(mount.path().join("db/main")).unwrap();
+        std::os::unix::fs::symlink("/", mount.path().join("link")).unwrap();
+        let is_found = |below| directory(mount.path(), below).is_ok();
+        assert_eq!(["", "/db/main/", "/new/one"].map(is_found), [true; 3]);
+        assert_eq!(["/link", "/link/etc"].map(is_found), [false; 2]);
+    }
+
+    #[test]
+    fn taking_back_removes_no_data() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("lent");
+        take_back(&folder).unwrap();
+        fs::create_dir_all(folder.join("1/data")).unwrap();
+        assert!(take_back(&folder).is_err());
+        fs::remove_dir(folder.join("1/data")).unwrap();
+        drop(Lent(folder.clone()));
+        assert!(fs::create_dir_all(folder.join("1")).is_err(), "no engine can make it anew");
+        take_back(&folder).unwrap();
+        assert!(!folder.exists());
+    }
+}

@@ -178,7 +178,9 @@ impl Reader {
         let past = past();
         let (query, tasks) = (&self.query, &mut self.tasks);
         if query.follow.is_none() {
-            tasks.retain(|(slot, _), _| past.is_told_of(slot.index));
+            tasks.retain(|(slot, task), _| {
+                past.is_told_of(slot.index) || query.after.contains_key(&(slot.index, task.clone()))
+            });
         }
         for ((slot, task), log) in tasks.iter_mut() {
             let path = log.path().to_owned();

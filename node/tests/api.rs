@@ -17,6 +17,8 @@ mod events;
 mod hostile;
 #[path = "api/levels.rs"]
 mod levels;
+#[path = "api/logs.rs"]
+mod logs;
 #[path = "api/members.rs"]
 mod members;
 #[path = "api/renewal.rs"]

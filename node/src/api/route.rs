@@ -111,7 +111,7 @@ impl Api {
                 Some(node) if node == self.handles.me => self.here().await,
                 Some(_) if caller.forwarded => return Err(self.not_leader().into()),
                 Some(node) => tokio::select! {
-                    tried = self.there(node, &call) => tried,
+                    tried = there(self.handles.me, node, &call, |gone| self.handles.peers.failed(gone)) => tried,
                     () = self.given_up(node, kind) => match kind {
                         Kind::Read { .. } => Try::Again,
                         // It may be applied already; only the caller knows whether its request can be repeated.
@@ -152,30 +152,6 @@ impl Api {
         }
     }
 
-    async fn there<A, F, Fut>(&self, node: NodeId, call: &F) -> Try<A>
-    where
-        F: Fn(NodeId) -> Fut,
-        Fut: Future<Output = Result<Response<A>, Status>>,
-    {
-        let mut status = match call(node).await {
-            Ok(response) => return Try::Done(Answer::There(response)),
-            Err(status) => status,
-        };
-        // The node that was asked knows the leader better.
-        if let Some(leader) = leader_of(&status).map(NodeId).filter(|l| *l != node && *l != self.handles.me) {
-            match call(leader).await {
-                Ok(response) => return Try::Done(Answer::There(response)),
-                Err(other) => status = other,
-            }
-        }
-        if !is_ours(&status) {
-            self.handles.peers.failed(node);
-        } else if !is_not_leader(&status) {
-            return Try::Failed(status);
-        }
-        Try::Again
-    }
-
     /// Waits until the answer of that node is not worth waiting for.
     async fn given_up(&self, node: NodeId, kind: Kind) {
         self.handles.leader_view.deposed(node).await;
@@ -214,6 +190,28 @@ impl Api {
             reachable: reachable.len(),
             voters: state.membership.voters().len(),
             from: self.handles.name.to_string(),
+        }
+    }
+}
+
+/// Asks a node, and whom that one names as the leader. `failed` is told who could not be reached.
+async fn there<A, F, Fut>(me: NodeId, mut node: NodeId, call: &F, failed: impl FnOnce(NodeId)) -> Try<A>
+where
+    F: Fn(NodeId) -> Fut,
+    Fut: Future<Output = Result<Response<A>, Status>>,
+{
+    let mut answer = call(node).await;
+    let named = answer.as_ref().err().and_then(leader_of).map(NodeId);
+    if let Some(leader) = named.filter(|leader| *leader != node && *leader != me) {
+        (node, answer) = (leader, call(leader).await);
+    }
+    match answer {
+        Ok(response) => Try::Done(Answer::There(response)),
+        Err(status) if is_not_leader(&status) => Try::Again,
+        Err(status) if is_ours(&status) => Try::Failed(status),
+        Err(_) => {
+            failed(node);
+            Try::Again
         }
     }
 }
@@ -260,5 +258,34 @@ mod tests {
         assert_eq!(margin(&state, |n| n.0 == 1), -1);
         state.membership = Membership::joint(MembershipId(2), ids(&[1]), ids(&[1, 2, 3]));
         assert_eq!(margin(&state, |_| true), 0);
+    }
+
+    #[tokio::test]
+    async fn a_call_goes_on_once_to_who_is_named_and_only_who_is_silent_has_failed() {
+        let names = |leader| Err(ApiError::NotLeader { me: String::new(), leader }.into());
+        let (refuses, is_gone) = (|| Err(ApiError::TooManyJoins.into()), || Err(Status::unavailable("")));
+        // What node 2 and anybody else answer; who is asked, what comes of it, and who has failed.
+        for (first, second, expected) in [
+            (Ok(()), is_gone(), (vec![2], "done", None)),
+            (refuses(), Ok(()), (vec![2], "failed", None)),
+            (is_gone(), Ok(()), (vec![2], "again", Some(2))),
+            (names(Some(1)), Ok(()), (vec![2], "again", None)),
+            (names(Some(2)), Ok(()), (vec![2], "again", None)),
+            (names(Some(3)), Ok(()), (vec![2, 3], "done", None)),
+            (names(Some(3)), names(Some(4)), (vec![2, 3], "again", None)),
+            (names(Some(3)), is_gone(), (vec![2, 3], "again", Some(3))),
+        ] {
+            let (asked, mut failed) = (std::cell::RefCell::new(Vec::new()), None);
+            let call = |NodeId(node)| {
+                asked.borrow_mut().push(node);
+                std::future::ready(if node == 2 { &first } else { &second }.clone().map(Response::new))
+            };
+            let outcome = match there(NodeId(1), NodeId(2), &call, |node| failed = Some(node.0)).await {
+                Try::Done(_) => "done",
+                Try::Failed(_) => "failed",
+                Try::Again => "again",
+            };
+            assert_eq!((asked.into_inner(), outcome, failed), expected);
+        }
     }
 }

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster::raft::Peer;
+use muster::security::principal::FORWARDED_KEY;
 use muster_core::command::Role;
 use muster_core::detector::SessionHealth;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::lease::voter::AgentHeard;
 use muster_proto::v1;
+use muster_tls::Subject;
 
 use crate::solo::{Solo, meta};
 
@@ -75,5 +77,21 @@ async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
     assert_eq!(meta(&raft(false).await.unwrap_err(), "muster-code"), "MU2001");
     assert_eq!(raft(true).await.unwrap().into_inner().leader, "");
     changing.abort();
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn a_call_is_passed_on_once() {
+    let solo = Solo::start_as(NodeId(2)).await;
+    let mut api =
+        v1::cluster_client::ClusterClient::new(solo.with(solo.credentials(Subject::Node(NodeId(1)), 1)));
+    for (is_passed_on, named) in [(true, "1"), (false, "")] {
+        let mut request = tonic::Request::new(v1::GetRaftRequest { stale: false });
+        if is_passed_on {
+            request.metadata_mut().insert(FORWARDED_KEY, "1".parse().unwrap());
+        }
+        let refused = api.get_raft(request).await.unwrap_err();
+        assert_eq!(meta(&refused, "muster-leader"), named, "{refused}");
+    }
     solo.stop().await;
 }

@@ -145,6 +145,11 @@ async fn listening() -> (TcpListener, String) {
 impl Solo {
     /// Starts it and makes the cluster.
     pub async fn start() -> Self {
+        Self::start_as(ME).await
+    }
+
+    /// The same with an API that takes itself for that node. Any other one passes calls on to the leader, and gets them itself.
+    pub async fn start_as(me: NodeId) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (listener, address) = listening().await;
         let (http_listener, http_address) = listening().await;
@@ -174,7 +179,7 @@ impl Solo {
             live: Some(live.clone()),
             rejections: rejections.clone(),
             recorder,
-            me: ME,
+            me,
             name: "n1".into(),
             data_dir: directory.path().to_owned(),
             published,
@@ -278,9 +283,14 @@ impl Solo {
 
     /// Opens a session for this node, which no guard keeps alive.
     pub async fn open_session(&self) -> SessionId {
+        self.open_session_of(ME).await
+    }
+
+    /// The same for any node.
+    pub async fn open_session_of(&self, node: NodeId) -> SessionId {
         let (key, inventory) = (SessionKey::default(), Vec::new());
         let (guard_boot, enforcement) = (BootId(1), Enforcement::Kernel);
-        let open = OpenSession { node: ME, guard_boot, key, inventory, enforcement };
+        let open = OpenSession { node, guard_boot, key, inventory, enforcement };
         SessionId(self.write(Command::OpenSession(open)).await)
     }
 

@@ -1,0 +1,126 @@
+//! Output of tasks: whose is told, from where on, and how a stream ends.
+
+use std::io::Write;
+use std::time::Duration;
+
+use muster_core::command::{Command, Role, StopCause, Stopped};
+use muster_core::id::{Generation, NodeId, ServiceName, SlotId};
+use muster_proto::v1::{self, LogLine, LogsRequest};
+use tonic::{Status, Streaming};
+
+use crate::solo::{Solo, exec_service, meta};
+
+/// Instance 0 of `web` has written "a" and, a second later, "b"; instance 1 has written "old". Nothing is placed.
+async fn written() -> Solo {
+    let solo = Solo::start().await;
+    let request = v1::ApplyRequest { services: vec![exec_service("web", &[])], ..Default::default() };
+    solo.cluster().apply(request).await.unwrap();
+    write(&solo, 0, "1970-01-01T00:00:01.000Z a\n1970-01-01T00:00:02.000Z b\n");
+    write(&solo, 1, "old\n");
+    solo
+}
+
+fn write(solo: &Solo, index: u64, text: &str) {
+    let folder = solo.data_dir().join(format!("logs/web/{index}"));
+    std::fs::create_dir_all(&folder).unwrap();
+    let mut file = std::fs::File::options().create(true).append(true).open(folder.join("main.log")).unwrap();
+    file.write_all(text.as_bytes()).unwrap();
+}
+
+fn of_web() -> LogsRequest {
+    LogsRequest { service: "web".into(), ..Default::default() }
+}
+
+async fn next(lines: &mut Streaming<LogLine>) -> Result<Option<LogLine>, Status> {
+    tokio::time::timeout(Duration::from_secs(10), lines.message()).await.expect("it goes on, or ends")
+}
+
+/// All lines, and behind them the code of the error with which they end.
+async fn told(solo: &Solo, request: LogsRequest) -> String {
+    let mut all = Vec::new();
+    let read = async {
+        let mut lines = solo.cluster().logs(request).await?.into_inner();
+        while let Some(line) = next(&mut lines).await? {
+            all.push(String::from_utf8_lossy(&line.line).into_owned());
+        }
+        Ok::<(), Status>(())
+    };
+    let error = read.await.err();
+    all.extend(error.map(|status| meta(&status, "muster-code")));
+    all.join(" ")
+}
+
+#[tokio::test]
+async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
+    let solo = written().await;
+    assert_eq!(told(&solo, of_web()).await, "a b old");
+    assert_eq!(told(&solo, LogsRequest { index: Some(1), ..of_web() }).await, "old");
+    assert_eq!(told(&solo, LogsRequest { local_only: true, ..of_web() }).await, "");
+    let session = solo.open_session().await;
+    let generation = Generation(solo.place("web", session).await);
+    for (request, expected) in [
+        (of_web(), "a b"),
+        (LogsRequest { all_hosts: true, ..of_web() }, "a b old"),
+        (LogsRequest { index: Some(0), ..of_web() }, "a b"),
+        (LogsRequest { index: Some(1), ..of_web() }, "MU1005"),
+        (LogsRequest { index: Some(1), all_hosts: true, ..of_web() }, "old"),
+        (LogsRequest { index: Some(1), local_only: true, ..of_web() }, ""),
+        (LogsRequest { task: "other".into(), ..of_web() }, ""),
+        (LogsRequest { tail: 1, ..of_web() }, "b"),
+        (LogsRequest { since_ms: 1500, ..of_web() }, "b"),
+        (LogsRequest { service: "none".into(), ..of_web() }, "MU1004"),
+        (LogsRequest { service: "none".into(), local_only: true, ..of_web() }, "MU1004"),
+    ] {
+        assert_eq!(told(&solo, request.clone()).await, expected, "{request:?}");
+    }
+    let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
+    let (node, session, why) = (NodeId(1), Some(session), StopCause::Failed { message: String::new() });
+    solo.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot: None, why })).await;
+    assert_eq!(told(&solo, of_web()).await, "a b", "its last words");
+    write(&solo, 0, &"1970-01-01T00:00:03.000Z c\n".repeat(150));
+    for (since_ms, count) in [(0, 100), (1, 152)] {
+        assert_eq!(told(&solo, LogsRequest { since_ms, ..of_web() }).await.split(' ').count(), count);
+    }
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn a_host_that_can_not_be_asked_is_named_after_what_the_others_have() {
+    let solo = written().await;
+    solo.place("web", solo.open_session().await).await;
+    solo.open_session_of(solo.node("n2", Role::Worker).await.0).await;
+    for index in [None, Some(0)] {
+        assert_eq!(told(&solo, LogsRequest { index, ..of_web() }).await, "a b", "nothing of it is there");
+    }
+    assert_eq!(told(&solo, LogsRequest { all_hosts: true, ..of_web() }).await, "a b old MU2011");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn who_follows_hears_all_until_the_service_is_gone_and_can_go_on_behind_a_line() {
+    let solo = written().await;
+    let request = LogsRequest { index: Some(0), follow: true, tail: 1, ..of_web() };
+    let mut lines = solo.cluster().logs(request).await.unwrap().into_inner();
+    let LogLine { node, instance, task, line, file, offset, time_ms } =
+        next(&mut lines).await.unwrap().unwrap();
+    assert_eq!((&*node, &*instance, &*line, time_ms), ("n1", "web/0", &b"b"[..], 2000));
+    write(&solo, 0, "c\n");
+    assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "c");
+    write(&solo, 0, "last");
+    solo.write(Command::RemoveService { service: ServiceName::new("web").unwrap() }).await;
+    assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "last");
+    assert_eq!(next(&mut lines).await.unwrap(), None);
+    let after = vec![v1::LogPosition { node, instance, task, file, offset }];
+    assert_eq!(told(&solo, LogsRequest { after, local_only: true, ..of_web() }).await, "c last");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn who_follows_is_told_when_the_agent_stops() {
+    let solo = written().await;
+    let request = LogsRequest { index: Some(1), follow: true, ..of_web() };
+    let mut lines = solo.cluster().logs(request).await.unwrap().into_inner();
+    assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "old");
+    solo.stop().await;
+    assert!(next(&mut lines).await.unwrap_err().message().contains("its agent stops"));
+}

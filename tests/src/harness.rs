@@ -10,11 +10,13 @@
 //! Only processes inside namespaces that this harness made are ever signalled; all of them end with the test, also
 //! with one that is killed (`machine`).
 
+pub mod address;
 pub mod api;
 pub mod binaries;
 pub mod client;
 pub mod cluster;
 pub mod control_group;
+pub mod crowd;
 pub mod disk;
 pub mod engines;
 pub mod error;
@@ -26,6 +28,7 @@ pub mod network;
 pub mod operator;
 pub mod processes;
 pub mod relay;
+pub mod stamping;
 pub mod stamps;
 pub mod sweep;
 pub mod tool;

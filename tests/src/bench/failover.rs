@@ -18,9 +18,12 @@ enum Fault {
 }
 
 /// Target of the median, in milliseconds.
-const MEDIAN_MS: f64 = 1100.0;
+pub const MEDIAN_MS: f64 = 1100.0;
 /// Target of the largest, in milliseconds.
-const MAX_MS: f64 = 1500.0;
+pub const MAX_MS: f64 = 1500.0;
+/// Whether the host leads, and what the case is called.
+pub const CRASHES: [(bool, &str); 2] =
+    [(false, "host crash, a follower"), (true, "host crash, the Raft leader")];
 
 /// Measures all four cases.
 ///
@@ -52,6 +55,21 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
             let row = Timing::untargeted("failover", &case).with(&gaps);
             report.timings.push(Timing { overlap_ms, ..row });
         }
+    }
+    Ok(())
+}
+
+/// Measures crashes with the profile `fastest`.
+///
+/// # Errors
+/// When a run fails.
+pub fn fastest(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
+    const TARGET_MS: f64 = 250.0;
+    let mut scene = Scene::with_profile("", "fastest")?;
+    for (leads, case) in CRASHES {
+        let row = Timing::new("fastest", case, TARGET_MS, TARGET_MS);
+        let crash = |scene: &mut Scene| Ok(once(scene, Fault::Crash, leads)?.between_stamps_ms);
+        report.timings.push(scene.repeat(runs, stop, row, crash)?);
     }
     Ok(())
 }

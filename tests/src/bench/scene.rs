@@ -30,7 +30,17 @@ impl Scene {
     /// # Errors
     /// When it does not come up.
     pub fn start(head: &str) -> Result<Self, HarnessError> {
-        let mut cluster = Cluster::start(HOSTS)?;
+        Self::with_profile(head, "lan")
+    }
+
+    /// The same with that timing.
+    ///
+    /// # Errors
+    /// When it does not come up.
+    pub fn with_profile(head: &str, profile: &str) -> Result<Self, HarnessError> {
+        let mut cluster = Cluster::prepare(HOSTS)?;
+        cluster.hosts()[0].reconfigure("[http]", &format!("[timing]\nprofile = {profile:?}\n\n[http]"))?;
+        cluster.form()?;
         let (muster, stamps) = (cluster.binaries().muster.clone(), cluster.stamps().directory().to_owned());
         cluster.api().apply(&stamps::service(&muster, &stamps, SERVICE, head))?;
         cluster.whole()?;
@@ -136,6 +146,6 @@ impl Scene {
 }
 
 /// Lines of each log that a failure shows.
-const LOG_LINES: usize = 20;
+pub const LOG_LINES: usize = 20;
 /// Between two runs.
 const REST: Duration = Duration::from_millis(200);

@@ -1,5 +1,5 @@
 //! Writes a second: each client sets a 256-byte value, waits for the acknowledgement, and goes on. Muster and etcd
-//! get the same hosts, network, disk and generator, one after the other, and the disk alone is measured before. etcd is
+//! get the same hosts, network, disk and generator, in turns, and the disk alone is measured before. etcd is
 //! measured with encrypted connections, as Muster's are, and without, as it comes.
 
 mod disk;
@@ -17,11 +17,13 @@ use super::report::{Rate, Report, Writes};
 use super::{Interrupt, say, scene};
 use crate::harness::{Cluster, HarnessError};
 use etcd::Wire;
-use load::{Door, Load};
-use target::{Annotate, Target};
+use load::{Door, Load, Turn};
+use target::Annotate;
 
 /// How many clients there are at a time.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
+/// How often each has its turn: the speed of a shared machine changes within a minute.
+const TURNS: usize = 4;
 /// Bytes of a value.
 const VALUE_BYTES: usize = 256;
 /// The service that is annotated; it never runs, as no node has that label.
@@ -34,23 +36,34 @@ const DISK_TIME: Duration = Duration::from_secs(3);
 /// # Errors
 /// When a cluster does not come up.
 pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
-    let muster = measure_muster(stop, report)?;
-    let (mut etcd, mut etcd_plain) = (None, None);
+    let mut contenders = vec![muster(report)?];
     if etcd::is_installed() {
-        etcd = Some(measure_etcd(stop, Wire::Encrypted)?);
-        etcd_plain = Some(measure_etcd(stop, Wire::Plain)?);
+        contenders.extend([etcd(Wire::Encrypted)?, etcd(Wire::Plain)?]);
     } else {
         say("  etcd is not installed (Debian: etcd-server); no comparison");
     }
-    let at =
-        |rates: &Option<Vec<Rate>>, level: usize| rates.as_ref().and_then(|rates| rates.get(level).copied());
-    report.writes.extend(CLIENTS.into_iter().zip(muster).enumerate().map(|(level, (clients, muster))| {
-        Writes { clients, muster, etcd: at(&etcd, level), etcd_plain: at(&etcd_plain, level) }
-    }));
+    for clients in CLIENTS {
+        let mut turns: Vec<Vec<Turn>> = contenders.iter().map(|_| Vec::new()).collect();
+        for _ in 0..TURNS {
+            for (contender, turns) in contenders.iter().zip(&mut turns) {
+                stop.check()?;
+                turns.push(contender(clients)?);
+            }
+        }
+        let rates: Vec<Rate> = turns.iter().map(|turns| load::rate(turns)).collect();
+        let each: Vec<String> =
+            rates.iter().map(|rate| format!("{:.0} ({} failed)", rate.per_s, rate.failed)).collect();
+        say(&format!("  {clients} clients, writes/s: {}", each.join(", ")));
+        let (etcd, etcd_plain) = (rates.get(1).copied(), rates.get(2).copied());
+        report.writes.push(Writes { clients, muster: rates[0], etcd, etcd_plain });
+    }
     Ok(())
 }
 
-fn measure_muster(stop: &Interrupt, report: &mut Report) -> Result<Vec<Rate>, HarnessError> {
+/// Lets so many clients write for one turn. Its servers live as long as it does.
+type Contender = Box<dyn Fn(usize) -> Result<Turn, HarnessError>>;
+
+fn muster(report: &mut Report) -> Result<Contender, HarnessError> {
     let cluster = Cluster::start(scene::HOSTS)?;
     real_disk(&cluster.dir())?;
     let syncs_per_s = disk::syncs_per_s(&cluster.dir(), VALUE_BYTES, DISK_TIME)?;
@@ -60,44 +73,25 @@ fn measure_muster(stop: &Interrupt, report: &mut Report) -> Result<Vec<Rate>, Ha
         "[[service]]\nname = {SERVICE:?}\n[service.placement]\nrequire = [\"bench == never\"]\n\
          [[service.task]]\nname = \"sleep\"\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"infinity\"]\n"
     ))?;
-    let leader = cluster.api().leader()?;
-    let leader = cluster.hosts().iter().find(|host| host.name() == leader);
-    let leader = leader.ok_or_else(|| HarnessError::broken("an unknown host leads"))?.endpoint();
     let load = Load::new(&cluster.network().switch(), Door::Operator(cluster.operator().clone()))?;
-    levels("Muster", &load, &leader, stop, Annotate::new)
+    Ok(Box::new(move |clients| {
+        let leader = cluster.api().leader()?;
+        let leader = cluster.hosts().iter().find(|host| host.name() == leader);
+        let leader = leader.ok_or_else(|| HarnessError::broken("an unknown host leads"))?.endpoint();
+        load.drive(&leader, clients, Annotate::new)
+    }))
 }
 
-fn measure_etcd(stop: &Interrupt, wire: Wire) -> Result<Vec<Rate>, HarnessError> {
+fn etcd(wire: Wire) -> Result<Contender, HarnessError> {
     // Only the hosts and their network: no agent is started.
     let cluster = Cluster::prepare(scene::HOSTS)?;
-    let (name, door) = match wire {
-        Wire::Encrypted => ("etcd with TLS", Door::Encrypted),
-        Wire::Plain => ("etcd", Door::Plain),
-    };
+    let door = if wire == Wire::Encrypted { Door::Encrypted } else { Door::Plain };
     let load = Load::new(&cluster.network().switch(), door)?;
-    let etcd = etcd::Etcd::start(&cluster, wire)?;
-    let leader = etcd.leader(&load)?;
-    levels(name, &load, &leader, stop, etcd::Put::new)
-}
-
-fn levels<T: Target>(
-    name: &str,
-    load: &Load,
-    leader: &str,
-    stop: &Interrupt,
-    target: impl Fn(tonic::transport::Channel) -> T,
-) -> Result<Vec<Rate>, HarnessError> {
-    let mut rates = Vec::new();
-    for clients in CLIENTS {
-        stop.check()?;
-        let rate = load.drive(leader, clients, &target)?;
-        say(&format!(
-            "  {name}, {clients} clients: {:.0} writes/s, p50 {:.1} ms, p99 {:.1} ms, {} failed",
-            rate.per_s, rate.p50_ms, rate.p99_ms, rate.failed
-        ));
-        rates.push(rate);
-    }
-    Ok(rates)
+    let servers = (etcd::Etcd::start(&cluster, wire)?, cluster);
+    Ok(Box::new(move |clients| {
+        let (etcd, _hosts) = &servers;
+        load.drive(&etcd.leader(&load)?, clients, etcd::Put::new)
+    }))
 }
 
 /// A file system in memory would measure nothing.

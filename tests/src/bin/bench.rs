@@ -5,10 +5,16 @@ use std::process::ExitCode;
 use muster_tests::bench::{Figure, Interrupt, Report, say};
 use muster_tests::harness::{HarnessError, binaries};
 
-const USAGE: &str = "usage: bench [failover|moves|restarts|writes|idle|scale|all]… [--runs 20] [--json FILE] [--markdown]\n\
+const USAGE: &str = "usage: bench [FIGURE]… [--runs 20] [--json FILE] [--markdown]\n\
+                     figures: failover fastest moves restarts writes idle scale heartbeats busy drivers all\n\
+                     one of the drivers: exec unit ocf vip podman docker\n\
                      it needs root for network namespaces, and the binaries: cargo build --profile dist -p muster -p musterctl";
 /// How often each event is repeated unless told otherwise.
 const RUNS: usize = 20;
+
+/// The agent's: what `scale` measures runs there.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// What was asked for.
 struct Options {
@@ -75,6 +81,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     while let Some(word) = words.next() {
         match word.as_str() {
             "all" => options.figures.extend(Figure::ALL),
+            "drivers" => {
+                options.figures.extend(Figure::ALL.iter().filter(|f| matches!(f, Figure::Driver(_))))
+            }
             "--markdown" => options.markdown = true,
             "--json" => options.json = Some(words.next().ok_or("--json needs a file")?),
             "--runs" => {

@@ -1,6 +1,5 @@
 //! A small client of the operator's API that stands in the switch's namespace.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::v1;
@@ -33,18 +32,8 @@ impl Api {
     /// # Errors
     /// When its runtime can't be started.
     pub fn new(namespace: &str, operator: Operator) -> Result<Self, HarnessError> {
-        let namespace: Arc<str> = namespace.into();
         // All sockets are opened by this runtime's only worker, so they belong to the namespace.
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .on_thread_start(move || {
-                if let Err(error) = network::enter(&namespace) {
-                    eprintln!("{error}");
-                }
-            })
-            .build()
-            .map_err(HarnessError::io("starting a runtime"))?;
+        let runtime = network::runtime(namespace, 1)?;
         Ok(Self { runtime, operator, agents: Vec::new() })
     }
 

@@ -81,7 +81,8 @@ fn is_late(error: &std::io::Error) -> bool {
 pub fn get(server: &str, path: &str) -> std::io::Result<String> {
     let mut stream = connect(server.parse().map_err(std::io::Error::other)?)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    let answer = ask(&mut stream, request.as_bytes())?;
+    let mut answer = ask(&mut stream, request.as_bytes())?;
+    stream.read_to_end(&mut answer)?;
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
@@ -95,7 +96,13 @@ pub struct Repeated {
 impl Repeated {
     /// Starts repeating.
     #[must_use]
-    pub fn start(namespace: &str, mut step: impl FnMut() + Send + 'static) -> Self {
+    pub fn start(namespace: &str, step: impl FnMut() + Send + 'static) -> Self {
+        Self::with_pause(namespace, PERIOD, step)
+    }
+
+    /// The same with another pause after each step.
+    #[must_use]
+    pub fn with_pause(namespace: &str, pause: Duration, mut step: impl FnMut() + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, namespace) = (Arc::clone(&stop), namespace.to_owned());
         let thread = std::thread::spawn(move || {
@@ -105,7 +112,7 @@ impl Repeated {
             }
             while !stopped.load(Ordering::Relaxed) {
                 step();
-                wait::pass(PERIOD);
+                wait::pass(pause);
             }
         });
         Self { stop, thread: Some(thread) }

@@ -4,12 +4,16 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use nix::unistd::Pid;
+
 use super::machine::Started;
 use super::sweep::{self, NAMESPACE_PREFIX};
-use super::{HarnessError, Host, tool, wait};
+use super::{HarnessError, Host, processes, tool, wait};
 
 /// The image that hosts get. It has busybox, and finds the programs of the machine below `/usr` once that is mounted.
 pub const IMAGE: &str = "localhost/muster-test:1";
+/// Where engines take a registry without TLS: on their own host.
+pub const REGISTRY: &str = "127.0.0.1:5000";
 /// An engine that begins makes its network and its folders first.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const APPLETS: &str = "sh ls cat sleep echo ps id kill true test env httpd wget";
@@ -100,13 +104,18 @@ impl Installed {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let image = image(&dir)?;
         let dir = dir.display().to_string();
-        // What is there of the machine's own /run is nobody's business: only these engines are found.
-        let memory = "mountpoint -q /run || mount -t tmpfs none /run; mkdir -p /run/podman";
+        // What is there of the machine's own /run is nobody's business: only these engines are found. It is
+        // shared, as under systemd.
+        let memory = "mountpoint -q /run || mount --make-shared -t tmpfs none /run; mkdir -p /run/podman";
         host.machine().run(Path::new("sh"), &["-c", memory])?.success()?;
         host.machine().run(Path::new("sh"), &["-c", CONTROL_GROUPS, "sh", &group()])?.success()?;
         let start = match brand {
             Brand::Podman => {
                 host.write("containers.conf", PODMAN_CONF)?;
+                let registries = host.write(
+                    "registries.conf",
+                    &format!("[[registry]]\nlocation = {REGISTRY:?}\ninsecure = true\n"),
+                )?;
                 let podman = format!(
                     "podman --root {dir}/root --runroot /run/podman/containers --tmpdir /run/podman/tmp \
                      --network-config-dir {dir}/networks --storage-driver overlay"
@@ -114,7 +123,8 @@ impl Installed {
                 let import = format!("{podman} image exists {IMAGE} || {podman} import {image} {IMAGE}");
                 let import = if has_image { import } else { "true".to_owned() };
                 format!(
-                    "export CONTAINERS_CONF={}; {import}; exec {podman} system service --time 0 unix://{}",
+                    "export CONTAINERS_CONF={} CONTAINERS_REGISTRIES_CONF={registries:?}; {import}; \
+                     exec {podman} system service --time 0 unix://{}",
                     host.dir().join("containers.conf").display(),
                     brand.socket()
                 )
@@ -157,6 +167,19 @@ impl Installed {
     pub fn kill(&mut self) -> Result<(), HarnessError> {
         self.engine.kill()
     }
+}
+
+/// The processes of a host's engines, with those that they have for each container.
+///
+/// # Errors
+/// When there is none.
+pub fn processes(host: &Host) -> Result<Vec<Pid>, HarnessError> {
+    let mut all = processes::inside(host.namespace())?;
+    all.retain(|pid| {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        ["podman", "conmon", "dockerd", "containerd"].iter().any(|known| name.starts_with(known))
+    });
+    if all.is_empty() { Err(HarnessError::broken("no engine runs")) } else { Ok(all) }
 }
 
 /// The control group of everything that the engines of this process run.

@@ -163,3 +163,18 @@ pub fn enter(namespace: &str) -> Result<(), HarnessError> {
     let file = File::open(&path).map_err(HarnessError::io(path.clone()))?;
     setns(file, CloneFlags::CLONE_NEWNET).map_err(HarnessError::errno(format!("entering {path}")))
 }
+
+/// A runtime whose threads stand in a namespace.
+///
+/// # Errors
+/// When the system refuses.
+pub fn runtime(namespace: &str, threads: usize) -> Result<tokio::runtime::Runtime, HarnessError> {
+    let namespace = namespace.to_owned();
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        // Outside of it, the hosts' addresses would be somebody else's.
+        .on_thread_start(move || enter(&namespace).expect("the namespace is there"))
+        .build()
+        .map_err(HarnessError::io("starting a runtime"))
+}

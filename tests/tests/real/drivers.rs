@@ -11,6 +11,8 @@ mod groups;
 mod mounts;
 #[path = "drivers/ocf.rs"]
 mod ocf;
+#[path = "drivers/registry.rs"]
+mod registry;
 #[path = "drivers/unit.rs"]
 mod unit;
 #[path = "drivers/vip.rs"]
@@ -42,6 +44,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::unit_that_is_missing", unit::is_missing),
         stage.needing(&["/usr/bin/python3"]).shared("drivers::unit_that_is_slow", unit::is_slow),
         stage.needing(&unit::PROGRAMS).shared("drivers::units_of_debian", unit::of_debian),
+        stage.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
         stage.shared("drivers::container_podman", |cluster| container::lives(cluster, Brand::Podman)),
         stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
         stage.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
@@ -51,7 +54,22 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
         stage.shared("drivers::groups", groups::hold_together),
         stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
-        stage.shared("drivers::mounts_go_along", mounts::go_along),
+        stage.shared("drivers::mounts_go_along", |cluster| mounts::go_along(cluster, None)),
+        stage.shared("drivers::mounts_of_podman", |c| {
+            container::with(Brand::Podman, c, |c, brand| mounts::go_along(c, Some(brand)))
+        }),
+        stage.shared("drivers::mounts_of_docker", |c| {
+            container::with(Brand::Docker, c, |c, brand| mounts::go_along(c, Some(brand)))
+        }),
+        stage.shared("drivers::mounts_are_taken_back", |c| {
+            container::with(Brand::Podman, c, mounts::are_taken_back)
+        }),
+        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_podman", |c| {
+            container::with(Brand::Podman, c, registry::is_asked_beforehand)
+        }),
+        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_docker", |c| {
+            container::with(Brand::Docker, c, registry::is_asked_beforehand)
+        }),
         stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
         stage.shared("drivers::vip_of_somebody_else", vip::is_taken),

@@ -15,9 +15,9 @@ use crate::harness::wait::{Moment, millis};
 use crate::harness::{HarnessError, Operator, network};
 
 /// Before anything is counted: connections are made and caches filled.
-const WARM_UP: Duration = Duration::from_secs(2);
-/// How long is counted.
-const MEASURE: Duration = Duration::from_secs(6);
+const WARM_UP: Duration = Duration::from_millis(500);
+/// How long is counted in each turn.
+const MEASURE: Duration = Duration::from_millis(1500);
 /// Clients share connections beyond this.
 const MAX_CONNECTIONS: usize = 16;
 /// Threads of the generator. The machine's processors are shared with the servers.
@@ -41,6 +41,12 @@ pub(super) enum Door {
     Plain,
 }
 
+/// What was counted in one turn.
+pub(super) struct Turn {
+    latencies: Vec<Duration>,
+    failed: u64,
+}
+
 /// When calls are counted.
 #[derive(Clone, Copy)]
 struct Window {
@@ -50,18 +56,7 @@ struct Window {
 
 impl Load {
     pub(super) fn new(namespace: &str, door: Door) -> Result<Self, HarnessError> {
-        let namespace: Arc<str> = namespace.into();
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .enable_all()
-            .on_thread_start(move || {
-                if let Err(error) = network::enter(&namespace) {
-                    eprintln!("{error}");
-                }
-            })
-            .build()
-            .map_err(HarnessError::io("starting a runtime"))?;
-        Ok(Self { runtime, door })
+        Ok(Self { runtime: network::runtime(namespace, THREADS)?, door })
     }
 
     /// A connection that is made at its first use.
@@ -92,7 +87,7 @@ impl Load {
         endpoint: &str,
         clients: usize,
         target: impl Fn(Channel) -> T,
-    ) -> Result<Rate, HarnessError> {
+    ) -> Result<Turn, HarnessError> {
         let connections = clients.min(MAX_CONNECTIONS);
         let channels: Vec<Channel> =
             (0..connections).map(|_| self.connect(endpoint)).collect::<Result<_, _>>()?;
@@ -106,7 +101,7 @@ impl Load {
         let each: Vec<_> = each.collect();
         let latencies = self.run(futures::future::try_join_all(each))?;
         let latencies = latencies.map_err(|e| HarnessError::broken(format!("a client failed: {e}")))?;
-        Ok(rate(&latencies.concat(), failed.load(Ordering::Relaxed)))
+        Ok(Turn { latencies: latencies.concat(), failed: failed.load(Ordering::Relaxed) })
     }
 }
 
@@ -141,13 +136,13 @@ async fn write_until_the_end<T: Target>(
 }
 
 #[allow(clippy::cast_precision_loss, reason = "far fewer than 2^52 calls")]
-fn rate(latencies: &[Duration], failed: u64) -> Rate {
-    let samples: Samples = latencies.iter().copied().map(millis).collect();
+pub(super) fn rate(turns: &[Turn]) -> Rate {
+    let samples: Samples = turns.iter().flat_map(|turn| &turn.latencies).copied().map(millis).collect();
     Rate {
-        per_s: samples.count() as f64 / MEASURE.as_secs_f64(),
+        per_s: samples.count() as f64 / MEASURE.as_secs_f64() / turns.len() as f64,
         p50_ms: samples.median(),
         p99_ms: samples.quantile(0.99),
-        failed,
+        failed: turns.iter().map(|turn| turn.failed).sum(),
     }
 }
 
@@ -157,8 +152,8 @@ mod tests {
 
     #[test]
     fn the_rate_counts_calls_of_the_window() {
-        let calls = vec![Duration::from_millis(2); 600];
-        let rate = rate(&calls, 3);
+        let rate =
+            rate(&[1, 2].map(|failed| Turn { latencies: vec![Duration::from_millis(2); 150], failed }));
         assert!((rate.per_s - 100.0).abs() < 1e-9 && (rate.p99_ms - 2.0).abs() < 1e-9);
         assert_eq!(rate.failed, 3);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster::demo_service::Run;
 use muster_tests::harness::engines::{self, Brand, IMAGE, Installed};
 use muster_tests::harness::wait::{Moment, millis};
-use muster_tests::harness::{Cluster, HarnessError, Host, binaries, processes, wait};
+use muster_tests::harness::{Cluster, HarnessError, Host, binaries, processes, stamping, wait};
 use nix::sys::signal::Signal;
 
 use super::{Actor, Sign, exec, play};
@@ -20,8 +20,6 @@ const LIMITS: [(&str, &str, &str, u64); 2] = [
     ("memory", "memory_max = \"64M\"\n", "Memory", 64 << 20),
     ("cpu", "cpu_max = \"50%\"\n", "NanoCpus", 500_000_000),
 ];
-/// The processes of an engine begin so.
-const ENGINE_NAMES: [&str; 4] = ["podman", "conmon", "dockerd", "containerd"];
 /// The lease of these clusters. What hangs on it is dead before its end.
 const LEASE: Duration = Duration::from_secs(1);
 
@@ -61,7 +59,7 @@ impl Actor for Container {
     }
 
     fn keys(&self, cluster: &Cluster) -> String {
-        stamping(self.brand, cluster)
+        stamping::container(self.brand, cluster)
     }
 
     fn program(&self) -> &'static str {
@@ -86,21 +84,7 @@ impl Actor for Container {
     }
 }
 
-/// The table of a container that stamps, on the network of its host, where it is seen.
-fn stamping(brand: Brand, cluster: &Cluster) -> String {
-    let (muster, dir) = (&cluster.binaries().muster, cluster.dir());
-    let dir = dir.display();
-    let programs = muster.parent().unwrap_or(muster).display();
-    let script =
-        format!("echo begins; exec {} stamp {}", muster.display(), cluster.stamps().directory().display());
-    format!(
-        "image = {IMAGE:?}\nengine = {:?}\npull = \"never\"\nnetwork = \"host\"\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n\
-         volumes = [\"/usr:/usr:ro\", \"{programs}:{programs}:ro\", \"{dir}:{dir}\"]\n",
-        brand.name()
-    )
-}
-
-fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> Played) -> Played {
+pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> Played) -> Played {
     if let Some(obstacle) = brand.obstacle() {
         return binaries::skip(&obstacle).map_err(HarnessError::broken);
     }
@@ -126,21 +110,14 @@ pub fn ends_in_time(cluster: &mut Cluster, brand: Brand) -> Played {
 
 fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     const SERVICE: &str = "frozen";
-    let table = stamping(brand, cluster);
+    let table = stamping::container(brand, cluster);
     cluster.api().apply(&format!(
         "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"main\"\n[service.task.container]\n{table}"
     ))?;
     let old = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
     let host = cluster.host(&old.node)?;
     let guard = host.guard_pid().ok_or_else(|| HarnessError::broken("there is no guard"))?;
-    let is_engine = |pid: &nix::unistd::Pid| {
-        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        ENGINE_NAMES.iter().any(|known| name.starts_with(known))
-    };
-    let mut frozen: Vec<_> = processes::inside(host.namespace())?.into_iter().filter(is_engine).collect();
-    if frozen.is_empty() {
-        return Err(HarnessError::broken("no engine runs"));
-    }
+    let mut frozen = engines::processes(host)?;
     frozen.push(guard);
     frozen.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
     let fault = Moment::now();
@@ -241,7 +218,7 @@ pub fn engine_hangs(cluster: &mut Cluster, brand: Brand) -> Played {
 
 fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
     const SERVICE: &str = "hanging";
-    let table = stamping(brand, cluster);
+    let table = stamping::container(brand, cluster);
     let file = |node: &str| {
         format!(
             "[[service]]\nname = {SERVICE:?}\nstop_timeout = \"1s\"\n[service.placement]\nrequire = [\"zone == {node}\"]\n\

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_tests::harness::Cluster;
+use muster_tests::harness::{Cluster, stamping};
 
 use super::{Actor, Sign};
 use crate::stage::Played;
@@ -18,9 +18,7 @@ impl Actor for Process {
     }
 
     fn keys(&self, cluster: &Cluster) -> String {
-        let (muster, stamps) = (&cluster.binaries().muster, cluster.stamps().directory());
-        let script = format!("echo begins; exec {} stamp {}", muster.display(), stamps.display());
-        format!("command = [\"/bin/sh\", \"-c\", {script:?}]\n")
+        stamping::exec(cluster)
     }
 
     fn program(&self) -> &'static str {

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_tests::harness::{Cluster, HarnessError, Host, tool};
+use muster_tests::harness::engines::{self, Brand};
+use muster_tests::harness::{Cluster, HarnessError, Host, processes, stamping, tool, wait};
+use nix::sys::signal::Signal;
 
 use super::groups::end;
 use crate::expect::comes_to_say;
@@ -83,46 +85,35 @@ fn directory(cluster: &Cluster, name: &str) -> Result<String, HarnessError> {
 /// Its data is where the service is, for all of its tasks and for nobody else. When it is moved all is
 /// written, even if its tasks have used up the time; when its host is cut off nothing more is. Whoever kills
 /// what holds it has all of it started anew.
-pub fn go_along(cluster: &mut Cluster) -> Played {
-    const SERVICE: &str = "files";
-    let (disks, device) = share(cluster, &Disk::format(cluster, "files.img", &[])?)?;
+pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
+    let service = &format!("files-{}", engine.map_or("exec", Brand::name));
+    let (disks, device) = share(cluster, &Disk::format(cluster, &format!("{service}.img"), &[])?)?;
     let all_written = || disks.iter().map(Disk::written).sum::<Result<u64, HarnessError>>();
     let path = directory(cluster, "files")?;
-    let mounts = format!("mounts = [{{ device = {device:?}, path = {path:?}, type = \"ext4\" }}]\n");
-    let (muster, stamps) = (cluster.binaries().muster.display(), cluster.stamps().directory().display());
-    // What a program has told to be written is there after a cut-off; the rest is not.
-    let script = format!(
-        "cd {path} && echo >> starts && sync starts && echo start $(wc -l < starts) && rm -f big && \
-         head -c {UNWRITTEN} /dev/zero > big && exec {muster} stamp {stamps}"
-    );
-    cluster.api().apply(&format!(
-        "[[service]]\nname = {SERVICE:?}\nenforcement = \"user\"\nfenced_by_operator = true\nstop_timeout = \"1s\"\n\
-         [[service.task]]\nname = \"reader\"\n{mounts}[service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", \
-         \"trap '' TERM; cd {path} && exec sleep 1000\"]\n\
-         [[service.task]]\nname = \"writer\"\n{mounts}[service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n"
-    ))?;
+    cluster.api().apply(&users_of(cluster, service, (&device, &path), engine))?;
     let starts = |cluster: &Cluster, count: u32| {
         let said = format!("start {count}");
         comes_to_say(START_TIMEOUT, &[&said], || {
-            cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
+            cluster.musterctl(&["service", "logs", service, "--all-hosts"])
         })
     };
-    let first = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let first = cluster.stamps().running(service, START_TIMEOUT)?;
     starts(cluster, 1)?;
     if Path::new(&path).join("starts").exists() {
         return Err(HarnessError::broken("the host sees what is mounted for the service"));
     }
+    lent_on(cluster, 0)?;
     let before = all_written()?;
     let to = cluster.others(&[&first.node]).swap_remove(0);
-    cluster.api().move_service(SERVICE, &to, false)?;
-    let (second, _gap) = cluster.stamps().next_run(SERVICE, &first, START_TIMEOUT)?;
+    cluster.api().move_service(service, &to, false)?;
+    let (second, _gap) = cluster.stamps().next_run(service, &first, START_TIMEOUT)?;
     starts(cluster, 2)?;
     let moved = all_written()?;
     if moved - before < UNWRITTEN {
         return Err(HarnessError::broken("an orderly stop did not write what there was"));
     }
     cluster.network().cut(&second.node)?;
-    let third = cluster.stamps().next_run(SERVICE, &second, START_TIMEOUT);
+    let third = cluster.stamps().next_run(service, &second, START_TIMEOUT);
     let after = all_written();
     cluster.network().heal(&second.node)?;
     let ((third, _gap), written) = (third?, after?.saturating_sub(moved));
@@ -132,23 +123,95 @@ pub fn go_along(cluster: &mut Cluster) -> Played {
         return Err(HarnessError::broken(format!("{written} bytes were written after the lease")));
     }
     cluster.whole()?;
-    end(cluster, SERVICE, &third.node, "hold-mount")?;
-    let (fourth, _gap) = cluster.stamps().next_run(SERVICE, &third, START_TIMEOUT)?;
+    end(cluster, service, &third.node, "hold-mount")?;
+    let (fourth, _gap) = cluster.stamps().next_run(service, &third, START_TIMEOUT)?;
     starts(cluster, 4)?;
     let before = all_written()?;
     cluster.host(&fourth.node)?.kill_guard()?;
-    cluster.stamps().next_run(SERVICE, &fourth, START_TIMEOUT)?;
+    cluster.stamps().next_run(service, &fourth, START_TIMEOUT)?;
     starts(cluster, 5)?;
     let written = all_written()?.saturating_sub(before);
     println!("    guard killed: {} MiB written of {}", written / MIB, UNWRITTEN / MIB);
     if written > UNWRITTEN / 2 {
         return Err(HarnessError::broken(format!("{written} bytes were written after the guard's end")));
     }
-    cluster.stamps().never_two(SERVICE)?;
+    cluster.stamps().never_two(service)?;
     cluster.whole()?;
-    cluster.api().remove_service(SERVICE)?;
+    cluster.api().remove_service(service)?;
     let umount = |host: &Host| host.machine().run(Path::new("umount"), &[&device])?.success().map(drop);
     cluster.hosts().iter().try_for_each(umount)
+}
+
+/// A service of two tasks on one file system. The second, which may be a container, counts its starts there.
+fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engine: Option<Brand>) -> String {
+    let mounts = format!("mounts = [{{ device = {device:?}, path = {path:?}, type = \"ext4\" }}]\n");
+    let (table, folder) = match engine {
+        None => ("exec]\n".to_owned(), path.to_owned()),
+        Some(brand) => {
+            let volumes = format!("volumes = [\"{path}/new:/data\", ");
+            (
+                format!(
+                    "container]\n{}",
+                    stamping::surroundings(brand, cluster).replace("volumes = [", &volumes)
+                ),
+                "/data".to_owned(),
+            )
+        }
+    };
+    // What a program has told to be written is there after a cut-off; the rest is not.
+    let writer = stamping::shell(&format!(
+        "cd {path} && echo >> starts && /usr/bin/sync starts && echo start $(wc -l < starts) && cd {folder} && rm -f big && \
+         head -c {UNWRITTEN} /dev/zero > big && {}",
+        stamping::command(cluster)
+    ));
+    let reader = stamping::shell(&format!("trap '' TERM; cd {path} && exec sleep 1000"));
+    format!(
+        "[[service]]\nname = {service:?}\nenforcement = \"user\"\nfenced_by_operator = true\nstop_timeout = \"1s\"\n\
+         [[service.task]]\nname = \"reader\"\n{mounts}[service.task.exec]\n{reader}\
+         [[service.task]]\nname = \"writer\"\n{mounts}[service.task.{table}{writer}"
+    )
+}
+
+/// Waits until so many hosts have something in their own mounts that is lent for a container.
+fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
+    wait::until(START_TIMEOUT, &format!("{hosts} hosts to see what is lent"), || {
+        let sees = |host: &&Host| {
+            let found = host.machine().run(Path::new("grep"), &["-F", ".mounts+", "/proc/self/mounts"]);
+            found.is_ok_and(|found| found.status == 0)
+        };
+        let count = cluster.hosts().iter().filter(sees).count();
+        if count == hosts { Ok(()) } else { Err(format!("{count} do")) }
+    })
+}
+
+/// A container's task is killed while its engine hangs, and the host has its mount.
+pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
+    const SERVICE: &str = "lent";
+    let (path, table) = (directory(cluster, SERVICE)?, stamping::container(brand, cluster));
+    cluster.api().apply(&format!(
+        "[[service]]\nname = {SERVICE:?}\nstop_timeout = \"1s\"\n[[service.task]]\nname = \"main\"\n\
+         mounts = [{{ path = {path:?}, type = \"tmpfs\" }}]\n[service.task.container]\n{table}"
+    ))?;
+    let old = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    lent_on(cluster, 0)?;
+    let to = cluster.others(&[&old.node]).swap_remove(0);
+    let engine = engines::processes(cluster.host(&to)?)?;
+    // Until it has found the image.
+    let could_move = || cluster.musterctl(&["--output", "json", "service", "explain", SERVICE]);
+    wait::unless_wrong(START_TIMEOUT, "all hosts to have the image", || {
+        Ok(Some(could_move()?.text()).filter(|text| text.contains(engines::IMAGE)).map_or(Ok(()), Err))
+    })?;
+    engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
+    cluster.api().move_service(SERVICE, &to, false)?;
+    lent_on(cluster, 1)?;
+    cluster.network().cut(&to)?;
+    cluster.stamps().next_run(SERVICE, &old, START_TIMEOUT)?;
+    lent_on(cluster, 0)?;
+    engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
+    cluster.network().heal(&to)?;
+    cluster.whole()?;
+    cluster.stamps().never_two(SERVICE)?;
+    cluster.api().remove_service(SERVICE)
 }
 
 /// Whatever keeps a file system from being mounted is named.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_tests::harness::{Cluster, HarnessError, Host, tool, wait};
+use muster_tests::harness::{Cluster, HarnessError, Host, stamping, tool, wait};
 
 use super::exec::Process;
 use super::{Actor, Sign};
@@ -12,10 +12,13 @@ use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 /// What the real ones need on this machine.
-pub const PROGRAMS: [&str; 4] =
-    ["/usr/bin/redis-server", "/usr/bin/redis-cli", "/usr/sbin/nginx", "/usr/bin/curl"];
+pub const PROGRAMS: [&str; 5] =
+    ["/usr/bin/redis-server", "/usr/bin/redis-cli", "/usr/sbin/nginx", "/usr/sbin/haproxy", "/usr/bin/curl"];
+pub const RABBITMQ: &str = "/usr/sbin/rabbitmq-server";
 /// A server that is killed has to come back for this long.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// Erlang takes seconds of a processor for each start.
+const BROKER_LIMIT: Duration = Duration::from_secs(90);
 
 pub struct Unit;
 
@@ -25,16 +28,7 @@ impl Actor for Unit {
     }
 
     fn keys(&self, cluster: &Cluster) -> String {
-        let (muster, stamps) = (&cluster.binaries().muster, cluster.stamps().directory());
-        let text = format!(
-            "[Service]\nEnvironment=\"WHAT=it begins\"\nExecStartPre=-/bin/false\nExecStart=/bin/sh -c 'echo $$WHAT; exec {} stamp {}'\n\
-             PrivateTmp=yes\n",
-            muster.display(),
-            stamps.display()
-        );
-        let path = cluster.dir().join("driver.service");
-        std::fs::write(&path, text).expect("the unit can be written");
-        format!("name = {path:?}\n")
+        stamping::unit(cluster).expect("the unit can be written")
     }
 
     fn program(&self) -> &'static str {
@@ -108,7 +102,7 @@ pub fn is_slow(cluster: &mut Cluster) -> Played {
     std::fs::remove_dir_all(directory).map_err(HarnessError::io("removing what was left"))
 }
 
-/// Debian's Redis and nginx by their own units: they answer, move, reload, and come back when they are killed.
+/// Debian's Redis, nginx and HAProxy by their own units: they answer, move, reload, and come back when they are killed.
 pub fn of_debian(cluster: &mut Cluster) -> Played {
     let servers = [
         REDIS,
@@ -118,7 +112,18 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
             says: "Server: nginx",
             reload: (0, "is reloaded"),
         },
+        Server {
+            name: "haproxy",
+            ask: &["/usr/bin/curl", "-sS", "http://127.0.0.1:8404/"],
+            says: "balanced",
+            reload: (0, "is reloaded"),
+        },
     ];
+    let config =
+        "listen it\n mode http\n bind :8404\n http-request return content-type text/plain string balanced\n";
+    for host in cluster.hosts() {
+        cover(host, &host.write("haproxy.cfg", config)?, "/etc/haproxy/haproxy.cfg")?;
+    }
     let files: String = servers.iter().map(|server| service(server.name, server.name)).collect();
     let path = cluster.dir().join("debian.toml");
     write(&path, &files)?;
@@ -147,6 +152,60 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     }
     says(&cluster.musterctl(&["service", "logs", "nginx", "--all-hosts"])?, 0, &["reloaded"])?;
     servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
+}
+
+/// Debian's RabbitMQ by its own unit: what it was told is there after a move, and all of it ends with the lease, the port mapper
+/// that Erlang starts as a daemon too.
+pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "rabbitmq-server";
+    let data = cluster.dir().join("rabbitmq");
+    tool::run("install", &["-d", "-o", "rabbitmq", "-g", "rabbitmq", &data.display().to_string()])?
+        .success()?;
+    for host in cluster.hosts() {
+        cover(host, &data, "/var/lib/rabbitmq")?;
+        // Its data goes by its name, which must be the same on all hosts.
+        cover(
+            host,
+            &host.write("rabbitmq-env.conf", "NODENAME=rabbit@localhost\n")?,
+            "/etc/rabbitmq/rabbitmq-env.conf",
+        )?;
+    }
+    let is_up_on = |cluster: &Cluster, is_it: &dyn Fn(&str) -> bool| {
+        cluster.api().until(BROKER_LIMIT, "RabbitMQ to be ready", |status| {
+            let found =
+                status.services.iter().find(|service| service.name == SERVICE && service.healthy == 1);
+            let node =
+                found.and_then(|service| service.instances.first()).map(|instance| instance.node.clone());
+            node.filter(|node| is_it(node)).ok_or_else(|| format!("{:?}", status.services))
+        })
+    };
+    let ask = |cluster: &Cluster, words: &[&str]| {
+        cluster.musterctl(&[&["service", "exec", SERVICE, "--", "/usr/sbin/rabbitmqctl"], words].concat())
+    };
+    cluster.api().apply(&service(SERVICE, SERVICE))?;
+    let first = is_up_on(cluster, &|_| true)?;
+    ask(cluster, &["add_vhost", "orders"])?.success()?;
+    cluster.api().move_service(SERVICE, &cluster.others(&[&first])[0], false)?;
+    let second = is_up_on(cluster, &|node| node != first)?;
+    cluster.network().cut(&second)?;
+    is_up_on(cluster, &|node| node != second)?;
+    let left =
+        tool::run_inside(cluster.host(&second)?.namespace(), Path::new("ss"), &["-ltnp"])?.success()?.stdout;
+    if left.contains("beam") || left.contains("epmd") {
+        return Err(HarnessError::broken(format!("it goes on without a lease: {left}")));
+    }
+    cluster.network().heal(&second)?;
+    cluster.whole()?;
+    says(&ask(cluster, &["list_vhosts"])?, 0, &["orders"])?;
+    cluster.api().remove_service(SERVICE)
+}
+
+/// On this host alone, something else stands in the place of a file or folder of the machine.
+fn cover(host: &Host, with: &Path, place: &str) -> Played {
+    host.machine()
+        .run(Path::new("mount"), &["--bind", &with.display().to_string(), place])?
+        .success()
+        .map(drop)
 }
 
 /// Who asks whether a server answers.

@@ -1,10 +1,10 @@
 //! An address, seen by a client on the switch.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_tests::harness::address::{self, Knocking};
 use muster_tests::harness::wait::{Moment, millis};
 use muster_tests::harness::{Cluster, HarnessError, Host, Metronome, network, processes, tool, wait};
 use nix::unistd::Pid;
@@ -16,12 +16,11 @@ use crate::stage::Played;
 
 const ADDRESS: &str = "10.77.0.50";
 const ADDRESS_V6: &str = "fd77::50";
-/// Nobody listens there: a host that has the address says so at once.
-const PORT: u16 = 9;
 const ANSWER_TIME: Duration = Duration::from_millis(100);
-/// How long clients may miss an address that is moved. Measured are 80 to 240 ms beside a build. Those who are not told miss it for
-/// many seconds; who has just learned something else listens again after one.
-const MOVED: Duration = Duration::from_millis(1500);
+/// How soon clients reach an address on its new host. Those who are not told miss it for many seconds.
+const FOLLOWED: Duration = Duration::from_millis(50);
+/// How long they may miss one of two that are moved. Measured are up to 240 ms beside a build.
+const MOVED: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub struct Address {
@@ -91,16 +90,9 @@ fn answers(namespace: &str, address: &str) -> Result<(), String> {
     let address: IpAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
     let asking = std::thread::spawn(move || {
         network::enter(&namespace).map_err(|error| error.to_string())?;
-        connects(address)
+        address::knock(address, ANSWER_TIME)
     });
     asking.join().map_err(|_| "the thread panicked".to_owned())?
-}
-
-fn connects(address: IpAddr) -> Result<(), String> {
-    match TcpStream::connect_timeout(&SocketAddr::new(address, PORT), ANSWER_TIME) {
-        Err(error) if error.kind() != ErrorKind::ConnectionRefused => Err(error.to_string()),
-        Ok(_) | Err(_) => Ok(()),
-    }
 }
 
 /// Whom the switch takes for the owner of an address.
@@ -134,26 +126,25 @@ pub fn moves(cluster: &mut Cluster) -> Played {
     for address in [ADDRESS, ADDRESS_V6] {
         wait::until(START_TIMEOUT, &format!("{address} to answer"), || answers(&switch, address))?;
     }
-    for address in [ADDRESS, ADDRESS_V6] {
-        let metronome = Metronome::start();
-        let old = cluster.hosts().iter().position(|host| matches!(holder(host, SERVICE), Ok(Some(_))));
-        let old = cluster.hosts()[old.unwrap_or_default()].name().to_owned();
-        let to = cluster.others(&[&old]).swap_remove(0);
-        let begun = Moment::now();
-        let client = Client::start(&switch, address)?;
-        cluster.api().move_service(SERVICE, &to, false)?;
-        wait::until(START_TIMEOUT, &format!("{SERVICE} to be on {to}"), || {
-            let host = cluster.hosts().iter().find(|host| host.name() == to);
-            let held =
-                host.map(|host| holder(host, SERVICE)).transpose().map_err(|error| error.to_string())?;
-            held.flatten().ok_or("it is not there")?;
-            answers(&switch, address)
-        })?;
-        wait::pass(ANSWER_TIME);
-        let (gap, late) = (client.longest_gap()?, metronome.late(begun, Moment::now()));
-        println!("    {address} moved {old} -> {to}, without an answer for {:.1} ms", millis(gap));
-        if gap > MOVED + late {
-            return Err(HarnessError::broken(format!("{address} was away for {:.1} ms", millis(gap))));
+    for (name, address) in [("v4", ADDRESS), ("v6", ADDRESS_V6)] {
+        let (metronome, address) = (Metronome::start(), address.parse().expect("it is one"));
+        let (_stamping, client) = (address::stamp(cluster, name, address), Knocking::start(cluster, address));
+        cluster.whole()?;
+        let old = cluster.stamps().running(name, START_TIMEOUT)?;
+        client.around(Moment::now())?;
+        cluster.api().move_service(SERVICE, &cluster.others(&[&old.node])[0], false)?;
+        let (new, gap) = cluster.stamps().next_run(name, &old, START_TIMEOUT)?;
+        let (last, first) = client.around(address::amid(&new, gap))?;
+        let (away, followed) = (first.since(last), first.since(Moment(new.first_ns)));
+        let seen = format!(
+            "{address} was away for {:.1} ms, {:.1} of them on its new host",
+            millis(away),
+            millis(followed)
+        );
+        println!("    {seen}");
+        let late = metronome.late(last, first);
+        if away > MOVED + late || followed > FOLLOWED + late {
+            return Err(HarnessError::broken(seen));
         }
     }
     cluster.api().remove_service(SERVICE)
@@ -178,40 +169,4 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
     cluster.api().remove_service(SERVICE)?;
     played
-}
-
-/// Asks again and again.
-struct Client {
-    stop: std::sync::Arc<AtomicBool>,
-    asking: std::thread::JoinHandle<Result<Duration, HarnessError>>,
-}
-
-impl Client {
-    fn start(namespace: &str, address: &str) -> Result<Self, HarnessError> {
-        let address: IpAddr =
-            address.parse().map_err(|error| HarnessError::broken(format!("{address}: {error}")))?;
-        let (namespace, stop) = (namespace.to_owned(), std::sync::Arc::new(AtomicBool::new(false)));
-        let stopped = std::sync::Arc::clone(&stop);
-        let asking = std::thread::spawn(move || {
-            network::enter(&namespace)?;
-            let (mut last, mut longest) = (Moment::now(), Duration::ZERO);
-            while !stopped.load(Ordering::Relaxed) {
-                // Lost packets are sent again after a second only.
-                let to = SocketAddr::new(address, PORT);
-                let asked = TcpStream::connect_timeout(&to, Duration::from_millis(5));
-                if asked.is_ok() || asked.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
-                    longest = longest.max(last.elapsed());
-                    last = Moment::now();
-                }
-                wait::pass(Duration::from_millis(1));
-            }
-            Ok(longest)
-        });
-        Ok(Self { stop, asking })
-    }
-
-    fn longest_gap(self) -> Result<Duration, HarnessError> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.asking.join().map_err(|_| HarnessError::broken("the client panicked"))?
-    }
 }

@@ -101,7 +101,7 @@ struct Api {
     streams: Arc<Semaphore>,
     followers: Arc<Semaphore>,
     thinker: Thinker,
-    /// Whoever makes a key of the secrets.
+    /// Whoever makes a key of the secrets, or encrypts a value with one.
     secret_key_turn: tokio::sync::Mutex<()>,
     /// Which voters answered last.
     reach: tokio::sync::Mutex<Option<reach::Reach>>,

@@ -15,8 +15,6 @@ use crate::api_error::ApiError;
 use crate::seal::SealingKey;
 use crate::secrets::{self, MAX_VALUE_BYTES, SecretError};
 
-/// A key may be replaced between the encryption of a value and its entry; twice in a row it is not.
-const TRIES: usize = 2;
 /// How long a member waits for the entry that placed the instance, before another one is asked.
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
@@ -56,22 +54,15 @@ impl Api {
         check_value(&name, &request.value)?;
         let id = convert::request_id(request.request);
         let how = if request.create { SecretWrite::Create } else { SecretWrite::Set };
-        for tried in 1.. {
-            let (key, sealing) = self.sealing_key(caller).await?;
-            let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
-            let put = PutSecret { name: name.clone(), key, sealed, how };
-            match self.submit(caller, id, Command::PutSecret(put)).await {
-                // A retry under the same id would get the same answer again.
-                Err(ApiError::Judged(Refusal::StaleSecretKey)) if tried < TRIES && id.client == 0 => {}
-                Err(error) => return Err(error),
-                Ok(reply) => {
-                    let state = self.state_at(caller, reply.revision).await?;
-                    let used_by = used_by(&state, &name);
-                    return Ok(v1::PutSecretReply { revision: reply.revision.0, used_by });
-                }
-            }
-        }
-        Err(Refusal::StaleSecretKey.into())
+        // No other key is made between the encryption of the value and its entry.
+        let turn = self.secret_key_turn.lock().await;
+        let (key, sealing) = self.sealing_key(caller).await?;
+        let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
+        let put = PutSecret { name: name.clone(), key, sealed, how };
+        let reply = self.submit(caller, id, Command::PutSecret(put)).await?;
+        drop(turn);
+        let state = self.state_at(caller, reply.revision).await?;
+        Ok(v1::PutSecretReply { revision: reply.revision.0, used_by: used_by(&state, &name) })
     }
 
     pub(super) async fn remove_secret_here(
@@ -114,12 +105,7 @@ impl Api {
         Ok((id, key))
     }
 
-    /// Two callers at once get one key: the later one finds it made.
     async fn first_key(&self, caller: &Caller) -> Result<SecretKeyId, ApiError> {
-        let _turn = self.secret_key_turn.lock().await;
-        if let Some(key) = self.state().sealing_key() {
-            return Ok(key.id);
-        }
         self.offer_key(caller, convert::own_request()?).await?;
         let counts = |state: &State| state.sealing_key().is_some();
         let state = self.state_when(caller, "a majority to have the key of the secrets", counts).await?;

@@ -48,6 +48,11 @@ fn pause_after(look: u32) -> Duration {
     if look < FAST_LOOKS { FAST } else { SLOW }
 }
 
+/// Less is missing than ever. What comes and goes is no progress: it would be waited for without an end.
+fn is_progress(fewest: &mut usize, missing: usize) -> bool {
+    missing < std::mem::replace(fewest, missing.min(*fewest))
+}
+
 /// Looks until the judge is satisfied.
 ///
 /// # Errors
@@ -66,8 +71,7 @@ pub async fn until(
                 Verdict::Over(failure) => return Err(failure),
                 Verdict::Waiting(what) => {
                     lacked_last = what.first().cloned();
-                    if what.len() < fewest {
-                        fewest = what.len();
+                    if is_progress(&mut fewest, what.len()) {
                         run.has_progressed();
                     }
                     missing = what;
@@ -102,5 +106,12 @@ mod tests {
     fn the_first_looks_come_fast() {
         let pauses = [0, 1, FAST_LOOKS - 1, FAST_LOOKS, 10 * FAST_LOOKS].map(pause_after);
         assert_eq!(pauses, [FAST, FAST, FAST, SLOW, SLOW]);
+    }
+
+    #[test]
+    fn only_less_than_ever_is_progress() {
+        let mut fewest = usize::MAX;
+        let looks = [3, 3, 4, 3, 2].map(|missing| is_progress(&mut fewest, missing));
+        assert_eq!(looks, [true, false, false, false, true]);
     }
 }

@@ -20,6 +20,8 @@ mod program;
 pub(crate) mod readiness;
 mod stopping;
 mod terminal;
+#[cfg(test)]
+mod tests;
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
@@ -131,6 +133,10 @@ impl Init {
             Isolation::UserNamespace => namespace::map_identity(uid, gid)?,
             Isolation::Nothing => nix::sys::prctl::set_child_subreaper(true)?,
         }
+        Self::new(launch, wire, life, signals)
+    }
+
+    fn new(launch: Launch, wire: OwnedFd, life: OwnedFd, signals: SignalFd) -> std::io::Result<Self> {
         Ok(Self {
             launch,
             wire,

@@ -204,7 +204,7 @@ impl<'a> Tally<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use futures::future::BoxFuture;
@@ -288,7 +288,7 @@ mod tests {
 
     /// Counts the commands that check tasks; each succeeds.
     #[derive(Default)]
-    pub(super) struct Checks(AtomicU32);
+    pub struct Checks(AtomicU32);
 
     impl Driver for Checks {
         fn start(&self, _: StartOrder) -> BoxFuture<'_, Result<(), DriverError>> {

@@ -215,9 +215,7 @@ impl Reader {
                 return self.end(sources, &state).await;
             }
             // Who comes later, or again, may have written more meanwhile than was asked for of the past.
-            if self.request.tail > 0 || self.request.since_ms == 0 {
-                self.request.tail = self.request.tail.max(TAIL_LINES);
-            }
+            self.request.tail = self.tail().map_or(0, |tail| tail.max(TAIL_LINES));
             tokio::select! {
                 Some(Ok((node, result))) = sources.join_next() => {
                     begun.remove(&node);
@@ -304,19 +302,22 @@ impl Reader {
         true
     }
 
-    async fn read_here(self) -> Result<(), ApiError> {
-        // Since a time means all since then.
-        let tail = match self.request.tail {
+    /// How many lines of the past are told. Since a time means all since then.
+    fn tail(&self) -> Option<u32> {
+        match self.request.tail {
             0 if self.request.since_ms == 0 => Some(TAIL_LINES),
             0 => None,
             tail => Some(tail),
-        };
+        }
+    }
+
+    async fn read_here(self) -> Result<(), ApiError> {
         let query = LogQuery {
             service: self.service.clone(),
             index: self.request.index,
             task: self.task.clone(),
             after: self.request.after.iter().filter_map(position_here).collect(),
-            tail: tail.and_then(|tail| usize::try_from(tail).ok()),
+            tail: self.tail().and_then(|tail| usize::try_from(tail).ok()),
             since_ms: self.request.since_ms,
             follow: self.request.follow.then(|| self.forgotten.clone()),
         };

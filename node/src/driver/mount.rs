@@ -62,25 +62,72 @@ pub(super) fn clean_up(order: &StartOrder, muster: &Path, verb: &str, path: &str
 mod tests {
     use std::sync::Arc;
 
-    use muster_core::id::{ServiceName, TaskName};
+    use muster_core::id::{Generation, NodeName, ServiceName, SessionId, SlotId, TaskName};
     use muster_core::spec::mount::{Device, with_holders};
-    use muster_core::spec::{Driver, ExecSpec, Mode, Mount, ServiceSpec, TaskSpec};
+    use muster_core::spec::{Driver, ExecSpec, Mode, Mount, ServiceSpec};
 
+    use super::*;
+    use crate::driver::TaskId;
     use crate::driver::under_guard::{HOLDS, needed_version};
+
+    /// A task with a shared device and a tmpfs, behind their holders.
+    fn held(driver: Driver, fenced_by_operator: bool) -> Arc<ServiceSpec> {
+        let mounts = [["/dev/sdb1", "/db", "ext4", ""], ["tmpfs", "/db/tmp", "tmpfs", "size=1m"]];
+        let mounts = mounts.map(|words| {
+            let [device, path, kind, options] = words.map(str::to_owned);
+            Mount { device: Device::new(device), path, kind, options, is_local: false }
+        });
+        let task = TaskSpec { mounts: mounts.into(), ..TaskSpec::new(TaskName::new("db").unwrap(), driver) };
+        let spec = ServiceSpec::with_defaults(ServiceName::new("db").unwrap(), Mode::Exclusive, vec![task]);
+        with_holders(&Arc::new(ServiceSpec { fenced_by_operator, ..spec }))
+    }
+
+    fn holders(service: &Arc<ServiceSpec>) -> [guard::TaskSpec; 2] {
+        [&service.tasks[0], &service.tasks[1]].map(|task| {
+            let Driver::Mount(held) = &task.driver else { panic!("it is a holder") };
+            let order = StartOrder {
+                id: TaskId {
+                    slot: SlotId { service: service.name.clone(), index: 0 },
+                    task: task.name.clone(),
+                },
+                generation: Generation(9),
+                session: SessionId(7),
+                node: NodeName::new("n1").unwrap(),
+                binding: guard::Binding::Exclusive,
+                stop_on_quorum_loss: false,
+                stop_timeout: Duration::ZERO,
+                spec: task.clone(),
+                service: Arc::clone(service),
+            };
+            work(held, &order, Path::new("muster"))
+        })
+    }
 
     #[test]
     fn a_guard_that_can_not_hold_it_starts_neither_holder_nor_user() {
-        let mount = Mount {
-            device: Device::new("/dev/sdb1".to_owned()),
-            path: "/srv/db".to_owned(),
-            kind: "ext4".to_owned(),
-            options: String::new(),
-            is_local: false,
-        };
-        let exec = Driver::Exec(ExecSpec::default());
-        let task = TaskSpec { mounts: vec![mount], ..TaskSpec::new(TaskName::new("db").unwrap(), exec) };
-        let spec = ServiceSpec::with_defaults(ServiceName::new("db").unwrap(), Mode::Exclusive, vec![task]);
-        let run = with_holders(&Arc::new(spec));
-        assert_eq!(run.tasks.iter().map(needed_version).collect::<Vec<_>>(), [HOLDS, HOLDS]);
+        let run = held(Driver::Exec(ExecSpec::default()), false);
+        assert_eq!(run.tasks.iter().map(needed_version).collect::<Vec<_>>(), [HOLDS; 3]);
+    }
+
+    #[test]
+    fn a_holder_is_told_to_let_go_and_its_device_is_waited_for() {
+        let [disk, memory] = holders(&held(Driver::Exec(ExecSpec::default()), false));
+        assert_eq!(disk.argv.join(" "), "muster hold-mount /dev/sdb1 /db --type ext4 --shared");
+        assert_eq!(memory.argv.join(" "), "muster hold-mount tmpfs /db/tmp --type tmpfs --options=size=1m");
+        assert_eq!(
+            (disk.release_signal, disk.among_held, memory.among_held),
+            (Some(LET_GO as i32), false, true)
+        );
+        let after = disk.clean_up.unwrap();
+        assert_eq!(after.argv, ["muster", "await-device", "/dev/sdb1"]);
+        assert_eq!((after.timeout_ms, memory.clean_up), (10_000, None));
+        assert!(disk.env.contains_key("MUSTER_NODE") && after.env == disk.env);
+    }
+
+    #[test]
+    fn the_first_holder_leaves_a_container_the_way_to_the_host() {
+        let [disk, memory] = holders(&held(Driver::Container(Box::default()), true));
+        assert_eq!(disk.argv[6..], ["--shared", "--fenced", "--way-to-host=/run/muster-db-0.mounts"]);
+        assert_eq!(memory.argv[6..], ["--options=size=1m"]);
     }
 }

@@ -1,11 +1,15 @@
 //! Output of tasks: whose is told, from where on, and how a stream ends.
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::command::{Command, Role, StopCause, Stopped};
-use muster_core::id::{Generation, NodeId, ServiceName, SlotId};
+use muster_core::id::{Generation, MembershipId, NodeId, ServiceName, SlotId};
+use muster_core::lease::membership::Membership;
+use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::{self, LogLine, LogsRequest};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::solo::{Solo, exec_service, meta};
@@ -37,9 +41,13 @@ async fn next(lines: &mut Streaming<LogLine>) -> Result<Option<LogLine>, Status>
 
 /// All lines, and behind them the code of the error with which they end.
 async fn told(solo: &Solo, request: LogsRequest) -> String {
+    told_by(&solo.cluster(), request).await
+}
+
+async fn told_by(api: &ClusterClient<Channel>, request: LogsRequest) -> String {
     let mut all = Vec::new();
     let read = async {
-        let mut lines = solo.cluster().logs(request).await?.into_inner();
+        let mut lines = api.clone().logs(request).await?.into_inner();
         while let Some(line) = next(&mut lines).await? {
             all.push(String::from_utf8_lossy(&line.line).into_owned());
         }
@@ -52,7 +60,7 @@ async fn told(solo: &Solo, request: LogsRequest) -> String {
 
 #[tokio::test]
 async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
-    let solo = written().await;
+    let mut solo = written().await;
     assert_eq!(told(&solo, of_web()).await, "a b old");
     assert_eq!(told(&solo, LogsRequest { index: Some(1), ..of_web() }).await, "old");
     assert_eq!(told(&solo, LogsRequest { local_only: true, ..of_web() }).await, "");
@@ -77,6 +85,8 @@ async fn the_past_is_that_of_what_is_placed_or_failed_here_unless_nothing_is() {
     let (node, session, why) = (NodeId(1), Some(session), StopCause::Failed { message: String::new() });
     solo.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot: None, why })).await;
     assert_eq!(told(&solo, of_web()).await, "a b", "its last words");
+    let (other, _copy) = solo.follower(NodeId(99)).await;
+    assert_eq!(told_by(&other, LogsRequest { local_only: true, ..of_web() }).await, "");
     write(&solo, 0, &"1970-01-01T00:00:03.000Z c\n".repeat(150));
     for (since_ms, count) in [(0, 100), (1, 152)] {
         assert_eq!(told(&solo, LogsRequest { since_ms, ..of_web() }).await.split(' ').count(), count);
@@ -123,4 +133,30 @@ async fn who_follows_is_told_when_the_agent_stops() {
     assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "old");
     solo.stop().await;
     assert!(next(&mut lines).await.unwrap_err().message().contains("its agent stops"));
+}
+
+#[tokio::test]
+async fn another_host_asks_where_it_runs_and_does_not_call_unknown_what_it_has_not_heard_of_yet() {
+    let mut solo = written().await;
+    solo.place("web", solo.open_session().await).await;
+    let (node, _) = solo.node("n2", Role::Worker).await;
+    solo.open_session_of(node).await;
+    let (api, copy) = solo.follower(node).await;
+    assert_eq!(told_by(&api, of_web()).await, "a b");
+    let of_both = told_by(&api, LogsRequest { all_hosts: true, index: Some(1), ..of_web() }).await;
+    assert_eq!(of_both, "old old");
+
+    let request = v1::ApplyRequest { services: vec![exec_service("new", &[])], ..Default::default() };
+    solo.cluster().apply(request).await.unwrap();
+    let of = |service: &str| told_by(&api, LogsRequest { service: service.into(), ..of_web() });
+    assert_eq!(tokio::join!(of("web"), of("new")), ("a b".to_owned(), "MU2010".to_owned()));
+    copy.send_replace(solo.state());
+    assert_eq!([of("new").await, of("none").await], ["", "MU1004"]);
+
+    // It knows of no member but one that is gone.
+    copy.send_modify(|state| {
+        Arc::make_mut(state).membership = Membership::uniform(MembershipId(9), [NodeId(99)]);
+    });
+    assert_eq!(of("web").await, "a b", "output is read without a leader");
+    solo.stop().await;
 }

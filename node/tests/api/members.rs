@@ -7,7 +7,8 @@ use muster::raft::Peer;
 use muster::security::principal::FORWARDED_KEY;
 use muster_core::command::Role;
 use muster_core::detector::SessionHealth;
-use muster_core::id::{NodeId, SessionId};
+use muster_core::id::{MembershipId, NodeId, SessionId};
+use muster_core::lease::membership::Membership;
 use muster_core::lease::voter::AgentHeard;
 use muster_proto::v1;
 use muster_tls::Subject;
@@ -93,5 +94,34 @@ async fn a_call_is_passed_on_once() {
         let refused = api.get_raft(request).await.unwrap_err();
         assert_eq!(meta(&refused, "muster-leader"), named, "{refused}");
     }
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn who_knows_of_no_leader_asks_one_member_after_the_other() {
+    let mut solo = Solo::start().await;
+    let (gone, _) = solo.node("n2", Role::Auto).await;
+    let (mut api, copy) = solo.follower(NodeId(99)).await;
+    copy.send_modify(|state| {
+        let state = Arc::make_mut(state);
+        (state.membership, state.standbys) =
+            (Membership::uniform(MembershipId(9), [gone]), vec![NodeId(1)].into());
+    });
+    assert_eq!(api.get_raft(v1::GetRaftRequest { stale: false }).await.unwrap().into_inner().leader, "n1");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn more_heartbeats_than_voters_answer_are_warned_of() {
+    let mut solo = Solo::start().await;
+    let (mut api, copy) = solo.follower(NodeId(1)).await;
+    copy.send_modify(|state| {
+        let state = Arc::make_mut(state);
+        let node = state.nodes[&NodeId(1)].clone();
+        state.nodes.extend((2..=500).map(|id| (NodeId(id), node.clone())));
+    });
+    let timing = Some(muster_wire::timing_to_proto(&muster_core::time::Timing::FASTEST));
+    let reply = api.set_timing(v1::SetTimingRequest { request: None, timing }).await.unwrap().into_inner();
+    assert!(reply.warnings.iter().any(|told| told.starts_with("500 nodes send a voter 50000 ")), "{reply:?}");
     solo.stop().await;
 }

@@ -184,3 +184,23 @@ async fn a_node_gets_the_secrets_of_its_own_instances_only_and_a_worker_no_key()
     assert_eq!(refused(link.get_secret_key(ask).await).0, "MU2030");
     solo.stop().await;
 }
+
+#[tokio::test]
+async fn values_are_taken_while_the_key_is_rotated() {
+    let solo = Solo::start().await;
+    let write = async |name| {
+        let mut api = solo.cluster();
+        for turn in 0..30 {
+            api.put_secret(put(name, VALUE, turn == 0)).await.unwrap();
+        }
+    };
+    let rotate = async {
+        for _ in 0..3 {
+            solo.cluster().rotate_secret_key(v1::RotateSecretKeyRequest::default()).await.unwrap();
+        }
+    };
+    tokio::join!(write("a"), write("b"), write("c"), rotate);
+    let state = solo.state();
+    assert!(state.secrets.values().all(|secret| Some(secret.key) == state.sealing_key().map(|key| key.id)));
+    solo.stop().await;
+}

@@ -71,6 +71,7 @@ pub struct Solo {
     pub fenced: mpsc::Receiver<SessionId>,
     /// What the detector sees, of which there is none.
     pub healths: watch::Sender<Healths>,
+    service: raft::RaftService,
     _directory: tempfile::TempDir,
 }
 
@@ -202,7 +203,7 @@ impl Solo {
         let entrance = Entrance::new(live, state, rejections.clone());
         let secured = entrance.open(vec![(listener, Door::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
-        servers.spawn(api::serve(handles.clone(), secured, Some(unix), service, stop.clone()));
+        servers.spawn(api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
         let solo = Self {
             authority,
@@ -214,6 +215,7 @@ impl Solo {
             servers,
             fenced: fenced_receiver,
             healths,
+            service,
             _directory: directory,
         };
         tokio::time::timeout(PATIENCE, solo.make_cluster()).await.expect("the cluster is made in time");
@@ -241,6 +243,26 @@ impl Solo {
         self.handles.proposer.submit(Command::AddAuthority(authority)).await.unwrap();
         let mut state = self.handles.published.state.clone();
         state.wait_for(|state| !state.authorities.is_empty() && state.membership.contains(ME)).await.unwrap();
+    }
+
+    /// The API of another node, outside Raft, which passes calls on to this one; and its copy of the state, which stays as it is
+    /// now unless the test changes it. Both have the same files.
+    pub async fn follower(&mut self, me: NodeId) -> (ClusterClient<Channel>, watch::Sender<Arc<State>>) {
+        let (copy, state) = watch::channel(self.state());
+        let leader_view = LeaderView::new(me, self.handles.raft.clone(), state.clone());
+        let name = self.state().name_of(me).into();
+        let mut handles = Handles { me, name, leader_view, ..self.handles.clone() };
+        handles.published.state = state.clone();
+        let entrance = Entrance::new(handles.live.clone().unwrap(), state, self.rejections.clone());
+        let secured = entrance.open(vec![(listening().await.0, Door::Any)], &self.stop);
+        let unix = tokio::net::UnixListener::bind(self.data_dir().join("follower.sock")).unwrap();
+        self.servers.spawn(api::serve(handles, secured, Some(unix), self.service.clone(), self.stop.clone()));
+        (ClusterClient::new(self.socket("follower.sock")), copy)
+    }
+
+    /// Its state as it is now.
+    pub fn state(&self) -> Arc<State> {
+        self.handles.published.state.borrow().clone()
     }
 
     /// Puts this start of the voter on record, as an agent's own duty does.
@@ -312,7 +334,11 @@ impl Solo {
 
     /// The local socket.
     pub fn local(&self) -> Channel {
-        let socket = self._directory.path().join("api.sock");
+        self.socket("api.sock")
+    }
+
+    fn socket(&self, name: &str) -> Channel {
+        let socket = self._directory.path().join(name);
         tonic::transport::Endpoint::from_shared(format!("unix:{}", socket.display())).unwrap().connect_lazy()
     }
 

@@ -209,3 +209,47 @@ fn what_nobody_wants_any_more_is_waited_for_only_by_who_scales() {
     let mut applied = Running::new(vec!["web".to_owned()]).or_stopped();
     assert_eq!(waits_for(applied.judge(&stopping, Instant::now())), ["done"]);
 }
+
+#[test]
+fn a_rollout_is_waited_for_until_it_is_settled_or_needs_an_operator() {
+    let web = || Running::new(vec!["web".to_owned()]);
+    let replaced = "web/0 on n1 to be replaced (running)";
+    for (state, generation, mut running, expected) in [
+        ("done", 10, web(), "done"),
+        ("running", 10, web(), "the new instances of web to stay up"),
+        ("running", 9, web(), replaced),
+        ("canary", 9, web(), "done"),
+        ("canary", 9, web().patient(), replaced),
+        ("paused", 9, web(), "the rollout of web is paused: it failed"),
+        ("paused", 9, web().patient(), replaced),
+        ("reverted", 10, web().declared(9), "web went back to the declaration before: it failed"),
+        ("reverted", 10, web().declared(10), "done"),
+        ("reverted", 10, web(), "done"),
+    ] {
+        let mut look = status("running", 1, 10, vec![instance("web/0", "n1", "running", generation)]);
+        let rollout =
+            pb::RolloutStatus { state: state.into(), message: "it failed".into(), ..Default::default() };
+        (look.services[0].revision, look.services[0].rollout_status) = (10, Some(rollout));
+        assert_eq!(waits_for(running.judge(&look, Instant::now())), [expected], "{state}");
+    }
+}
+
+#[test]
+fn a_service_is_ending_only_if_nothing_of_it_is_wanted() {
+    for (wanted, unwanted, is_ending) in [(0, true, true), (1, true, false), (0, false, false)] {
+        let last = pb::InstanceStatus { unwanted, ..instance("web/0", "n1", "stopping", 5) };
+        let mut running = Running::new(vec!["web".to_owned()]).or_stopped();
+        let verdict = running.judge(&status("degraded", wanted, 0, vec![last]), Instant::now());
+        assert_eq!(matches!(verdict, Verdict::Done), is_ending, "{wanted} {unwanted}");
+    }
+}
+
+#[test]
+fn what_was_replaced_has_to_stop_and_what_is_done_needs_no_health() {
+    let mut running = Running::new(vec!["web".to_owned()]).healthy();
+    let mut look = status("degraded", 1, 0, vec![instance("web/0", "n1", "stopped", 5)]);
+    assert_eq!(waits_for(running.judge(&look, Instant::now())), ["done"]);
+    let old = pb::InstanceStatus { superseded: true, ..instance("web/0", "n2", "stopping", 3) };
+    look.services[0].instances.push(old);
+    assert_eq!(waits_for(running.judge(&look, Instant::now())), ["the old instances of web to stop"]);
+}

@@ -11,6 +11,7 @@ mod disk;
 mod ending;
 mod harness;
 mod holding;
+mod lan;
 mod lease;
 mod logs;
 mod looking;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         clean_up::trials(),
         crowd::trials(),
         holding::trials(),
+        lan::trials(),
         lease::trials(),
         logs::trials(),
         looking::trials(),

@@ -25,6 +25,7 @@ use crate::storage::snapshot::{Incoming, SnapshotFile, Snapshots};
 type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The gRPC service of this node's Raft, to be mounted on the agent's server.
+#[derive(Clone)]
 pub struct RaftService {
     id: u64,
     group: Group,

@@ -168,3 +168,21 @@ fn a_program_that_went_to_the_background_has_not_ended_in_order() {
         assert_eq!(life.killed(), None);
     }
 }
+
+/// The first of several tasks runs on while the others are stopped; a check that fails then is no failure.
+#[tokio::test(start_paused = true)]
+async fn what_is_to_end_is_checked_no_more() {
+    for is_revoked in [false, true] {
+        let (sender, mut reports) = tokio::sync::mpsc::channel(9);
+        let driver = std::sync::Arc::new(crate::agent::health::tests::Checks::default());
+        let mut checks = HealthChecks::new(driver, sender);
+        let mut instance = new(placed(declared("/bin/server")));
+        starts(&mut instance, Instant::now(), Ok(()));
+        let mut wanted = placed(declared("/bin/server"));
+        wanted.placed.as_mut().unwrap().is_revoked = is_revoked;
+        instance.take_state(wanted);
+        instance.watch_health(&mut checks);
+        let verdict = tokio::time::timeout(Duration::from_secs(60), reports.recv()).await;
+        assert_eq!(verdict.is_err(), is_revoked);
+    }
+}

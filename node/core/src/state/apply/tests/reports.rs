@@ -102,3 +102,17 @@ fn an_observation_is_told_when_the_state_or_the_restarts_change() {
     let elsewhere = Observation { node: cluster.nodes[1], ..seen(Running, 1, None) };
     cluster.refuses(Command::Observe(elsewhere));
 }
+
+#[test]
+fn a_supposed_report_comes_to_what_its_entry_would() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(spec("db", Mode::Exclusive));
+    let id = slot("db", 0);
+    let placement = cluster.place(&id, cluster.nodes[0]);
+    let report = Command::Stopped(stopped(&id, &placement, StopCause::Failed { message: "no".to_owned() }));
+    cluster.wait(3);
+    let mut supposed = cluster.state.clone();
+    supposed.suppose(&report, cluster.now);
+    cluster.must(report);
+    assert_eq!((supposed.revision, supposed.slots), (cluster.state.revision, cluster.state.slots));
+}

@@ -1,0 +1,65 @@
+//! What the holder of an address asks of the kernel, in a network namespace of the test's own.
+
+use std::os::fd::OwnedFd;
+use std::process::Command;
+
+use libtest_mimic::Trial;
+use muster_guard::lan::{Neighbours, make_device, open_socket};
+use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
+use nix::net::if_::if_nametoindex;
+use nix::sched::{CloneFlags, unshare};
+
+use crate::harness::{TestResult, eventually, trial};
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        trial("a_device_ends_with_its_descriptor", true, || apart(a_device_ends_with_its_descriptor)),
+        trial("a_socket_hears_neighbours_only", true, || apart(a_socket_hears_neighbours_only)),
+    ]
+}
+
+/// On a thread of its own, which is all that enters the namespace.
+fn apart(test: fn() -> TestResult) -> TestResult {
+    let thread = std::thread::spawn(move || {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status()?.success());
+        test()
+    });
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn a_device_ends_with_its_descriptor() -> TestResult {
+    let ((first, name), (_second, other)) = (make_device()?, make_device()?);
+    assert_eq!([name, other], ["muster0", "muster1"]);
+    drop(first);
+    // A child that another test has just forked may still have the descriptor.
+    eventually("the device is gone", || if_nametoindex("muster0").err())?;
+    if_nametoindex("muster1")?;
+    Ok(())
+}
+
+fn a_socket_hears_neighbours_only() -> TestResult {
+    let frame = |kind: u16, next_header, icmp_type| {
+        let mut frame = [0; 60];
+        frame[12..14].copy_from_slice(&kind.to_be_bytes());
+        (frame[20], frame[54]) = (next_header, icmp_type);
+        frame
+    };
+    let (udp, ping) = (frame(0x86dd, 17, 135), frame(0x86dd, 58, 128));
+    let (question, answer, arp) = (frame(0x86dd, 58, 135), frame(0x86dd, 58, 136), frame(0x0806, 0, 0));
+    let open = |neighbours| open_socket(neighbours, if_nametoindex("lo")?);
+    let (v4, v6) = (open(Neighbours::V4)?, open(Neighbours::V6)?);
+    assert!(OFlag::from_bits_retain(fcntl(&v4, FcntlArg::F_GETFL)?).contains(OFlag::O_NONBLOCK));
+    assert_eq!(fcntl(&v4, FcntlArg::F_GETFD)?, FdFlag::FD_CLOEXEC.bits());
+    for frame in [udp, ping, question, answer, arp] {
+        nix::unistd::write(&v4, &frame)?;
+    }
+    let next = |socket: &OwnedFd| {
+        let mut frame = [0; 60];
+        eventually("a frame comes", || nix::unistd::read(socket, &mut frame).ok().map(|_| frame))
+    };
+    let mut heard = [next(&v6)?, next(&v6)?];
+    heard.sort_unstable();
+    assert_eq!((heard, next(&v4)?), ([question, answer], arp));
+    Ok(())
+}

@@ -1,6 +1,5 @@
 //! Secrets: values come in from operators and go out to the nodes that are to start tasks, and are never shown.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::command::{Command, PutSecret, SecretWrite};
@@ -12,9 +11,10 @@ use muster_proto::v1;
 use super::caller::Caller;
 use super::{Api, convert};
 use crate::api_error::ApiError;
-use crate::seal::SealingKey;
 use crate::secrets::{self, MAX_VALUE_BYTES, SecretError};
 
+/// How long a value waits for a rotation of the key. Beside a slower one it may be refused, and is to be sent again.
+const ROTATION_WAIT: Duration = Duration::from_secs(2);
 /// How long a member waits for the entry that placed the instance, before another one is asked.
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
@@ -54,9 +54,12 @@ impl Api {
         check_value(&name, &request.value)?;
         let id = convert::request_id(request.request);
         let how = if request.create { SecretWrite::Create } else { SecretWrite::Set };
-        // No other key is made between the encryption of the value and its entry.
-        let turn = self.secret_key_turn.lock().await;
-        let (key, sealing) = self.sealing_key(caller).await?;
+        if self.state().sealing_key().is_none() {
+            self.make_first_key(caller).await?;
+        }
+        let turn = tokio::time::timeout(ROTATION_WAIT, self.secret_key_turn.lock()).await;
+        let key = self.state().sealing_key().ok_or(Refusal::StaleSecretKey)?.id;
+        let sealing = self.handles.keyring.get(key).ok_or(SecretError::NoKey(key))?;
         let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
         let put = PutSecret { name: name.clone(), key, sealed, how };
         let reply = self.submit(caller, id, Command::PutSecret(put)).await?;
@@ -94,22 +97,15 @@ impl Api {
         Ok(v1::ActReply { revision, changed, message, warnings: Vec::new() })
     }
 
-    /// The key to encrypt with, which the first secret brings about.
-    async fn sealing_key(&self, caller: &Caller) -> Result<(SecretKeyId, Arc<SealingKey>), ApiError> {
-        let known = self.state().sealing_key().map(|key| key.id);
-        let id = match known {
-            Some(id) => id,
-            None => self.first_key(caller).await?,
-        };
-        let key = self.handles.keyring.get(id).ok_or(SecretError::NoKey(id))?;
-        Ok((id, key))
-    }
-
-    async fn first_key(&self, caller: &Caller) -> Result<SecretKeyId, ApiError> {
-        self.offer_key(caller, convert::own_request()?).await?;
+    /// Two callers at once get one key: the later one finds it made.
+    async fn make_first_key(&self, caller: &Caller) -> Result<(), ApiError> {
+        let _turn = self.secret_key_turn.lock().await;
         let counts = |state: &State| state.sealing_key().is_some();
-        let state = self.state_when(caller, "a majority to have the key of the secrets", counts).await?;
-        state.sealing_key().map(|key| key.id).ok_or_else(|| Refusal::StaleSecretKey.into())
+        if !counts(&self.state()) {
+            self.offer_key(caller, convert::own_request()?).await?;
+            self.state_when(caller, "a majority to have the key of the secrets", counts).await?;
+        }
+        Ok(())
     }
 
     /// Makes a key here and tells the others that there is one to be fetched; the newest one that was offered, which is

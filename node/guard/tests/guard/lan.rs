@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::harness::{TestResult, eventually, trial};
+use crate::harness::{TestResult, eventually, skipped, trial};
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -21,8 +21,11 @@ pub fn trials() -> Vec<Trial> {
 /// On a thread of its own, which is all that enters the namespace.
 fn apart(test: fn() -> TestResult) -> TestResult {
     let thread = std::thread::spawn(move || {
-        unshare(CloneFlags::CLONE_NEWNET)?;
-        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status()?.success());
+        let is_up =
+            || Command::new("ip").args(["link", "set", "lo", "up"]).status().is_ok_and(|end| end.success());
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !is_up() || !std::fs::exists("/dev/net/tun")? {
+            return skipped("this needs a network namespace, ip and /dev/net/tun");
+        }
         test()
     });
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -75,6 +75,10 @@ impl Losses {
         desk.freed = node.map(|node| (self.before.name_of(node), freed));
         desk.stops_nobody = self.is_guess;
         until_settled(&mut desk, place::place_vacant_exclusive);
+        // Who waited before has had its turn, and another lost host makes no room. Room that is kept is claimed in each plan.
+        if !desk.keeps_any() {
+            self.agenda.retain_vacant(|_| false);
+        }
         let (plan, state, occupancy) = desk.into_parts(self.before.topology);
         self.occupancy = occupancy;
         // What is planned for the next one is as young.

@@ -200,8 +200,7 @@ impl Solo {
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();
         servers.spawn(keeper(&handles).run(stop.clone()));
-        let entrance = Entrance::new(live, state, rejections.clone());
-        let secured = entrance.open(vec![(listener, Door::Any)], &stop);
+        let secured = Entrance::new(live, state, rejections.clone()).open(vec![(listener, Door::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
         servers.spawn(api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));

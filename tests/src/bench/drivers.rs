@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use super::report::{Report, Timing};
 use super::scene::{HOSTS, LOG_LINES, RUN_TIMEOUT, SERVICE};
 use super::statistics::Samples;
-use super::{Interrupt, Scene, say};
+use super::{Interrupt, Scene, failover, say};
 use crate::harness::address::{self, Knocking};
 use crate::harness::engines::{self, Brand, Installed};
 use crate::harness::wait::{self, Moment, millis};
@@ -19,7 +19,7 @@ use crate::harness::{Cluster, HarnessError, Stamps, leases, processes, stamping,
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
 /// Targets of the median and the largest, in milliseconds.
-const CRASH_MS: (f64, f64) = (1100.0, 1500.0);
+const CRASH_MS: (f64, f64) = (failover::MEDIAN_MS, failover::MAX_MS);
 const PLANNED_MS: (f64, f64) = (50.0, 50.0);
 
 /// What runs the task.

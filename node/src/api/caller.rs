@@ -67,6 +67,11 @@ impl Caller {
         Self { who, actor, timeout: timeout_of(metadata), forwarded, note }
     }
 
+    /// The same caller, for a step that may take no longer than that.
+    pub fn within(&self, limit: Duration) -> Self {
+        Self { timeout: self.timeout.min(limit), ..self.clone() }
+    }
+
     /// The node that speaks.
     pub fn node(&self) -> Result<NodeId, ApiError> {
         let not_allowed =

@@ -97,8 +97,7 @@ impl Api {
     /// Waits until this node's state holds what the leader knows, and says which revision that is. Without a leader, or far
     /// behind it, what is known here of the service must do.
     pub(super) async fn learn_of(&self, caller: &Caller, service: &ServiceName) -> Result<u64, Status> {
-        let caller = Caller { timeout: caller.timeout.min(ASK_TIMEOUT), ..caller.clone() };
-        let (obstacle, revision) = match self.newest_revision(&caller).await {
+        let (obstacle, revision) = match self.newest_revision(&caller.within(ASK_TIMEOUT)).await {
             Ok(revision) if self.has_applied(revision).await => return Ok(revision),
             Ok(revision) => {
                 let behind = ApiError::TimedOut(format!("{} to catch up with the leader", self.handles.name));

@@ -112,7 +112,7 @@ impl Api {
                 Some(_) if caller.forwarded => return Err(self.not_leader().into()),
                 Some(node) => tokio::select! {
                     tried = there(self.handles.me, node, &call, |gone| self.handles.peers.failed(gone)) => tried,
-                    () = self.given_up(node, kind) => match kind {
+                    () = given_up(self.handles.leader_view.deposed(node), kind) => match kind {
                         Kind::Read { .. } => Try::Again,
                         // It may be applied already; only the caller knows whether its request can be repeated.
                         Kind::Act => Try::Failed(self.leader_changed(node).into()),
@@ -152,14 +152,6 @@ impl Api {
         }
     }
 
-    /// Waits until the answer of that node is not worth waiting for.
-    async fn given_up(&self, node: NodeId, kind: Kind) {
-        self.handles.leader_view.deposed(node).await;
-        if kind == Kind::Act {
-            tokio::time::sleep(ACT_GRACE).await;
-        }
-    }
-
     fn leader_changed(&self, old: NodeId) -> ApiError {
         let name = self.state().name_of(old);
         ApiError::NoLeader(format!(
@@ -191,6 +183,14 @@ impl Api {
             voters: state.membership.voters().len(),
             from: self.handles.name.to_string(),
         }
+    }
+}
+
+/// Waits until the answer of a leader is not worth waiting for.
+async fn given_up(deposed: impl Future<Output = ()>, kind: Kind) {
+    deposed.await;
+    if kind == Kind::Act {
+        tokio::time::sleep(ACT_GRACE).await;
     }
 }
 
@@ -286,6 +286,15 @@ mod tests {
                 Try::Again => "again",
             };
             assert_eq!((asked.into_inner(), outcome, failed), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deposed_leader_has_time_to_answer_an_act_but_not_a_read() {
+        for (kind, after_ms) in [(Kind::Read { stale: false }, 100), (Kind::Act, 1600)] {
+            let begin = clock::monotonic();
+            given_up(tokio::time::sleep(Duration::from_millis(100)), kind).await;
+            assert_eq!(begin.elapsed().as_millis(), after_ms);
         }
     }
 }

@@ -137,8 +137,7 @@ impl Api {
         }
         let slot = muster_wire::slot_from_proto(request.slot, "get_secrets.slot")?;
         let task = TaskName::new(&request.task).map_err(|error| ApiError::Invalid(error.to_string()))?;
-        let hurried = Caller { timeout: CATCH_UP.min(caller.timeout), ..caller.clone() };
-        let state = self.state_at(&hurried, Revision(request.generation)).await?;
+        let state = self.state_at(&caller.within(CATCH_UP), Revision(request.generation)).await?;
         let mut found = Vec::new();
         let judged = state.secrets_for(node, &slot, Generation(request.generation), &task);
         let judged = judged.inspect_err(|refusal| tracing::warn!(%refusal, "secrets were asked for"));

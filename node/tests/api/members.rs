@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster::raft::Peer;
 use muster::security::principal::FORWARDED_KEY;
-use muster_core::command::Role;
+use muster_core::command::{Command, Role};
 use muster_core::detector::SessionHealth;
 use muster_core::id::{MembershipId, NodeId, SessionId};
 use muster_core::lease::membership::Membership;
@@ -13,7 +13,7 @@ use muster_core::lease::voter::AgentHeard;
 use muster_proto::v1;
 use muster_tls::Subject;
 
-use crate::solo::{Solo, meta};
+use crate::solo::{Solo, exec_service, meta};
 
 /// A second member of Raft, of which nothing is ever heard.
 async fn with_standby(solo: &Solo) -> NodeId {
@@ -94,6 +94,12 @@ async fn a_call_is_passed_on_once() {
         let refused = api.get_raft(request).await.unwrap_err();
         assert_eq!(meta(&refused, "muster-leader"), named, "{refused}");
     }
+    // Nor does this agent's own copy stand in for a leader that is there.
+    let services = vec![muster_wire::spec_from_proto(exec_service("web", &[])).unwrap()];
+    solo.write(Command::PutServices { services, if_revision: None }).await;
+    let mut request = tonic::Request::new(v1::LogsRequest { service: "web".into(), ..Default::default() });
+    request.metadata_mut().insert(FORWARDED_KEY, "1".parse().unwrap());
+    assert_eq!(meta(&api.logs(request).await.unwrap_err(), "muster-leader"), "1");
     solo.stop().await;
 }
 

@@ -178,6 +178,9 @@ async fn a_node_gets_the_secrets_of_its_own_instances_only_and_a_worker_no_key()
         v1::GetSecretsRequest { sender: Some(sender.clone()), slot, generation: 3, task: "server".into() };
     let denied = link.get_secrets(ask.clone()).await.unwrap_err();
     assert_eq!((denied.code(), meta(&denied, "muster-code")), (Code::PermissionDenied, "MU1066".into()));
+    let of_the_future = link.get_secrets(v1::GetSecretsRequest { generation: 999, ..ask.clone() });
+    let soon = tokio::time::timeout(std::time::Duration::from_secs(6), of_the_future).await;
+    assert_eq!(refused(soon.expect("there is time left to ask another member")).0, "MU2010");
     let as_another = v1::GetSecretsRequest { sender: Some(solo.sender()), ..ask };
     assert_eq!(refused(link.get_secrets(as_another).await).0, "MU2033");
     let ask = v1::GetSecretKeyRequest { sender: Some(sender), id: vec![0; 16].into() };

@@ -31,7 +31,7 @@ impl Api {
         let state = self.state();
         whom.check(&state)?;
         let there = v1::ListProcessesRequest { local_only: true, ..request };
-        let caller = Caller { timeout: caller.timeout.min(LOOK_TIMEOUT), ..caller.clone() };
+        let caller = caller.within(LOOK_TIMEOUT);
         let look = |node: NodeId| {
             let request = caller.forward(there.clone());
             let call = |mut client: Client| async move { client.list_processes(request).await };

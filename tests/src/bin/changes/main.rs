@@ -4,18 +4,17 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "what it prints is what it is for")]
 #![allow(clippy::disallowed_methods, reason = "it runs cargo and tests, and tells how long they took")]
 
+mod judges;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::Permissions;
-use std::io::{BufRead, BufReader, Error, Result};
-use std::os::unix::fs::PermissionsExt;
+use std::io::{Error, Result};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 use std::{fs, iter};
 
+use judges::{Judges, Verdict, side_by_side};
 use serde_json::Value;
 use sources::Change;
 
@@ -41,32 +40,8 @@ impl Package {
     }
 }
 
-/// Tests by chance would find a change in one run and miss it in the next; they take most of the time besides.
-const BY_CHANCE: [&str; 7] = [
-    "invariants_hold",
-    "it_always_comes",
-    "every_forged",
-    "a_voter_that_restarted",
-    "a_late_voter_up",
-    "every_step_keeps",
-    "every_promise_is_kept",
-];
-/// A loop without an end may fill the memory, and a guard's, which has a real-time priority, takes the whole machine.
-const LIMITS: [&str; 2] = ["--data=4294967296", "--rttime=2000000"];
-/// So many changes are judged at a time.
-const AT_ONCE: usize = 2;
-/// What tests may take on top of twice their time.
-const SLACK: Duration = Duration::from_secs(10);
-/// Instead of a test's name.
-const NO_TEST: &str = "no end, or an early one";
-
-/// A package's programs of tests, the unit tests first, and how long one may take.
-struct Tests {
-    folder: PathBuf,
-    programs: Vec<PathBuf>,
-    limit: Duration,
-    left_out: Vec<String>,
-}
+/// Programs of tests, by their names.
+type Programs = BTreeMap<String, PathBuf>;
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -89,111 +64,37 @@ fn main() -> ExitCode {
 fn judge_all(tree: &Path, end: Instant) -> Result<usize> {
     let list: Vec<Change> = serde_json::from_reader(std::io::stdin())?;
     let mut changes: BTreeMap<u32, &Change> = (1..).zip(&list).collect();
-    let mut tests = built(tree, &mut changes)?;
+    let programs = built(tree, &mut changes)?;
     println!("{} of {} changes can be judged", changes.len(), list.len());
-    tests.iter_mut().try_for_each(|(_, tests)| tests.try_without_change())?;
-    let (next, missed) = (Mutex::new(changes.iter()), Mutex::new(0));
-    let judge = || -> Result<()> {
-        while Instant::now() < end {
-            let Some((number, change)) = next.lock().expect("no panic").next() else { break };
+    let mut judges = BTreeMap::new();
+    for package in
+        PACKAGES.iter().filter(|package| changes.values().any(|change| change.package == package.name))
+    {
+        let names = iter::once(package.units()).chain(package.tests.iter().map(|&test| test.to_owned()));
+        let programs: Vec<&Path> =
+            names.filter_map(|name| programs.get(&name)).map(PathBuf::as_path).collect();
+        judges.insert(package.name, Judges::find(&tree.join(package.folder), &programs)?);
+    }
+    let are_missed =
+        side_by_side(changes.iter().take_while(|_| Instant::now() < end), |(number, change)| {
             let begun = Instant::now();
-            let noticed = tests[change.package.as_str()].notice(*number, room(&change.file))?;
-            let mut missed = missed.lock().expect("no panic");
-            let took = begun.elapsed().as_secs();
-            if let Some(test) = noticed {
-                println!("noticed {number} in {took} s: {} ({test})", change.name);
-            } else {
-                *missed += 1;
-                println!("MISSED {number} in {took} s: {}\n{}", change.name, change.diff);
+            let verdict = judges[change.package.as_str()].judge(*number)?;
+            let told = format!("{number} in {} s: {}", begun.elapsed().as_secs(), change.name);
+            match &verdict {
+                Verdict::Noticed(test) => println!("noticed {told} ({test})"),
+                Verdict::Missed { tests } => {
+                    println!("MISSED {told} (tests that get there: {tests})\n{}", change.diff)
+                }
             }
-        }
-        Ok(())
-    };
-    std::thread::scope(|scope| {
-        let workers = [(); AT_ONCE].map(|()| scope.spawn(judge));
-        workers.into_iter().try_for_each(|worker| worker.join().expect("no panic"))
-    })?;
-    let left = next.into_inner().expect("no panic").len();
-    let missed = missed.into_inner().expect("no panic");
-    println!("{} changes judged, {missed} missed, {left} not judged in time", changes.len() - left);
+            Ok(matches!(verdict, Verdict::Missed { .. }))
+        })?;
+    let (judged, missed) = (are_missed.len(), are_missed.into_iter().filter(|is_missed| *is_missed).count());
+    println!("{judged} changes judged, {missed} missed, {} not judged in time", changes.len() - judged);
     Ok(missed)
 }
 
-/// The module of the crate's root that a file belongs to, as a filter of tests.
-fn room(file: &str) -> &str {
-    let below = file.split_once("src/").map_or(file, |(_, below)| below);
-    below.split(['/', '.']).next().unwrap_or(below)
-}
-
-impl Tests {
-    /// Finds out how long they take, as many at once as there will be. One that fails here says nothing about changes.
-    fn try_without_change(&mut self) -> Result<()> {
-        loop {
-            let begun = Instant::now();
-            let failed = std::thread::scope(|scope| {
-                let runs = [(); AT_ONCE].map(|()| scope.spawn(|| self.notice(0, "")));
-                runs.into_iter().map(|run| run.join().expect("no panic")).collect::<Result<Vec<_>>>()
-            })?;
-            let failed: Vec<String> = failed.into_iter().flatten().collect();
-            if failed.is_empty() {
-                self.limit = begun.elapsed() * 2 + SLACK;
-                return Ok(());
-            }
-            if failed.iter().any(|test| test == NO_TEST) {
-                return Err(Error::other(format!(
-                    "tests of {} end early without a change",
-                    self.folder.display()
-                )));
-            }
-            println!("left out, because they fail without a change: {}", failed.join(", "));
-            self.left_out.extend(failed);
-        }
-    }
-
-    /// The first test that fails. Each run has processes and a directory of its own: what was changed may take every process
-    /// that it sees for its own to kill, and leaves behind what it likes.
-    fn notice(&self, number: u32, room: &str) -> Result<Option<String>> {
-        let Some((units, others)) = self.programs.split_first() else { return Ok(None) };
-        // The nearest tests are the quickest.
-        let near = (!room.is_empty()).then(|| (units, Some(format!("{room}::"))));
-        let all = others.iter().chain([units]).map(|program| (program, None));
-        for (program, filter) in near.into_iter().chain(all) {
-            let place = tempfile::tempdir()?;
-            // Some tests are somebody else than root.
-            fs::set_permissions(place.path(), Permissions::from_mode(0o1777))?;
-            let mut running = Command::new("prlimit")
-                .args(LIMITS)
-                .args(["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"])
-                .args(["timeout", "--signal=KILL", &self.limit.as_secs().to_string()])
-                .arg(program)
-                .args(self.left_out.iter().flat_map(|test| ["--skip", test]))
-                .args(filter)
-                .current_dir(&self.folder)
-                .env("CARGO_MANIFEST_DIR", &self.folder)
-                .env("TMPDIR", place.path())
-                .env("MUT", number.to_string())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::null())
-                .spawn()?;
-            let output = BufReader::new(running.stdout.take().expect("it is piped"));
-            let mut lines = output.split(b'\n').map_while(Result::ok);
-            let failed = lines.find_map(|line| {
-                let line = String::from_utf8_lossy(&line).into_owned();
-                Some(line.strip_prefix("test ")?.strip_suffix(" ... FAILED")?.trim().to_owned())
-            });
-            if failed.is_some() {
-                running.kill()?;
-            }
-            if !running.wait()?.success() {
-                return Ok(Some(failed.unwrap_or_else(|| NO_TEST.to_owned())));
-            }
-        }
-        Ok(None)
-    }
-}
-
 /// Writes the changes into the copy and builds it, until all that don't compile are left out.
-fn built(tree: &Path, changes: &mut BTreeMap<u32, &Change>) -> Result<BTreeMap<String, Tests>> {
+fn built(tree: &Path, changes: &mut BTreeMap<u32, &Change>) -> Result<Programs> {
     let packages: BTreeSet<&str> = changes.values().map(|change| change.package.as_str()).collect();
     let packages: Vec<&Package> = PACKAGES.iter().filter(|package| packages.contains(package.name)).collect();
     for package in &packages {
@@ -218,9 +119,9 @@ fn built(tree: &Path, changes: &mut BTreeMap<u32, &Change>) -> Result<BTreeMap<S
             written.extend(numbers);
         }
         changes.retain(|number, _| written.contains(number));
-        let (tests, broken) = build(tree, &packages)?;
+        let (programs, broken) = build(tree, &packages)?;
         if broken.is_empty() {
-            return Ok(tests);
+            return Ok(programs);
         }
         changes.retain(|number, _| !broken.contains(number));
     }
@@ -230,9 +131,9 @@ fn append(file: &Path, text: &str) -> Result<()> {
     fs::write(file, fs::read_to_string(file)? + text)
 }
 
-/// The tests of each package, or the changes that don't compile. As all packages together, so that what they depend on is
+/// The tests of these packages, or the changes that don't compile. As all packages together, so that what they depend on is
 /// not built anew.
-fn build(tree: &Path, packages: &[&Package]) -> Result<(BTreeMap<String, Tests>, BTreeSet<u32>)> {
+fn build(tree: &Path, packages: &[&Package]) -> Result<(Programs, BTreeSet<u32>)> {
     let mut cargo = Command::new("cargo");
     cargo.args(["test", "--workspace", "--no-run", "--message-format=json"]).current_dir(tree);
     for package in packages {
@@ -262,13 +163,5 @@ fn build(tree: &Path, packages: &[&Package]) -> Result<(BTreeMap<String, Tests>,
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(Error::other(format!("the changed code does not compile:\n{errors}\n{said}")));
     }
-    let tests = packages.iter().map(|package| {
-        let names = iter::once(package.units()).chain(package.tests.iter().map(|&test| test.to_owned()));
-        let programs = names.filter_map(|name| programs.get(&name).cloned()).collect();
-        let left_out = BY_CHANCE.map(str::to_owned).to_vec();
-        let (folder, limit) = (tree.join(package.folder), Duration::from_secs(900));
-        let tests = Tests { folder, programs, limit, left_out };
-        (package.name.to_owned(), tests)
-    });
-    Ok((tests.collect(), broken))
+    Ok((programs, broken))
 }

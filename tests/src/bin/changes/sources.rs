@@ -44,14 +44,25 @@ struct Body<'a> {
 }
 
 /// What is appended to the root of a changed crate.
-pub const CHOICE: &str = "
-/// The number of the change that is on.
+pub const CHOICE: &str = r#"
+/// The number of the change that is on. Those of the calling function are marked in `MUT_REACHED`, once.
 #[doc(hidden)]
-pub fn change_that_is_on() -> u32 {
-    static ON: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
-    *ON.get_or_init(|| std::env::var(\"MUT\").ok().and_then(|number| number.parse().ok()).unwrap_or(0))
+pub fn change_that_is_on(is_marked: &std::sync::atomic::AtomicBool, here: &[u32]) -> u32 {
+    static ASKED: std::sync::OnceLock<(u32, Option<String>)> = std::sync::OnceLock::new();
+    let (on, marks) = ASKED.get_or_init(|| {
+        let on = std::env::var("MUT").ok().and_then(|number| number.parse().ok());
+        (on.unwrap_or(0), std::env::var("MUT_REACHED").ok())
+    });
+    if let Some(marks) = marks && !is_marked.swap(true, std::sync::atomic::Ordering::Relaxed) {
+        // A link takes no descriptor.
+        here.iter().for_each(|number| drop(std::os::unix::fs::symlink(".", format!("{marks}/{number}"))));
+    }
+    *on
 }
-";
+"#;
+/// What each changed function begins with.
+const IS_MARKED: &str =
+    "static IS_MARKED: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);";
 
 /// A source with changes of its own, and the numbers of those that are in it: constants, constant functions and those that
 /// return a type without a name can't choose.
@@ -60,7 +71,8 @@ pub fn with_changes(source: &str, changes: &[(u32, &Change)]) -> (String, Vec<u3
     let (mut text, mut written, mut since) = (String::new(), Vec::new(), 0);
     for body in &bodies {
         text += &source[since..body.brace];
-        text += "{ match crate::change_that_is_on() {";
+        let here: Vec<u32> = body.changes.iter().map(|(number, _)| *number).collect();
+        text += &format!("{{ {IS_MARKED}match crate::change_that_is_on(&IS_MARKED, &{here:?}) {{");
         for (number, change) in &body.changes {
             let (from, to) = (offset(source, &change.span.start), offset(source, &change.span.end));
             let (before, after) = (&source[body.brace..from], &source[to..body.end]);
@@ -170,11 +182,11 @@ const fn fixed() -> u8 { 1 + 2 }
         let (text, written) = with_changes(SOURCE, &numbered);
         assert_eq!(written, [3, 2]);
         assert_eq!(
-            text,
+            text.replace(IS_MARKED, ""),
             r#"const A: u8 = 1 + 1;
 /// Says {so}.
 #[allow(clippy::x, reason = "{}")]
-fn outer(of: [u8; 2]) -> bool { match crate::change_that_is_on() {
+fn outer(of: [u8; 2]) -> bool { match crate::change_that_is_on(&IS_MARKED, &[3, 2]) {
 /*change 3*/
 3 => {
     true

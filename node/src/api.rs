@@ -45,7 +45,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::future::OptionFuture;
+use futures::{Stream, StreamExt};
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_proto::v1::cluster_server::ClusterServer;
@@ -65,6 +66,7 @@ use crate::api_error::ApiError;
 use crate::handles::Handles;
 use crate::peers::{MAX_ANSWER_BYTES, MAX_MESSAGE_BYTES};
 use crate::raft::RaftService;
+use crate::raft_thread::aside;
 use crate::security::principal::Caller;
 
 /// The largest message of an operator, in bytes: a few thousand services.
@@ -171,28 +173,46 @@ pub async fn serve<C>(
 {
     let gate = handles.gate.clone();
     let api = Arc::new(Api::new(handles, shutdown.clone()));
-    let tcp = server()
-        .layer(gate.clone())
-        .add_service(cluster_service(&api))
-        .add_service(link_service(&api))
-        .add_service(joining_service(&api))
-        .add_service(raft_service.into_server())
-        .serve_with_incoming_shutdown(incoming, shutdown.clone().cancelled_owned());
-    let local = async {
-        let Some(listener) = unix else { return Ok(()) };
+    let remote = || {
+        let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
+        let serving = server()
+            .layer(gate.clone())
+            .add_service(cluster_service(&api))
+            .add_service(link_service(&api))
+            .add_service(joining_service(&api))
+            .add_service(raft_service.clone().into_server())
+            .serve_with_incoming_shutdown(
+                ReceiverStream::new(connections),
+                shutdown.clone().cancelled_owned(),
+            );
+        (queue, serving)
+    };
+    let ((to_others, others), (to_workers, workers)) = (remote(), remote());
+    let dividing = shutdown.run_until_cancelled(async {
+        let mut incoming = std::pin::pin!(incoming);
+        while let Some(connection) = incoming.next().await {
+            let queue = match &connection {
+                Ok(open) if is_outside_raft(&api.state(), &open.connect_info()) => &to_workers,
+                _ => &to_others,
+            };
+            // A server is gone only when the agent stops.
+            drop(queue.send(connection).await);
+        }
+    });
+    let local = OptionFuture::from(unix.map(|listener| {
         server()
-            .layer(gate)
+            .layer(gate.clone())
             .add_service(cluster_service(&api))
             .add_service(link_service(&api))
             .serve_with_incoming_shutdown(
                 UnixListenerStream::new(listener),
                 shutdown.clone().cancelled_owned(),
             )
-            .await
-    };
-    let both = async {
-        let (tcp, local) = tokio::join!(tcp, local);
-        for error in [tcp.err(), local.err()].into_iter().flatten() {
+    }));
+    let all = async {
+        // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
+        let (_, others, workers, local) = tokio::join!(dividing, others, aside(workers), aside(local));
+        for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
             tracing::error!(%error, "the API's server ended");
         }
     };
@@ -201,9 +221,14 @@ pub async fn serve<C>(
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
-        () = both => {}
+        () = all => {}
         () = overdue => tracing::debug!("calls under way were cut off"),
     }
+}
+
+/// Whether the caller is a node that is known to follow by stream.
+fn is_outside_raft(state: &State, caller: &Caller) -> bool {
+    caller.principal.node().is_some_and(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
 }
 
 /// The cluster as this node knows it, without asking the leader.

@@ -72,6 +72,8 @@ pub struct Options {
     pub acks: Acks,
     /// The state as applied.
     pub state: watch::Receiver<Arc<State>>,
+    /// The last revision that it has to look at.
+    pub to_control: watch::Receiver<Revision>,
     /// Sessions that were proven to be over.
     pub fenced: mpsc::Receiver<SessionId>,
     /// Where the health of all sessions is told.
@@ -139,7 +141,19 @@ struct Leading {
 
 /// Runs until `stop`.
 pub async fn run(options: Options, stop: CancellationToken) {
-    let Options { me, raft, proposer, peers, followers, acks, state, mut fenced, healths, planner } = options;
+    let Options {
+        me,
+        raft,
+        proposer,
+        peers,
+        followers,
+        acks,
+        state,
+        mut to_control,
+        mut fenced,
+        healths,
+        planner,
+    } = options;
     let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
     let controller = Controller { me, raft, proposer, peers, followers, acks, state, healths, planner, news };
@@ -149,7 +163,7 @@ pub async fn run(options: Options, stop: CancellationToken) {
             while heard.try_recv().is_ok() {}
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = controller.lead(&mut leadership, &mut fenced, &mut heard) => {}
+                () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut heard) => {}
             }
             controller.healths.send_replace(Healths::default());
             tracing::info!("this node no longer leads");
@@ -167,23 +181,23 @@ impl Controller {
     async fn lead(
         &self,
         leadership: &mut LeadershipWatch,
+        to_control: &mut watch::Receiver<Revision>,
         fenced: &mut mpsc::Receiver<SessionId>,
         heard: &mut mpsc::Receiver<News>,
     ) {
-        let mut state = self.state.clone();
-        let mut leading = Leading::new(&state.borrow_and_update(), self.start_failovers());
+        let mut leading = Leading::new(&self.state.borrow(), self.start_failovers());
         loop {
-            let view = Arc::clone(&state.borrow_and_update());
+            let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
             let wait = self.next_wakeup(&leading, &view);
             // A turn looks at every session: it is not taken for each annotation, token or secret.
-            let matters = |new: &Arc<State>| (new.topology, new.observed) != (view.topology, view.observed);
+            let matters = |changed: &Revision| *changed > view.revision;
             tokio::select! {
                 changed = leadership.changed() => match changed {
                     Some(now) if now.role == Role::Leader => {}
                     _ => return,
                 },
-                is_over = async { state.wait_for(matters).await.is_err() } => if is_over { return },
+                is_over = async { to_control.wait_for(matters).await.is_err() } => if is_over { return },
                 Some(session) = fenced.recv() => self.fenced(&mut leading, &view, session),
                 Some(news) = heard.recv() => {
                     self.hear(&mut leading, &view, news);

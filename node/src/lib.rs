@@ -34,6 +34,7 @@ pub mod peers;
 pub mod program;
 pub mod proposer;
 pub mod raft;
+mod raft_thread;
 pub mod renewal;
 pub mod replica;
 mod request_ids;

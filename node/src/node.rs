@@ -33,6 +33,7 @@ use crate::notify;
 use crate::peers::{Peers, sender};
 use crate::proposer::Proposer;
 use crate::raft::{self, Group, RaftHandle, RaftService};
+use crate::raft_thread::{self, RaftThread};
 use crate::renewal::Renewal;
 use crate::replica::{NodeReplica, Published};
 use crate::secrets::fetch::Fetcher;
@@ -157,7 +158,8 @@ pub async fn run(options: RunOptions, stop: CancellationToken) -> Result<(), Nod
     options.config.check()?;
     let directory = DataDirectory::open(&options.config.node.data_dir)?;
     let origin = Origin::read(&directory)?;
-    let ground = ground::on_this_host(&options, &directory).await?;
+    let thread = RaftThread::start().await.map_err(NodeError::Thread)?;
+    let ground = ground::on_this_host(&options, &directory, thread.runtime.clone()).await?;
     run_from(origin, options, directory, ground, stop).await
 }
 
@@ -204,7 +206,8 @@ where
     let whereabouts = Whereabouts::from(published.state.clone());
     let raft_options = raft_options(&origin, &directory, &acks, &ground, replica, whereabouts.clone())?;
     let keyring = Keyring::open(directory.path())?;
-    let (raft, service) = raft::start_on(raft_options, Arc::clone(&ground.log)).await?;
+    let starting = raft::start_on(raft_options, Arc::clone(&ground.log));
+    let (raft, service) = raft_thread::on(&ground.raft_runtime, starting).await?;
     let running = CancellationToken::new();
     let tasks = TaskTracker::new();
     let history = ground.history.clone();
@@ -373,13 +376,10 @@ impl Parts {
             tasks.spawn(renewal.run(running.clone()));
         }
         let incoming = (ground.incoming)(self.published.state.clone(), running);
-        tasks.spawn(crate::api::serve(handles.clone(), incoming, ground.unix, service, running.clone()));
-        tasks.spawn(crate::http::serve(
-            handles,
-            ground.http,
-            self.options.config.http.details,
-            running.clone(),
-        ));
+        let api = crate::api::serve(handles.clone(), incoming, ground.unix, service, running.clone());
+        tasks.spawn_on(api, &ground.raft_runtime);
+        let details = self.options.config.http.details;
+        tasks.spawn(crate::http::serve(handles, ground.http, details, running.clone()));
         let follower = self.follower(follower, peers.clone(), is_in_touch);
         tasks.spawn(follower.run(running.clone()));
         self.start_duties(&proposer, peers, running, tasks)?;
@@ -488,6 +488,7 @@ impl Parts {
             followers: followers.clone(),
             acks: self.acks.clone(),
             state: self.published.state.clone(),
+            to_control: self.published.to_control.clone(),
             fenced,
             healths,
             planner,

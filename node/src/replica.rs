@@ -33,6 +33,8 @@ pub struct Published {
     /// The same state, but nobody is woken for annotations and observations: they are most of all entries, and give an agent
     /// nothing to do on its own host.
     pub calm: watch::Receiver<Arc<State>>,
+    /// The last revision that changed the topology or what is observed; told after the state that holds it.
+    pub to_control: watch::Receiver<Revision>,
     /// The events of each entry that had some.
     pub events: broadcast::Sender<Arc<Vec<Event>>>,
     /// The last entries, for followers by stream.
@@ -44,6 +46,7 @@ pub struct NodeReplica {
     state: State,
     publish: watch::Sender<Arc<State>>,
     publish_calmly: watch::Sender<Arc<State>>,
+    tell_controller: watch::Sender<Revision>,
     /// The first and the last of the newest entries in a row that wake nobody there.
     quiet: (u64, u64),
     events: broadcast::Sender<Arc<Vec<Event>>>,
@@ -58,14 +61,17 @@ impl NodeReplica {
     pub fn new(acks: Acks, history: History) -> (Self, Published) {
         let (publish, state) = watch::channel(Arc::default());
         let (publish_calmly, calm) = watch::channel(Arc::default());
+        let (tell_controller, to_control) = watch::channel(Revision::default());
         let (events, _) = broadcast::channel(EVENT_QUEUE);
         let entries = Entries::default();
-        let published = Published { state, calm, events: events.clone(), entries: entries.clone() };
+        let published =
+            Published { state, calm, to_control, events: events.clone(), entries: entries.clone() };
         (
             Self {
                 state: State::default(),
                 publish,
                 publish_calmly,
+                tell_controller,
                 quiet: (0, 0),
                 events,
                 entries,
@@ -83,6 +89,7 @@ impl NodeReplica {
             state: State::default(),
             publish: self.publish.clone(),
             publish_calmly: self.publish_calmly.clone(),
+            tell_controller: self.tell_controller.clone(),
             quiet: (0, 0),
             events: self.events.clone(),
             entries: self.entries.clone(),
@@ -167,6 +174,8 @@ impl NodeReplica {
             }
             newer
         });
+        let newest = state.topology.max(state.observed);
+        self.tell_controller.send_if_modified(|told| std::mem::replace(told, newest.max(*told)) < newest);
     }
 
     fn tell_events(&self, events: Vec<Event>) {

@@ -12,6 +12,7 @@ const AGENT: House = (
     "node/src",
     &[
         "clock",
+        "raft_thread",
         "blocking",
         "catch_up",
         "notify",

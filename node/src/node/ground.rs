@@ -7,6 +7,7 @@ use muster_core::id::SessionId;
 use muster_core::state::State;
 use muster_tls::Live;
 use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +36,8 @@ pub type LetIn<I> = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationTok
 
 /// The parts; `I` is a stream of connections for gRPC whose callers are known.
 pub struct Ground<I> {
+    /// Where Raft and its connections run.
+    pub raft_runtime: Handle,
     /// The Raft log, open.
     pub log: Arc<dyn EntryLog>,
     /// A snapshot is written every so many entries.
@@ -67,6 +70,7 @@ pub struct Ground<I> {
 pub(super) async fn on_this_host(
     options: &RunOptions,
     directory: &DataDirectory,
+    raft_runtime: Handle,
 ) -> Result<Ground<ReceiverStream<std::io::Result<Secured>>>, NodeError> {
     let live = Live::new(Store::new(directory.path()).load()?)?;
     let rejections = Rejections::default();
@@ -89,8 +93,14 @@ pub(super) async fn on_this_host(
         }),
         incoming: Box::new({
             let (live, rejections) = (live.clone(), rejections.clone());
-            move |state, stop| Entrance::new(live, state, rejections).open(tcp, stop)
+            let runtime = raft_runtime.clone();
+            move |state, stop| {
+                // A socket wakes the runtime that accepted it.
+                let _there = runtime.enter();
+                Entrance::new(live, state, rejections).open(tcp, stop)
+            }
         }),
+        raft_runtime,
         rejections,
         live: Some(live),
         unix,

@@ -1,9 +1,9 @@
 //! What this node says to its Raft peers, over gRPC.
 
 mod append;
-mod commits;
 mod heartbeat;
 pub mod link;
+mod pace;
 pub mod server;
 mod snapshot;
 
@@ -65,6 +65,7 @@ pub(crate) struct Network {
     /// How long to wait after a failed connection before openraft may try again.
     reconnect_pause: Duration,
     links: Arc<Links>,
+    resting: pace::Resting,
     pub(super) confirmations: Confirmations,
 }
 
@@ -82,6 +83,7 @@ impl Network {
             append_patience: Duration::from_millis(u64::from(timing.raft_election_max_ms)),
             reconnect_pause: Duration::from_millis(u64::from(timing.raft_heartbeat_ms)),
             links: Arc::new(Links::new(dialer, locate)),
+            resting: Arc::default(),
             confirmations: Confirmations::default(),
         }
     }
@@ -105,6 +107,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             reconnect_pause: self.reconnect_pause,
             link: self.links.link(target, node),
             confirmations: self.confirmations.clone(),
+            resting: Arc::clone(&self.resting),
             beats: false,
             line: None,
         }
@@ -119,6 +122,7 @@ pub(crate) struct Client {
     append_patience: Duration,
     reconnect_pause: Duration,
     link: Arc<Link>,
+    resting: pace::Resting,
     confirmations: Confirmations,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,

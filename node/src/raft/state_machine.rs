@@ -4,17 +4,21 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use muster_proto::v1;
 use openraft::storage::{EntryResponder, RaftStateMachine, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::replica::{Frozen, MembershipView, Replica};
-use super::types::{Applied, LogId, Peer, StoredMembership, TypeConfig, position};
+use super::types::{Applied, LogId, Peer, Reply, StoredMembership, TypeConfig, position};
 use super::unsaved::Unsaved;
 use super::wire;
-use crate::storage::directory;
 use crate::storage::snapshot::{SNAPSHOT_FORMAT, SnapshotError, SnapshotFile, Snapshots};
+use crate::storage::{Position, directory};
+
+/// A larger command is applied off Raft's thread: thousands of services or placements take longer than a heartbeat.
+const SMALL_COMMAND_BYTES: usize = 8 << 10;
 
 /// The newest snapshot, shared between the builder, the state machine and the senders.
 type Current = Arc<Mutex<Option<Arc<SnapshotFile>>>>;
@@ -29,7 +33,7 @@ fn set_current(shared: &Current, snapshot: Arc<SnapshotFile>) {
 
 /// openraft's state machine over a [`Replica`].
 pub(crate) struct StateMachine {
-    /// Absent only while a blocking thread installs a snapshot into it.
+    /// Absent only while a blocking thread installs a snapshot into it, or applies a large command.
     replica: Option<Box<dyn Replica>>,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -61,7 +65,20 @@ impl StateMachine {
         }
     }
 
-    fn apply_entry(
+    async fn apply_command(&mut self, at: Position, command: Bytes) -> io::Result<Option<Reply>> {
+        self.unsaved.add(command.len());
+        let mut replica = self.replica.take().ok_or_else(replica_gone)?;
+        let is_small = command.len() <= SMALL_COMMAND_BYTES;
+        let apply = move || (replica.apply(at, command), replica);
+        let (reply, replica) = if is_small { apply() } else { crate::blocking::run(apply).await? };
+        self.replica = Some(replica);
+        reply.map_err(|error| {
+            tracing::error!(index = at.index, %error, "a command of the log cannot be applied");
+            io::Error::other(format!("log entry {}: {error}", at.index))
+        })
+    }
+
+    async fn apply_entry(
         &mut self,
         id: LogId,
         payload: EntryPayload<super::types::Payload, u64, Peer>,
@@ -69,13 +86,7 @@ impl StateMachine {
         let at = position(&id);
         let replica = self.replica.as_mut().ok_or_else(replica_gone)?;
         let reply = match payload {
-            EntryPayload::Normal(command) => {
-                self.unsaved.add(command.0.len());
-                replica.apply(at, command.0).map_err(|error| {
-                    tracing::error!(index = at.index, %error, "a command of the log cannot be applied");
-                    io::Error::other(format!("log entry {}: {error}", at.index))
-                })?
-            }
+            EntryPayload::Normal(command) => self.apply_command(at, command.0).await?,
             EntryPayload::Membership(membership) => {
                 replica.apply_membership(&MembershipView::new(Some(at), &membership));
                 self.membership = StoredMembership::new(Some(id), membership);
@@ -92,7 +103,7 @@ impl StateMachine {
 }
 
 fn replica_gone() -> io::Error {
-    io::Error::other("the state was lost while a snapshot was installed")
+    io::Error::other("the state was lost with the thread that worked on it")
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -110,7 +121,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut replies = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let applied = self.apply_entry(entry.log_id, entry.payload)?;
+            let applied = self.apply_entry(entry.log_id, entry.payload).await?;
+            // Who catches up applies thousands in a row.
+            tokio::task::consume_budget().await;
             if let Some(responder) = responder {
                 replies.push((responder, applied));
             }

@@ -20,7 +20,7 @@ use super::admission::admit;
 use super::principal::{Caller, Door, Principal};
 use super::rejections::Rejections;
 use crate::api_error::ApiError;
-use crate::clock;
+use crate::{clock, raft_thread};
 
 /// How many connections of nodes and users an agent keeps: a thousand nodes and many operators.
 const MAX_CONNECTIONS: usize = 4096;
@@ -100,7 +100,7 @@ impl Entrance {
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = entrance.end_the_unadmitted() => {}
+                () = raft_thread::aside(entrance.end_the_unadmitted()) => {}
             }
         });
         ReceiverStream::new(secured)
@@ -126,7 +126,7 @@ impl Entrance {
                 continue;
             };
             let (entrance, ready) = (self.clone(), ready.clone());
-            tokio::spawn(async move {
+            raft_thread::general().spawn(async move {
                 if let Some(secured) = entrance.secure(tcp, remote, door, place).await {
                     // The server is gone only when the agent stops.
                     let _sent = ready.send(Ok(secured)).await;
@@ -192,7 +192,7 @@ impl Entrance {
     }
 
     /// Ends connections, and with them their streams, whose holders the state admits no longer.
-    async fn end_the_unadmitted(&self) {
+    async fn end_the_unadmitted(self) {
         let mut states = self.state.clone();
         loop {
             let changed = tokio::time::timeout(LOOK_EVERY, states.changed()).await;

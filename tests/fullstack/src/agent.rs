@@ -130,6 +130,7 @@ pub async fn run(setting: Setting) -> Exit {
     let dialer = Arc::new(SimDial { network: setting.network.clone(), from: setting.place.ip(), who });
     let (network, place) = (setting.network.clone(), setting.place.clone());
     let ground = Ground {
+        raft_runtime: tokio::runtime::Handle::current(),
         log: setting.disk.open(),
         snapshot_every: setting.snapshot_every,
         history: History::nowhere(),

@@ -2,6 +2,7 @@
 //! the next batch is under way while the peer still syncs the last one.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendRe
 use tokio::sync::Notify;
 use tonic::Streaming;
 
-use super::{Client, commits};
+use super::{Client, pace};
 use crate::raft::confirmations::Sent;
 use crate::raft::types::TypeConfig;
 use crate::raft::wire;
@@ -27,6 +28,8 @@ type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 struct InFlight {
     waiting: Mutex<VecDeque<Sent>>,
     first: Notify,
+    /// The last index that the peer has acknowledged.
+    matched: AtomicU64,
 }
 
 impl InFlight {
@@ -54,8 +57,9 @@ where
 {
     let (number, mut rpc) = client.client()?;
     let in_flight = Arc::new(InFlight::default());
-    let counted = Arc::clone(&in_flight);
-    let requests = commits::along_with_entries(input.map(wire::append_to_wire));
+    let (counted, answered) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
+    let matched = move || answered.matched.load(Ordering::Relaxed);
+    let requests = pace::paced(input.map(wire::append_to_wire), matched, Arc::clone(&client.resting));
     let requests = requests.inspect(move |request| counted.sent(request));
     let opening = rpc.append(client.request(requests));
     match client.within(option.soft_ttl(), RPCTypes::AppendEntries, number, opening).await {
@@ -125,6 +129,9 @@ impl Answers<'_> {
             Ok(Some(response)) => {
                 let sent = self.in_flight.waiting().pop_front();
                 let outcome = wire::append_outcome_from_wire(response);
+                if let Ok(Ok(Some(matched))) = &outcome {
+                    self.in_flight.matched.store(matched.index(), Ordering::Relaxed);
+                }
                 if let (Some(sent), Ok(answer)) = (sent, &outcome) {
                     self.client.confirmations.note(self.client.target, sent, answer);
                 }

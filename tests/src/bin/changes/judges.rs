@@ -91,7 +91,7 @@ impl Judges {
                 judge.test.passes(("MUT", change.to_string().as_ref()), judge.takes * 3 + SLACK)
             };
             // On a busy machine a test may fail by itself.
-            if !passes(change)? && !passes(change)? {
+            if !passes(change)? && passes(0)? && !passes(change)? {
                 judge.last_noticed.store(change, Ordering::Relaxed);
                 return Ok(Verdict::Noticed(judge.test.name.clone()));
             }

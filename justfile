@@ -50,7 +50,7 @@ survey MINUTES="60":
 
 # One seed of the core simulation, line by line: of the sound protocol, or of a mutant of docs/proof.md.
 replay SEED MUTANT="sound":
-    cargo run --quiet -p muster-tests --bin sim -- replay {{SEED}} {{MUTANT}}
+    cargo run --quiet --profile test -p muster-tests --bin sim -- replay {{SEED}} {{MUTANT}}
 
 # The models of the lease protocol, the large ones too.
 models:

@@ -8,7 +8,9 @@ pub(super) fn musterctl(exe: &Path) -> String {
     if beside.is_file() {
         beside.display().to_string()
     } else {
-        "cargo run -q --release -p musterctl --".to_owned()
+        // As this program was built: most of what it needs is there already.
+        let profile = if cfg!(debug_assertions) { "" } else { " --release" };
+        format!("cargo run -q{profile} -p musterctl --")
     }
 }
 

@@ -181,4 +181,15 @@ mod tests {
         // Both own the descriptor of one number, which only a process that was replaced may do.
         std::mem::forget(restored);
     }
+
+    #[test]
+    fn a_page_is_unmapped_with_its_holder() {
+        let (page, view) = both_sides();
+        let inode = format!(" {} ", nix::sys::stat::fstat(page.file()).unwrap().st_ino);
+        let is_it = |line: &str| line.contains("memfd:deadline") && line.contains(&inode);
+        let mapped = || std::fs::read_to_string("/proc/self/maps").unwrap().lines().any(is_it);
+        assert!(mapped());
+        drop((page, view));
+        assert!(!mapped());
+    }
 }

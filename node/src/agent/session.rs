@@ -161,10 +161,7 @@ impl SessionKeeper {
                 }
                 Step::Open => {
                     self.hold_back(in_vain.pause()).await;
-                    self.open(patience).await.map(|is_shown| {
-                        patience =
-                            if is_shown { CATCH_UP_TIME } else { (patience * 2).min(LONGEST_CATCH_UP_TIME) };
-                    })
+                    self.open(patience).await.map(|next| patience = next)
                 }
                 Step::Grant(grant) => self.grant(*grant).await.map(|held| {
                     granted = Some(held);
@@ -176,7 +173,7 @@ impl SessionKeeper {
                 Err(error) => {
                     tracing::debug!("session: {error}");
                     tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    backoff = doubled(backoff, BACKOFF_MAX);
                 }
             }
         }
@@ -203,8 +200,8 @@ impl SessionKeeper {
         }
     }
 
-    /// Says whether the own copy of the state shows the session.
-    async fn open(&mut self, patience: Duration) -> Result<bool, StepError> {
+    /// Waits so long until the own copy of the state shows the session, and says how long to wait the next time.
+    async fn open(&mut self, patience: Duration) -> Result<Duration, StepError> {
         let prepared = match self.guard.call(Request::PrepareSession, GUARD_TIME).await? {
             Reply::Prepared(prepared) => prepared,
             _ => return Err(GuardError::Unexpected.into()),
@@ -215,11 +212,7 @@ impl SessionKeeper {
             Err(SubmitError::Refused(Refusal::SessionOpen { session, .. })) => Revision(session.0),
             Err(error) => return Err(error.into()),
         };
-        let is_shown = !matches!(state_at(&mut self.state, patience, opened).await, Err(Behind::Late));
-        if !is_shown {
-            tracing::warn!("this host's copy of the state is far behind: it does not show revision {opened}");
-        }
-        Ok(is_shown)
+        Ok(catch_up(&mut self.state, patience, opened).await)
     }
 
     async fn grant(&self, grant: SessionGrant) -> Result<(BootId, SessionId), StepError> {
@@ -239,6 +232,23 @@ fn open_command(node: NodeId, prepared: Prepared) -> Result<OpenSession, StepErr
         inventory: prepared.inventory.into_iter().map(|entry| (entry.slot, entry.generation)).collect(),
         enforcement: prepared.enforcement,
     })
+}
+
+/// Waits so long for a revision; the patience for the next time.
+async fn catch_up(
+    state: &mut watch::Receiver<Arc<State>>,
+    patience: Duration,
+    revision: Revision,
+) -> Duration {
+    if let Err(Behind::Late) = state_at(state, patience, revision).await {
+        tracing::warn!("this host's copy of the state is far behind: it does not show revision {revision}");
+        return doubled(patience, LONGEST_CATCH_UP_TIME);
+    }
+    CATCH_UP_TIME
+}
+
+fn doubled(time: Duration, most: Duration) -> Duration {
+    (time * 2).min(most)
 }
 
 #[cfg(test)]

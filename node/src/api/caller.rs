@@ -233,4 +233,11 @@ mod tests {
         assert_eq!(caller.check_is(NodeId(2)), Ok(()));
         assert!(matches!(caller.check_is(NodeId(3)), Err(ApiError::SpeaksForAnother { .. })));
     }
+
+    #[test]
+    fn a_member_is_neither_a_stranger_nor_a_worker() {
+        let member = Caller::of(&from_node(Request::new(())));
+        assert_eq!((member.is_stranger(), member.check_is_no_worker(&State::default())), (false, Ok(())));
+        assert!(Caller::of(&Request::new(())).is_stranger());
+    }
 }

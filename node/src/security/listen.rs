@@ -332,7 +332,11 @@ impl AsyncWrite for Secured {
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, StreamExt};
+    use muster_core::id::{ClusterId, NodeId};
     use muster_core::time::Stamp;
+    use muster_tls::{Expected, SecureConnector};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::fixture;
@@ -364,5 +368,30 @@ mod tests {
         drop(first);
         assert!(end.is_cancelled() && others.iter().all(|other| !other.end.is_cancelled()));
         assert_eq!(lock(&entrance.open).len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_all_that_was_written_and_then_the_end() {
+        let now = clock::wall_now();
+        let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
+        let live =
+            Live::new(fixture::credentials(&authority, now, now.plus(Duration::from_secs(3600)))).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let entrance = Entrance::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
+        let mut incoming = entrance.open(vec![(listener, Door::Any)], &CancellationToken::new());
+        let mut reader =
+            SecureConnector::new(live, &address, Expected::Node(NodeId(1))).connect().await.unwrap();
+        let mut writer = incoming.next().await.unwrap().unwrap();
+        // Until the socket is full, and the rest lies with TLS.
+        let written =
+            std::iter::from_fn(|| writer.write(&[7; 1 << 16]).now_or_never()).map(Result::unwrap).sum();
+        let mut all = vec![0; written];
+        let to_the_end = async {
+            tokio::try_join!(writer.flush(), reader.read_exact(&mut all))?;
+            writer.shutdown().await?;
+            reader.read(&mut all).await
+        };
+        assert_eq!(tokio::time::timeout(Duration::from_secs(10), to_the_end).await.unwrap().unwrap(), 0);
     }
 }

@@ -76,6 +76,7 @@ mod tests {
         let rejections = Rejections::default();
         let told = (0..1000).filter(|_| rejections.count("protocol")).count();
         assert_eq!(told, usize::try_from(TOLD).unwrap());
+        assert_eq!(rejections.0.lock().unwrap().untold, 1000 - u64::from(TOLD));
         assert_eq!(rejections.counts(), BTreeMap::from([("protocol", 1000)]));
     }
 }

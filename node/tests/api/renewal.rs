@@ -31,7 +31,7 @@ fn renewal(solo: &Solo, me: NodeId, live: &Live, store: &Store) -> Renewal {
 async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let solo = Solo::start().await;
     let (now, day) = (muster::clock::wall_now(), Duration::from_secs(24 * 3600));
-    let own = solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, now, now.plus(day));
+    let own = solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, now, now.plus(day * 30));
     let former = Authority::generate(solo::CLUSTER, now).unwrap();
     let both = [&solo.authority, &former].map(|authority| authority.certificate().clone()).to_vec();
     let own = own.amid(Trust::new(solo::CLUSTER, both), own.chain()[1..].to_vec()).unwrap();
@@ -46,6 +46,7 @@ async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     tokio::time::timeout(Duration::from_secs(20), forgotten).await.expect("it is forgotten");
     stop.cancel();
     renewing.await.unwrap();
+    assert_eq!(live.credentials().identity().certificate.0, 1, "it took no renewal");
     assert_eq!(store.load().unwrap().to_pem(), live.credentials().to_pem());
     solo.stop().await;
 }
@@ -77,6 +78,27 @@ async fn a_node_renews_its_certificate_by_itself() {
         api.get_status(v1::GetStatusRequest { stale: true, ..Default::default() })
             .await
             .expect("it is let in");
+    }
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
+    let solo = Solo::start().await;
+    let (now, day) = (muster::clock::wall_now(), Duration::from_secs(24 * 3600));
+    let mut alone = solo.state();
+    Arc::make_mut(&mut alone).membership = Default::default();
+    for (days_left, is_extended) in [(15, false), (1, true)] {
+        let begins = Stamp(now.0 - 20 * 86_400_000);
+        let own =
+            solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, begins, now.plus(day * days_left));
+        let (directory, ends, live) =
+            (tempfile::tempdir().unwrap(), own.identity().ends, Live::new(own).unwrap());
+        let renewal = renewal(&solo, NodeId(1), &live, &Store::new(directory.path()));
+        // Nobody writes this state, so that it looks once.
+        let state = tokio::sync::watch::channel(Arc::clone(&alone)).1;
+        Renewal { state, ..renewal }.run(CancellationToken::new()).await;
+        assert_eq!(live.credentials().identity().ends > ends, is_extended, "{days_left}");
     }
     solo.stop().await;
 }

@@ -404,6 +404,8 @@ mod tests {
             assert!(told(command, &user).is_some_and(|told| told.contains(&expected)), "{command}");
         }
         assert_eq!((told("umount /srv/xy", &user), told("umount /srv", &user)), (None, None));
+        user.order.spec.mounts.push("/".to_owned());
+        assert_eq!(told("cd /; false", &user), None, "nobody unmounts the root");
         user.traces = Traces::Removing(Removal::default());
         assert_eq!(told("umount /srv/x", &user), None, "nothing of it runs any more");
     }

@@ -25,16 +25,24 @@ pub(crate) struct Stopping {
     give_up_at_ns: Option<u64>,
 }
 
+/// Without namespaces a process can outlive its init and its shim; `kill_strays` says whether none has.
+fn nothing_runs(
+    shims_are_gone: bool,
+    tasks_are_gone: bool,
+    isolation: Isolation,
+    kill_strays: impl FnOnce() -> bool,
+) -> bool {
+    shims_are_gone && tasks_are_gone && (isolation != Isolation::Nothing || kill_strays())
+}
+
 impl Guard {
     /// The lease has ended: kill everything that hangs on it, and tell the lease once nothing is left (R4).
     pub(super) fn kill_bound(&mut self, now: HostInstant) {
         for task in self.tasks.all.iter_mut().filter(|task| task.is_alive() && task.ends_with_lease()) {
             task.kill(now.boottime_ns);
         }
-        let tasks = &self.tasks;
         for shim in self.shims.all.iter_mut().filter(|shim| shim.is_bound()) {
-            let mut under_it = tasks.all.iter().filter(|task| task.is_alive() && task.shim == shim.number);
-            shim.end(now.boottime_ns, under_it.any(|task| task.takes_deadline));
+            shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
         }
         if self.isolation == Isolation::Nothing {
             self.kill_strays();
@@ -55,7 +63,7 @@ impl Guard {
         let runs = |task: &Task| task.is_alive() && task.is_bound() && !task.is_unclean();
         let tasks_are_gone = !self.tasks.all.iter().any(runs);
         let nothing_runs =
-            shims_are_gone && tasks_are_gone && (self.isolation != Isolation::Nothing || self.kill_strays());
+            nothing_runs(shims_are_gone, tasks_are_gone, self.isolation, || self.kill_strays());
         if nothing_runs {
             self.shims.all.retain(|shim| !shim.is_bound());
         }
@@ -146,5 +154,20 @@ impl Guard {
             }
         }
         slots.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_runs_only_when_shims_tasks_and_strays_are_all_gone() {
+        let judged = |shims, tasks, strays| nothing_runs(shims, tasks, Isolation::Nothing, || strays);
+        assert!(judged(true, true, true));
+        assert_eq!(
+            [judged(false, true, true), judged(true, false, true), judged(true, true, false)],
+            [false; 3]
+        );
     }
 }

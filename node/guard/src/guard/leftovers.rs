@@ -103,6 +103,10 @@ fn has_variable(process: &Process, variable: &[u8]) -> io::Result<bool> {
         io::ErrorKind::PermissionDenied => read_as_owner(process, &path),
         _ => Err(error),
     });
+    is_in(environ, variable)
+}
+
+fn is_in(environ: io::Result<Vec<u8>>, variable: &[u8]) -> io::Result<bool> {
     match environ {
         Ok(environ) => Ok(environ.split(|byte| *byte == 0).any(|entry| entry == variable)),
         // One with more privileges than this guard: it can't have started it.
@@ -123,5 +127,27 @@ mod tests {
         let no_cgroups = Cgroups::find(Path::new("/no/such/directory"), false);
         let found = find(variable, &no_cgroups).unwrap();
         assert!(found.iter().all(|process| process.pid() != getpid()));
+    }
+
+    #[test]
+    fn a_process_that_could_not_be_looked_at_does_not_count_as_a_stranger() {
+        let judged = |errno| is_in(Err(io::Error::from_raw_os_error(errno)), b"A=1").ok();
+        assert_eq!([libc::ENOENT, libc::EACCES, libc::EMFILE].map(judged), [Some(false), Some(false), None]);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "it stands for a process of the guard before")]
+    fn a_look_that_the_guard_before_left_hanging_is_killed() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let mut look = std::process::Command::new("sleep")
+            .arg("10")
+            .env(LOOK_MARK, name_of(data_dir.path()))
+            .spawn()
+            .unwrap();
+        // Its environment can be seen only a moment after the exec.
+        while look.try_wait().unwrap().is_none() {
+            end_looks(data_dir.path());
+        }
+        assert_eq!(look.wait().unwrap().code(), None, "it has not ended by itself");
     }
 }

@@ -126,7 +126,7 @@ impl Session {
     /// Takes one received datagram.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> HostEffect {
         match self.open(bytes) {
-            Ok(answer) => self.take(&answer),
+            Ok(answer) => self.take(clock::now(), &answer),
             Err(rejection) => {
                 self.rejections.count(rejection);
                 HostEffect::default()
@@ -150,8 +150,7 @@ impl Session {
         Ok(datagram::open_answer(bytes, &self.key)?)
     }
 
-    fn take(&mut self, answer: &Answer) -> HostEffect {
-        let now = clock::now();
+    fn take(&mut self, now: HostInstant, answer: &Answer) -> HostEffect {
         let left = self.lease.kill_at().map(|kill_at| kill_at.shortest_since(now));
         let effect = self.lease.on_answer(now, answer);
         if matches!(answer, Answer::Ack(_)) {
@@ -216,7 +215,7 @@ mod tests {
         let seq = session.lease.heartbeat(at(0), true).expect("the first one").seq;
         let ack =
             Ack { tenure, voter: NodeId(1), boot: BootId(1), seq, list_version, list: None, release: false };
-        session.lease.on_answer(at(10), &Answer::Ack(ack));
+        session.take(at(10), &Answer::Ack(ack));
         session
     }
 
@@ -259,7 +258,6 @@ mod tests {
     fn timers_are_armed_with_a_heartbeat_unless_a_renewal_did_it() {
         let mut session = leased();
         let nowhere = Network { v4: None, v6: None, overflowed: 0 };
-        session.renewed = true;
         assert!(!session.send_due(at(50), true, &nowhere), "this is how it goes all day");
         assert!(!session.send_due(at(51), true, &nowhere), "nothing is due");
         assert!(session.send_due(at(100), true, &nowhere), "the ack is missing");
@@ -284,5 +282,11 @@ mod tests {
         );
         session.end_if_timer_fired(HostInstant::both(timer_ns));
         assert_eq!(session.phase(HostInstant::both(timer_ns)), LeasePhase::Killing);
+    }
+
+    #[test]
+    fn the_log_is_told_when_each_voter_was_last_heard() {
+        let told = leased().last_acks(at(150));
+        assert!(told.starts_with("voter 1 1") && told.ends_with(" ms ago"), "{told}");
     }
 }

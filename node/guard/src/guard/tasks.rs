@@ -396,6 +396,11 @@ impl Tasks {
         Ok(())
     }
 
+    /// Whether an init under that shim kills its namespace by itself when the deadline has passed.
+    pub(crate) fn have_an_init_that_kills(&self, shim: u64) -> bool {
+        self.all.iter().any(|task| task.is_alive() && task.shim == shim && task.takes_deadline)
+    }
+
     /// The deadline of a shim came nearer: its inits sleep until the one that they know.
     pub(crate) fn wake_inits(&self, shim: u64) {
         for task in self.all.iter().filter(|task| task.shim == shim && task.takes_deadline) {

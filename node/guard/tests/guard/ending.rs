@@ -28,6 +28,7 @@ pub fn trials() -> Vec<Trial> {
         trial("a_task_that_changed_its_user_dies_too", true, a_task_that_changed_its_user_dies_too),
         trial("a_daemon_dies_too", false, a_daemon_dies_too),
         trial("an_init_that_kills_ends_the_lease", false, an_init_that_kills_ends_the_lease),
+        trial("an_init_kills_without_the_kernels_timer", true, an_init_kills_without_the_kernels_timer),
         trial("tasks_die_with_their_guard", false, tasks_die_with_their_guard),
         trial("frozen_too_a_family_dies_with_its_guard", false, frozen_too_a_family_dies_with_its_guard),
         trial("a_frozen_init_keeps_no_revoked_task_alive", false, a_frozen_init_keeps_no_revoked_task_alive),
@@ -244,6 +245,21 @@ fn an_init_that_kills_ends_the_lease() -> TestResult {
     eventually("the init kills", || (!runs(pid)).then_some(()))?;
     signal(host.pid(), Signal::SIGCONT);
     host.wait_for_phase(LeasePhase::Lapsed)
+}
+
+/// Only the page says that the lease is over: acks go on, and so the timer never fires.
+fn an_init_kills_without_the_kernels_timer() -> TestResult {
+    let mut host = Host::start()?;
+    host.open_session()?;
+    let pid = host.start_stamping("db", "stamp")?;
+    let mut files = std::fs::read_dir(format!("/proc/{}/fd", host.pid()))?.flatten().map(|file| file.path());
+    let page =
+        files.find(|file| file.read_link().is_ok_and(|to| to.to_string_lossy().contains("memfd:deadline")));
+    let page = std::fs::File::options().write(true).open(page.ok_or("there is no page")?)?;
+    eventually("the init kills", || {
+        std::os::unix::fs::FileExt::write_all_at(&page, &1_u64.to_ne_bytes(), 0).ok()?;
+        (!runs(pid)).then_some(())
+    })
 }
 
 fn tasks_die_with_their_guard() -> TestResult {

@@ -130,3 +130,12 @@ impl Submit for Nobody {
         Box::pin(std::future::pending())
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_is_behind_gets_ever_more_time_until_it_has_caught_up() {
+    let (_writer, mut state) = watch::channel(Arc::new(founded()));
+    for (patience_s, revision, next_s) in [(5, 99, 10), (160, 99, 160), (40, 1, 5)] {
+        let next = catch_up(&mut state, Duration::from_secs(patience_s), Revision(revision)).await;
+        assert_eq!(next.as_secs(), next_s);
+    }
+}

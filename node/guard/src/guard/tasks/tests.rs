@@ -152,3 +152,9 @@ fn a_nearer_deadline_wakes_the_inits_under_its_shim() {
     let told = |init| matches!(link::receive(init, false), Ok(Some(_)));
     assert_eq!(inits.iter().map(told).collect::<Vec<_>>(), [true, false, false]);
 }
+
+#[test]
+fn a_shim_waits_only_for_inits_of_its_own_that_know_the_deadline() {
+    let tasks = all([Task { takes_deadline: true, ..task("db", 1) }, task("web", 2)]);
+    assert_eq!([1, 2, 3].map(|shim| tasks.have_an_init_that_kills(shim)), [true, false, false]);
+}

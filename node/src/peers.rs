@@ -132,6 +132,9 @@ impl Peers {
 
 impl Peers {
     fn dial_node(&self, node: NodeId, address: &str) -> Result<Channel, PeerError> {
+        // A channel's tasks stay where it was made, and all later calls share it.
+        let general = crate::raft_thread::general();
+        let _there = general.enter();
         Ok(self.dialer.dial(&settings(address)?, address, Expected::Node(node)))
     }
 }

@@ -17,7 +17,9 @@ use super::types::{Applied, Payload, TypeConfig};
 /// So many proposals wait in the queue, and go in one group; others wait for a place there.
 const GROUP_MAX: usize = 1024;
 /// So long a group waits at most for the one before it. Over a long way or a slow disk several are under way at once.
-const PATIENCE: Duration = Duration::from_millis(10);
+const PATIENCE: Duration = Duration::from_millis(3);
+/// The same behind a group of [`MANY`], whose round takes longer.
+const PATIENCE_WITH_MANY: Duration = Duration::from_millis(10);
 /// Writers that were answered together come back together. If there were at least so many, the next group waits for them.
 const MANY: usize = 4;
 /// It goes as soon as it has so many: while its round is under way, the rest make the next one.
@@ -61,7 +63,7 @@ async fn gather(raft: OpenRaft, mut waiting: mpsc::Receiver<Waiting>) {
         let mut telling = Box::pin(tell(outcomes, answers));
         let is_awaited = async {
             group.extend(waiting.recv().await);
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(if writers < MANY { PATIENCE } else { PATIENCE_WITH_MANY }).await;
         };
         tokio::select! {
             biased;

@@ -18,6 +18,9 @@ use crate::storage::log::{Completion, EntryLog, StoredVote};
 /// The most content that one append to a follower carries, so that messages stay far below their limit.
 const REPLICATION_BATCH_BYTES: usize = 1 << 20;
 
+/// More entries are read only for somebody who catches up, and perhaps from the disk: that is done off Raft's thread.
+const SHORT_READ: u64 = 512;
+
 /// The part of the voter's lease duty that depends on the log (LEASES.md R2b): a voter may not acknowledge
 /// a heartbeat while its log holds a membership entry that it has not applied.
 ///
@@ -63,7 +66,15 @@ impl LogStore {
 pub(crate) struct LogReader(Arc<dyn EntryLog>);
 
 impl LogReader {
-    fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+    async fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        if range.end.saturating_sub(range.start) <= SHORT_READ {
+            return self.read_here(range, max_bytes);
+        }
+        let reader = self.clone();
+        crate::blocking::run(move || reader.read_here(range, max_bytes)).await?
+    }
+
+    fn read_here(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let entries = self.0.read(range, max_bytes)?.into_iter();
         entries
             .map(|(at, content)| wire::entry_from_disk(at, content).map_err(unreadable(at.index)))
@@ -113,11 +124,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read(half_open(&range), usize::MAX)
+        self.read(half_open(&range), usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, REPLICATION_BATCH_BYTES)
+        self.read(start..end, REPLICATION_BATCH_BYTES).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -255,7 +255,10 @@ where
                     }
                     answer
                 });
-                if is_light { answering } else { Box::pin(raft_thread::aside(answering)) }
+                if is_light {
+                    return answering;
+                }
+                Box::pin(async { Ok(raft_thread::aside(answering).await?.map(raft_thread::encoded_aside)) })
             }
             Err(error) => {
                 let note = self.gate.note(&caller, is_passed_on);

@@ -61,7 +61,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin, M: Fn() -> u64> Pace<S, M> {
             sleep(REST).await;
         }
         let mut request = self.requests.next().await?;
-        self.is_spare = request.committed.is_some_and(|committed| committed.index > (self.matched)());
+        let reaches = request.previous.map_or(0, |previous| previous.index) + request.entries.len() as u64;
+        // Who is still short of the commit after this catches up, and the next commit may need it.
+        self.is_spare =
+            request.committed.is_some_and(|at| (self.matched)() < at.index && at.index <= reaches);
         if request.entries.is_empty()
             && self.is_busy()
             && let Ok(Some(next)) = timeout(COMMIT_WAITS, self.requests.next()).await
@@ -81,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    const COMMITTED: u64 = 7;
+    const COMMITTED: u64 = 150;
 
     /// Requests of so many entries each, every one after a pause; those that are sent, each with its time in ms.
     async fn sent(sizes: &[usize], pause_ms: u64, matched: u64, resting: &Resting) -> Vec<(usize, u128)> {
@@ -108,7 +111,7 @@ mod tests {
     async fn of_the_followers_that_commits_did_not_wait_for_one_rests_while_it_is_busy() {
         let resting = Resting::default();
         let late = |sizes| sent(sizes, 1, COMMITTED - 1, &resting);
-        assert_eq!(late(&[100, 1]).await, [(100, 1), (1, 2)]);
+        assert_eq!(late(&[149, 1]).await, [(149, 1), (1, 2)], "it catches up");
         let mut both: [_; 2] = tokio::join!(late(&[200, 1]), late(&[200, 1])).into();
         both.sort();
         assert_eq!(both, [[(200, 1), (1, 2)], [(200, 1), (1, 12)]]);

@@ -90,6 +90,9 @@ fn judge_all(tree: &Path, end: Instant) -> Result<usize> {
         })?;
     let (judged, missed) = (are_missed.len(), are_missed.into_iter().filter(|is_missed| *is_missed).count());
     println!("{judged} changes judged, {missed} missed, {} not judged in time", changes.len() - judged);
+    if judged == 0 {
+        return Err(Error::other("no change was judged"));
+    }
     Ok(missed)
 }
 

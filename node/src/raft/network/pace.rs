@@ -90,8 +90,9 @@ mod tests {
     async fn sent(sizes: &[usize], pause_ms: u64, matched: u64, resting: &Resting) -> Vec<(usize, u128)> {
         let made = futures::stream::iter(sizes.to_vec()).then(|size| async move {
             sleep(Duration::from_millis(pause_ms)).await;
-            let committed = Some(RaftLogId { index: COMMITTED, ..Default::default() });
-            AppendRequest { entries: vec![Default::default(); size], committed, ..Default::default() }
+            let [previous, committed] =
+                [matched, COMMITTED].map(|index| Some(RaftLogId { index, ..Default::default() }));
+            AppendRequest { entries: vec![Default::default(); size], previous, committed, vote: None }
         });
         let begin = clock::monotonic();
         let requests = paced(made.chain(futures::stream::pending()).boxed(), || matched, resting.clone());
@@ -111,7 +112,8 @@ mod tests {
     async fn of_the_followers_that_commits_did_not_wait_for_one_rests_while_it_is_busy() {
         let resting = Resting::default();
         let late = |sizes| sent(sizes, 1, COMMITTED - 1, &resting);
-        assert_eq!(late(&[149, 1]).await, [(149, 1), (1, 2)], "it catches up");
+        assert_eq!(late(&[100, 1]).await, [(100, 1), (1, 2)], "it is quiet");
+        assert_eq!(sent(&[149, 1], 1, 0, &resting).await, [(149, 1), (1, 2)], "it catches up");
         let mut both: [_; 2] = tokio::join!(late(&[200, 1]), late(&[200, 1])).into();
         both.sort();
         assert_eq!(both, [[(200, 1), (1, 2)], [(200, 1), (1, 12)]]);

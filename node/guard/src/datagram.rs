@@ -278,3 +278,17 @@ fn tag(kind: Kind, content: &[u8], key: &SessionKey) -> [u8; TAG_BYTES] {
     tag.copy_from_slice(&hasher.finalize().as_bytes()[..TAG_BYTES]);
     tag
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_datagram_has_52_to_1200_bytes() {
+        let bytes = [&MAGIC[..], &[VERSION, Kind::Closed as u8], &[0; 1200]].concat();
+        assert_eq!(
+            [51, 52, 1200, 1201].map(|length| Header::read(&bytes[..length]).is_ok()),
+            [false, true, true, false]
+        );
+    }
+}

@@ -50,6 +50,28 @@ pub fn open_unused(device: &Path) -> io::Result<File> {
 
 /// Keeps this process in memory, so that it works while disks don't answer.
 pub fn stay_in_memory() {
-    // Refused without privileges: it then goes on as it is.
-    let _refused = kernel::lock_memory();
+    kernel::lock_memory();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{as_root, kilobytes};
+
+    #[test]
+    fn what_the_kernel_refuses_is_not_taken_for_done() {
+        let only_named = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open("/dev/null").unwrap();
+        assert!(shut_down(&only_named).is_err() && write_out(&only_named).is_err());
+    }
+
+    #[test]
+    fn what_is_taken_later_stays_in_memory_too() {
+        as_root(|| {
+            stay_in_memory();
+            let locked = || kilobytes(&std::fs::read_to_string("/proc/self/status").unwrap(), "VmLck:");
+            let before = locked();
+            let _taken = std::hint::black_box(Vec::<u8>::with_capacity(128 << 20));
+            assert!(locked() >= before + 100_000);
+        });
+    }
 }

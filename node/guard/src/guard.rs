@@ -168,8 +168,10 @@ impl Guard {
             if self.tend_stopping(now) {
                 return Ok(());
             }
-            let has_time = |task: &tasks::Task| task.is_alive() && task.kill_at_ns.is_some();
-            let stops = self.stopping.is_some().then(|| self.tasks.with_cleaners().any(has_time));
+            let stops = self
+                .stopping
+                .is_some()
+                .then(|| self.tasks.with_cleaners().any(tasks::Task::has_time_to_stop));
             self.pulse.beat(now.boottime_ns, stops);
             self.forget_gone_clients();
             self.list_sources();

@@ -75,6 +75,9 @@ mod tests {
         let journal = UnixDatagram::bind(&*path).unwrap();
         assert!(Journal::to(path, &BTreeMap::new()).is_none());
         let fields = [("A", "1"), ("B", "two\nC=3")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(Journal::open(&fields.clone().into()).unwrap().path, SOCKET);
+        // Who says nothing makes no entry.
+        drop(Journal::to(path, &fields.clone().into()));
         let mut lines = Journal::to(path, &fields.into()).unwrap();
         lines.write(b"first\nsec");
         lines.write(b"ond\nlast");

@@ -149,16 +149,11 @@ pub(crate) fn inherited(fd: RawFd) -> OwnedFd {
 /// Puts `source` under the number `target`, without the close-on-exec flag.
 pub(crate) fn place_fd(source: BorrowedFd<'_>, target: RawFd) -> nix::Result<()> {
     if source.as_raw_fd() == target {
-        return set_cloexec(source, false);
+        keep_open_at_exec(target);
+        return Ok(());
     }
     // SAFETY: whatever `target` was is not used any more by the caller.
     Errno::result(unsafe { libc::dup2(source.as_raw_fd(), target) }).map(drop)
-}
-
-/// Whether the descriptor is closed by exec.
-pub(crate) fn set_cloexec(fd: BorrowedFd<'_>, cloexec: bool) -> nix::Result<()> {
-    let flags = if cloexec { nix::fcntl::FdFlag::FD_CLOEXEC } else { nix::fcntl::FdFlag::empty() };
-    nix::fcntl::fcntl(fd, nix::fcntl::FcntlArg::F_SETFD(flags)).map(drop)
 }
 
 /// Whether reads and writes return at once.
@@ -231,10 +226,10 @@ pub(crate) fn try_flock(file: BorrowedFd<'_>) -> nix::Result<()> {
     Errno::result(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }
 
-/// Keeps in memory what is used, now and later; pages that are never touched stay out of it.
-pub(crate) fn lock_memory() -> bool {
+/// Keeps in memory what is used, now and later; pages that are never touched stay out of it. Without privileges nothing happens.
+pub(crate) fn lock_memory() {
     // SAFETY: integers only.
-    unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) == 0 }
+    unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
 }
 
 /// Gives every signal its default action: handlers don't survive an exec, but ignored signals do.
@@ -293,5 +288,29 @@ pub(crate) fn poll_for(entries: &mut [libc::pollfd], timeout: Option<std::time::
             Ok(())
         }
         Err(errno) => Err(errno.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{apart, idle};
+
+    #[test]
+    fn a_priority_stays_kept_from_children_when_it_is_taken() {
+        apart(|| {
+            keep_priority_from_children().unwrap();
+            take_priority(THIS).unwrap();
+            assert_eq!(scheduler(THIS), Ok((libc::SCHED_RESET_ON_FORK, 0)));
+        });
+    }
+
+    #[test]
+    fn ignored_children_leave_no_zombies() {
+        apart(|| {
+            ignore_children();
+            nix::sys::signal::kill(idle(0), Signal::SIGKILL).unwrap();
+            assert_eq!(nix::sys::wait::wait(), Err(Errno::ECHILD));
+        });
     }
 }

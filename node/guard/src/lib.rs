@@ -7,6 +7,8 @@ pub mod client;
 mod clock;
 pub mod datagram;
 pub mod disk;
+#[cfg(test)]
+mod fixture;
 mod guard;
 mod handle;
 mod init;

@@ -225,4 +225,14 @@ mod tests {
         while send().is_ok() {}
         assert_eq!([send(), send_with()], [Err(Errno::EAGAIN); 2]);
     }
+
+    #[test]
+    fn the_longest_message_arrives_and_no_task_inherits_what_is_sent_along() {
+        let (ours, theirs) = pair().unwrap();
+        send_fds(ours.as_fd(), b"x", &[ours.as_fd()]).unwrap();
+        assert!(crate::fixture::is_closed_by_exec(&receive(&theirs, false).unwrap().unwrap().fds[0]));
+        let send = |bytes: usize| send_json(ours.as_fd(), &"x".repeat(bytes - 2));
+        assert_eq!([MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX + 1].map(send), [Ok(()), Err(Errno::EMSGSIZE)]);
+        assert_eq!(receive(&theirs, false).unwrap().unwrap().bytes.len(), MESSAGE_BYTES_MAX);
+    }
 }

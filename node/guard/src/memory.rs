@@ -90,6 +90,7 @@ fn give_back(start: usize, end: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::{apart, as_init, as_root, kilobytes};
 
     #[test]
     fn only_pages_that_the_file_still_has_are_given_back() {
@@ -121,5 +122,40 @@ mod tests {
         {
             assert_eq!(hides(&mounts(options), status), expected, "{options} {status}");
         }
+    }
+
+    #[test]
+    fn a_family_that_would_hide_is_kept_out_of_core_dumps_by_the_limit() {
+        as_root(|| {
+            as_init(|| {
+                assert_eq!(crate::init::namespace::own_proc(Isolation::Namespaces), None);
+                nix::mount::mount(
+                    Some("proc"),
+                    "/proc",
+                    Some("proc"),
+                    nix::mount::MsFlags::MS_REMOUNT,
+                    Some("hidepid=2"),
+                )
+                .unwrap();
+                let bytes = getrlimit(Resource::RLIMIT_CORE).unwrap().1.min(4096);
+                setrlimit(Resource::RLIMIT_CORE, bytes, bytes).unwrap();
+                assert_eq!(core_bytes(), Some(bytes));
+                crate::kernel::keep_low_ports_only().unwrap();
+                keep_out_of_core_dumps(Isolation::Namespaces);
+                assert_eq!((nix::sys::prctl::get_dumpable(), core_bytes()), (Ok(true), Some(0)));
+            })
+        });
+    }
+
+    #[test]
+    fn pages_of_the_program_that_were_read_once_are_given_back() {
+        static ONCE: [u8; 16 << 20] = [1; _];
+        apart(|| {
+            let resident = || kilobytes(&std::fs::read_to_string("/proc/self/smaps_rollup").unwrap(), "Rss:");
+            assert!(std::hint::black_box(&ONCE).iter().step_by(4096).all(|byte| *byte == 1));
+            let before = resident();
+            give_back_program();
+            assert!(resident() + 8000 < before, "{before} kB, then {}", resident());
+        });
     }
 }

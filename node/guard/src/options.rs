@@ -66,3 +66,17 @@ impl Role {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_look_is_asked_for_with_its_paths() {
+        let paths = vec![HostPath::Exists("/etc".into())];
+        assert_eq!(
+            Role::parse(&["--look".into(), serde_json::to_string(&paths).unwrap()]),
+            Some(Role::Look(paths))
+        );
+    }
+}

@@ -47,3 +47,21 @@ impl AsRawFd for Process {
         self.0.as_raw_fd()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{A_MOMENT_MS, ends_within, idle};
+
+    #[test]
+    fn a_process_is_waited_for_until_a_signal_has_ended_it() {
+        let pid = idle(0);
+        let process = Process::open(pid.as_raw()).unwrap();
+        assert_eq!(process.as_raw_fd(), process.0.as_raw_fd());
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| process.until_its_end().unwrap());
+            assert!(!ends_within(pid, A_MOMENT_MS) && !waiting.is_finished());
+            process.signal(Signal::SIGTERM).unwrap();
+        });
+    }
+}

@@ -51,3 +51,25 @@ fn allowed() -> i32 {
     let limit = getrlimit(Resource::RLIMIT_RTPRIO).map_or(0, |(soft, _)| soft);
     i32::try_from(limit).unwrap_or(i32::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{as_root, become_stranger};
+
+    #[test]
+    fn real_time_priority_is_claimed_where_it_is_had_and_nowhere_else() {
+        as_root(|| {
+            assert_eq!([raise_this_thread(), raise_guard()], [kernel::set_realtime(1); 2]);
+            kernel::set_ordinary_priority(0).unwrap();
+            for limit in [7, 0] {
+                // Not every root may raise a limit.
+                if nix::sys::resource::setrlimit(Resource::RLIMIT_RTPRIO, limit, limit).is_ok() {
+                    assert_eq!(u64::try_from(allowed()), Ok(limit));
+                }
+            }
+            become_stranger();
+            assert_eq!([raise_this_thread(), raise_guard()], [false; 2]);
+        });
+    }
+}

@@ -35,11 +35,8 @@ impl Process {
     /// # Errors
     /// When that can't be told, for want of descriptors or memory: it may well run.
     pub(crate) fn read(pid: Pid) -> io::Result<Option<Self>> {
-        match std::fs::read_to_string(format!("/proc/{pid}/stat")) {
-            Ok(stat) => Self::parse(pid, &stat).map(Some).ok_or(io::ErrorKind::InvalidData.into()),
-            Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
-            Err(error) => Err(error),
-        }
+        let stat = unless_hidden(std::fs::read_to_string(format!("/proc/{pid}/stat")))?;
+        stat.map(|stat| Self::parse(pid, &stat).ok_or(io::ErrorKind::InvalidData.into())).transpose()
     }
 
     /// Looks up one that is known to be there.
@@ -77,22 +74,16 @@ impl Process {
     /// # Errors
     /// When that can't be told, for want of descriptors or memory.
     pub(crate) fn children(parent: Pid) -> io::Result<Option<Vec<Self>>> {
-        let is_hidden = |error: &io::Error| is_gone(error) || error.kind() == io::ErrorKind::PermissionDenied;
-        let threads = match std::fs::read_dir(format!("/proc/{parent}/task")) {
-            Err(error) if is_hidden(&error) => return Ok(Some(Vec::new())),
-            threads => threads?,
-        };
+        let threads = unless_hidden(std::fs::read_dir(format!("/proc/{parent}/task")))?;
         let mut children = Vec::new();
-        for thread in threads {
+        for thread in threads.into_iter().flatten() {
             // The thread may end while the others go on.
-            let thread = match thread {
-                Err(error) if is_hidden(&error) => continue,
-                thread => thread?.path(),
-            };
-            let listed = match std::fs::read_to_string(thread.join("children")) {
-                Err(error) if is_hidden(&error) && thread.exists() => return Ok(None),
-                Err(error) if is_hidden(&error) => continue,
-                listed => listed?,
+            let Some(thread) = unless_hidden(thread)?.map(|thread| thread.path()) else { continue };
+            let Some(listed) = unless_hidden(std::fs::read_to_string(thread.join("children")))? else {
+                if thread.exists() {
+                    return Ok(None);
+                }
+                continue;
             };
             for pid in listed.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()) {
                 // The number may be another's by now.
@@ -133,6 +124,14 @@ impl Process {
             return Ok(true);
         }
         Err(io::Error::other("it was killed and is still there, as one that waits for a disk is"))
+    }
+}
+
+/// What was read of /proc; `None` when its process is gone, or may not be looked at.
+fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        read => read.map(Some),
     }
 }
 
@@ -194,6 +193,7 @@ mod tests {
         };
         assert!(without_descriptors(|| matches!(ended.try_to_end(), Ok(false))));
         assert_eq!(Process::read(ended.pid()).unwrap(), None);
+        assert_eq!(Process::children(ended.pid()).unwrap(), Some(Vec::new()));
     }
 
     #[test]

@@ -292,3 +292,6 @@ pub(crate) fn spawn_detached(exe: &Path, run_dir: &Path, data_dir: &Path) -> io:
     // It stays this process's child until one of the two ends; a guard that ends leaves a zombie until then.
     command.spawn().map(drop)
 }
+
+#[cfg(test)]
+mod tests;

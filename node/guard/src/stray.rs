@@ -17,9 +17,13 @@ pub(crate) const CLEAN_ROUNDS: usize = 2;
 /// nothing was left to be killed. False also when that can't be told, for want of descriptors or memory, and as soon as
 /// all that is left was killed before: it has yet to end, and what waits for a disk may never do.
 pub(crate) fn kill_descendants(spared: &[Pid]) -> bool {
+    kill_all_found(|| descendants(spared))
+}
+
+fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bool {
     let (mut clean, mut killed, mut ended) = (0, BTreeSet::new(), BTreeSet::new());
     for _ in 0..ROUNDS_MAX {
-        let Ok(found) = descendants(spared) else { return false };
+        let Ok(found) = look() else { return false };
         let (zombies, living): (Vec<_>, Vec<_>) = found.into_iter().partition(|process| process.zombie);
         let ended_before = ended.len();
         ended.extend(zombies.iter().map(Process::pid));
@@ -85,9 +89,8 @@ pub(crate) fn below(all: &[Process], mut parents: Vec<Pid>, spared: &[Pid]) -> V
 mod tests {
     use std::os::fd::AsFd;
 
-    use nix::sys::wait::waitpid;
-
     use super::*;
+    use crate::fixture::{apart, idle};
     use crate::kernel::{self, Fork};
 
     /// A process that waits to be killed, and what it does before. Returns when that is done.
@@ -111,23 +114,36 @@ mod tests {
 
     #[test]
     fn all_descendants_are_found_and_killed_but_those_spared() {
-        // In a process of its own: the tests beside this one have children, too.
-        let Fork::Parent(pid) = kernel::fork(0).unwrap() else {
-            let is_right = std::panic::catch_unwind(|| {
-                nix::sys::prctl::set_child_subreaper(true).unwrap();
-                let spared = waiting(|| _ = waiting(|| ()));
-                let other = waiting(|| _ = waiting(|| ()));
-                let found = descendants(&[spared]).unwrap();
-                let mut looked_for = below(&Process::all().unwrap(), vec![getpid()], &[spared]);
-                assert!(found.len() == 2 && found.iter().any(|process| process.pid() == other));
-                looked_for.retain(|process| !found.contains(process));
-                assert!(looked_for.is_empty());
-                while !kill_descendants(&[spared]) {}
-                assert_eq!(descendants(&[]).unwrap().iter().filter(|process| !process.zombie).count(), 2);
-                while !kill_descendants(&[]) {}
-            });
-            kernel::exit_now(i32::from(is_right.is_err()));
-        };
-        assert_eq!(waitpid(pid, None), Ok(nix::sys::wait::WaitStatus::Exited(pid, 0)));
+        apart(|| {
+            nix::sys::prctl::set_child_subreaper(true).unwrap();
+            let spared = waiting(|| _ = waiting(|| ()));
+            let other = waiting(|| _ = waiting(|| ()));
+            let found = descendants(&[spared]).unwrap();
+            let mut looked_for = below(&Process::all().unwrap(), vec![getpid()], &[spared]);
+            assert!(found.len() == 2 && found.iter().any(|process| process.pid() == other));
+            looked_for.retain(|process| !found.contains(process));
+            assert!(looked_for.is_empty());
+            while !kill_descendants(&[spared]) {}
+            assert_eq!(descendants(&[]).unwrap().iter().filter(|process| !process.zombie).count(), 2);
+            while !kill_descendants(&[]) {}
+        });
+    }
+
+    #[test]
+    fn nothing_is_left_only_after_two_looks_without_news() {
+        let living = Process::of_child(idle(0)).unwrap();
+        let mut zombie = living;
+        zombie.zombie = true;
+        // What is found by each look; the last one goes on for ever.
+        for (found, is_clean, looks) in
+            [(&[None][..], true, 2), (&[Some(living), Some(zombie)], true, 4), (&[Some(living)], false, 2)]
+        {
+            let mut looked = 0;
+            let look = || {
+                looked += 1;
+                Ok(Vec::from_iter(found[looked.min(found.len()) - 1]))
+            };
+            assert_eq!((kill_all_found(look), looked), (is_clean, looks));
+        }
     }
 }

@@ -31,9 +31,11 @@ fn places() -> Option<[usize; 4]> {
     let fields = stat.rsplit_once(") ")?.1.split(' ').collect::<Vec<_>>();
     let places = fields.get(ARGUMENTS_BEGIN..=ENVIRONMENT_END)?.iter().map(|field| field.parse().ok());
     let places: [usize; 4] = places.collect::<Option<Vec<_>>>()?.try_into().ok()?;
-    let [begin, arguments_end, environment_begin, end] = places;
-    let is_usual = begin != 0 && begin < arguments_end && arguments_end == environment_begin;
-    (is_usual && environment_begin <= end).then_some(places)
+    are_usual(places).then_some(places)
+}
+
+fn are_usual([begin, arguments_end, environment_begin, end]: [usize; 4]) -> bool {
+    begin != 0 && begin < arguments_end && arguments_end == environment_begin && environment_begin <= end
 }
 
 #[cfg(test)]
@@ -70,5 +72,11 @@ mod tests {
         assert!(is_seen_as(&behind_arguments, |line| line == format!("muster: {behind_arguments}")));
         let too_long = "x".repeat(end - begin);
         assert!(is_seen_as(&too_long, |line| line.starts_with("muster: xxx") && line.len() < end - begin));
+    }
+
+    #[test]
+    fn nothing_is_written_unless_arguments_and_environment_are_one_piece() {
+        assert!(are_usual([1, 2, 2, 2]));
+        assert_eq!([[0, 2, 2, 3], [2, 2, 2, 3], [1, 2, 3, 4], [1, 3, 3, 2]].map(are_usual), [false; 4]);
     }
 }

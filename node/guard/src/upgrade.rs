@@ -45,3 +45,22 @@ fn signal(run_dir: &Path) -> std::io::Result<()> {
     report!("this guard can't answer yet: its own log says whether it goes on as this program");
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_guard_is_told_by_a_signal() {
+        // The child inherits this, so that the signal stays to be seen.
+        nix::sys::signal::SigSet::from(Signal::SIGHUP).thread_block().unwrap();
+        let (run, guard) = (tempfile::tempdir().unwrap(), crate::fixture::idle(0));
+        std::fs::write(run.path().join("guard.pid"), format!("{guard}\n")).unwrap();
+        signal(run.path()).unwrap();
+        assert!(
+            std::fs::read_to_string(format!("/proc/{guard}/status"))
+                .unwrap()
+                .contains("ShdPnd:\t0000000000000001")
+        );
+    }
+}

@@ -169,3 +169,41 @@ impl AsFd for Ear {
         self.socket.as_fd()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{SOON_MS, apart, ends_within, idle};
+
+    fn step(argv: &[&str]) -> Step {
+        let spec = TaskSpec { argv: argv.iter().map(ToString::to_string).collect(), ..Default::default() };
+        Step { program: argv[0].to_owned(), spec, ..Default::default() }
+    }
+
+    #[test]
+    fn a_step_dies_with_who_started_it_or_says_why_it_does_not_start() {
+        apart(|| {
+            assert!(environment(&TaskSpec::default()).unwrap().contains_key("PATH"));
+            assert_eq!(
+                step(&["/no/such"]).start(),
+                Err(Refusal::CommandNotFound { path: "/no/such".into() })
+            );
+            let (said, output) = io::pipe().unwrap();
+            step(&["setpriv", "--dump"]).start_into(output.as_fd()).unwrap();
+            drop(output);
+            assert!(io::read_to_string(said).unwrap().contains("Parent death signal: KILL"));
+        });
+    }
+
+    #[test]
+    fn children_are_known_until_they_are_ended() {
+        apart(|| {
+            for end in [kill_all, || signal_all(Signal::SIGTERM)] {
+                let child = idle(0);
+                assert_eq!(children(), [child]);
+                end();
+                assert!(ends_within(child, SOON_MS));
+            }
+        });
+    }
+}

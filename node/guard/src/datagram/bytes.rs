@@ -176,3 +176,32 @@ fn is_usable(address: &SocketAddr) -> bool {
     };
     !link_local && !address.ip().is_multicast() && !address.ip().is_unspecified() && address.port() != 0
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_list_keeps_as_many_addresses_as_fit() {
+        let addresses: Vec<SocketAddr> =
+            (1..=4).map(|host| format!("[fd00::{host}]:1").parse().unwrap()).collect();
+        let voters =
+            (0..14).map(|node| VoterAddresses { node: NodeId(node), addresses: addresses.clone() }).collect();
+        let configs = [0..7, 7..14].map(|nodes| nodes.map(NodeId).collect()).into();
+        let list = VoterList {
+            membership: Membership { id: MembershipId(1), configs },
+            addresses_revision: Revision(1),
+            voters,
+        };
+        for (room, kept) in [(689, 1), (690, 2)] {
+            let mut bytes = vec![0; 8 + room];
+            let mut writer = Writer::new(&mut bytes);
+            writer.u64(0);
+            writer.list(&list);
+            assert_eq!(Reader::new(&bytes[8..]).list().unwrap().voters[13].addresses, addresses[..kept]);
+            // More sets than a voter has bits for.
+            bytes[8 + 16] = 9;
+            assert_eq!(Reader::new(&bytes[8..]).list(), Err(DatagramError::Malformed));
+        }
+    }
+}

@@ -5,11 +5,12 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::leftovers;
-use crate::process::is_gone;
+use crate::process::{errno_of, is_gone};
 use crate::protocol::Limits;
 
 /// The time over which processor time is counted, in microseconds: the kernel's own default.
@@ -36,7 +37,7 @@ impl Cgroups {
         own_cgroup().map_or(Self { base: None, made: 0 }, |own| Self::below(own, data_dir, delegated))
     }
 
-    fn below(own: PathBuf, data_dir: &Path, delegated: bool) -> Self {
+    pub(super) fn below(own: PathBuf, data_dir: &Path, delegated: bool) -> Self {
         let base = if delegated {
             // Nothing runs in the cgroups of tasks yet.
             move_into_leaf(&own).map(|()| {
@@ -61,8 +62,8 @@ impl Cgroups {
                     members.extend(pids.lines().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw));
                 }
                 // It was removed just now, or holds threads only, and the processes are in its parent.
-                Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EOPNOTSUPP)) => {}
-                Err(error) if is_gone(&error) => {}
+                Err(error)
+                    if matches!(errno_of(&error), Errno::ENOENT | Errno::ENODEV | Errno::EOPNOTSUPP) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -216,5 +217,34 @@ mod tests {
         assert_eq!(cgroup.killed_for_memory(), 0);
         fs::write(path.join("memory.events"), "max 31\noom 2\noom_kill 2\noom_group_kill 0\n").unwrap();
         assert_eq!(cgroup.killed_for_memory(), 2);
+    }
+
+    #[test]
+    fn members_are_found_or_it_is_said_that_they_can_not_be() {
+        let own = tempfile::tempdir().unwrap();
+        let mut cgroups = Cgroups::below(own.path().to_owned(), Path::new("/data"), false);
+        let [first, second] = [(); 2].map(|()| cgroups.make("db").unwrap().path.join("cgroup.procs"));
+        fs::write(&first, "7\n8\n").unwrap();
+        assert_eq!(cgroups.members().unwrap(), [7, 8].map(Pid::from_raw));
+        fs::create_dir(second).unwrap();
+        assert!(cgroups.members().is_err() && Cgroups { base: Some(first), made: 0 }.members().is_err());
+    }
+
+    #[test]
+    fn a_cgroup_is_killed_and_nothing_of_it_stays() {
+        let own = tempfile::tempdir().unwrap();
+        let mut cgroups = Cgroups::below(own.path().to_owned(), Path::new("/data"), false);
+        let [first, _second] = [(); 2].map(|()| cgroups.make("db").unwrap());
+        let switch = first.path.join("cgroup.kill");
+        fs::write(&switch, "").unwrap();
+        first.kill();
+        assert_eq!(fs::read_to_string(&switch).unwrap(), "1");
+        fs::remove_file(switch).unwrap();
+        first.remove();
+        assert!(!first.path.exists());
+        // The kernel's own files hold up no removal.
+        fs::remove_file(first.path.with_file_name("cgroup.subtree_control")).unwrap();
+        cgroups.remove();
+        assert_eq!(fs::read_dir(&own).unwrap().count(), 0);
     }
 }

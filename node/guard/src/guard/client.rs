@@ -142,3 +142,24 @@ impl Client {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_asks_much_waits_for_the_next_turn_and_who_never_reads_is_dropped() {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        ours.set_nonblocking(true).unwrap();
+        let mut client = Client::new(1, ours);
+        let frame =
+            encode_frame(&RequestFrame { id: 1, request: crate::protocol::Request::ListTasks }).unwrap();
+        let a_turn = READ_BYTES / frame.len();
+        nix::unistd::write(&theirs, &frame.repeat(a_turn + 1)).unwrap();
+        assert_eq!([client.read().len(), client.read().len()], [a_turn, 1]);
+
+        client.unsent = vec![0; UNSENT_BYTES_MAX];
+        client.answer(1, Ok(Reply::Ok));
+        assert!(client.gone);
+    }
+}

@@ -127,7 +127,9 @@ mod tests {
         let mut network = Network::open();
         for (own, here) in [(&network.v4, "127.0.0.1:0"), (&network.v6, "[::1]:0")] {
             // A host may lack one.
-            let (Some(own), Ok(voter)) = (own, UdpSocket::bind(here)) else { continue };
+            let Ok(voter) = UdpSocket::bind(here) else { continue };
+            let own = own.as_ref().unwrap();
+            assert!(crate::fixture::is_closed_by_exec(own));
             network.send(b"heartbeat", voter.local_addr().unwrap());
             let mut buffer = [0; 100];
             let (length, from) = voter.recv_from(&mut buffer).unwrap();

@@ -188,18 +188,18 @@ mod saved_lease {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, Revision};
     use muster_core::lease::{Ack, Grant, Membership, Tenure, VoterList};
 
     use super::*;
 
-    fn at(ms: u64) -> HostInstant {
+    pub(in crate::guard) fn at(ms: u64) -> HostInstant {
         HostInstant::both((1_000 + ms) * 1_000_000)
     }
 
     /// A session of one voter whose first heartbeat, sent at 0, was acknowledged at 10 ms.
-    fn leased() -> Session {
+    pub(in crate::guard) fn leased() -> Session {
         let tenure = Tenure {
             cluster: ClusterId::default(),
             incarnation: Incarnation::default(),

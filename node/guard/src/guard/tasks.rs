@@ -144,6 +144,11 @@ impl Task {
         self.is_alive() && !self.is_unclean() && self.wire.is_none() && self.pidfd.is_none()
     }
 
+    /// Whether it is within the time of an orderly stop.
+    pub(crate) fn has_time_to_stop(&self) -> bool {
+        self.is_alive() && self.kill_at_ns.is_some()
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         matches!(self.state, TaskState::Running { .. })
     }

@@ -1,6 +1,16 @@
 //! A guard whose loop does not run, for tests of what it does with orders and moments.
 
+mod family;
+
+use std::net::UdpSocket;
+use std::os::unix::net::UnixStream;
+
+use muster_core::id::{NodeId, Revision};
+use muster_core::lease::{Ack, Answer, VoterAddresses};
+
+use super::session::tests::{at, leased};
 use super::*;
+use crate::datagram;
 use crate::protocol::{ClientRole, TaskState};
 
 /// The number of its agent's connection.
@@ -26,7 +36,7 @@ pub(super) fn guard() -> (tempfile::TempDir, Guard) {
         locks: [lock(), lock()],
     });
     // What is sent to it goes nowhere.
-    let (stream, _gone) = std::os::unix::net::UnixStream::pair().unwrap();
+    let (stream, _gone) = UnixStream::pair().unwrap();
     let mut agent = Client::new(AGENT, stream);
     agent.role = Some(ClientRole::Agent);
     guard.clients.push(agent);
@@ -39,4 +49,90 @@ fn a_task_whose_end_nobody_tells_is_found_to_have_ended() {
     guard.tasks.all.push(tasks::tests::task("db", 1));
     guard.tend_tasks(clock::now());
     assert!(matches!(guard.tasks.all[0].state, TaskState::Exited { .. }));
+}
+
+#[test]
+fn the_guard_wakes_at_the_deadline_and_looks_often_only_while_it_kills() {
+    let (_directory, mut guard) = guard();
+    guard.session = Some(leased());
+    assert!(guard.next_look(at(10)) > Some(KILLING_LOOK));
+    guard.keep_lease(at(940));
+    assert!(guard.next_look(at(940)).unwrap() <= Duration::from_millis(10));
+    assert_eq!(guard.next_look(at(951)), Some(KILLING_LOOK));
+    guard.awaits_clean_up = true;
+    assert_eq!(guard.next_look(at(951)), None);
+    guard
+        .tasks
+        .all
+        .push(tasks::Task { kill_at_ns: Some(at(971).boottime_ns), ..tasks::tests::wired("db", 1).0 });
+    assert_eq!(guard.next_look(at(951)), Some(Duration::from_millis(20)));
+}
+
+#[test]
+fn a_client_too_many_waits() {
+    let (directory, mut guard) = guard();
+    let _waits = UnixStream::connect(directory.path().join("guard.sock")).unwrap();
+    for (clients, is_heard) in [(CLIENTS_MAX - 1, true), (CLIENTS_MAX, false)] {
+        guard.clients.resize_with(clients, || Client::new(2, UnixStream::pair().unwrap().0));
+        guard.list_sources();
+        guard.watch.wait(Some(Duration::ZERO)).unwrap();
+        assert_eq!(
+            (0..).map_while(|index| guard.watch.ready(index)).any(|it| it == Source::Listener),
+            is_heard
+        );
+    }
+}
+
+#[test]
+fn a_release_is_carried_out_only_if_it_was_asked_for_whoever_looks_meanwhile() {
+    for release in [false, true] {
+        let (_directory, mut guard) = guard();
+        guard.session.insert(leased()).release = release;
+        guard
+            .tasks
+            .all
+            .push(tasks::Task { state: TaskState::Running { pid: 7 }, ..tasks::tests::task("db", 1) });
+        (guard.clients[0].role, guard.clients[0].gone) = (Some(ClientRole::Observer), true);
+        guard.forget_gone_clients();
+        guard.tend_release(at(20));
+        assert_eq!(guard.tasks.all[0].is_running(), !release);
+    }
+}
+
+#[test]
+fn what_endangers_the_lease_is_told_with_it() {
+    let (_directory, mut guard) = guard();
+    (guard.network.overflowed, guard.realtime) = (7, true);
+    let status = guard.lease_status(at(0));
+    assert_eq!((status.overflowed, status.realtime), (7, true));
+}
+
+/// One of two voters tells of it, so that the list is not adopted yet.
+#[test]
+fn a_successor_knows_the_new_address_of_a_voter() {
+    let ((directory, mut guard), key, mut grant) = (guard(), SessionKey([7; 32]), orders::tests::grant(10));
+    grant.grant.list.membership.configs[0].insert(NodeId(2));
+    grant.grant.list.voters.push(VoterAddresses { node: NodeId(2), addresses: Vec::new() });
+    let (tenure, mut list) = (grant.grant.tenure, grant.grant.list.clone());
+    let session = guard.session.insert(Session::new(clock::now(), grant, key.clone()));
+    let seq = session.lease.heartbeat(clock::now(), true).unwrap().seq;
+
+    let voter = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = voter.local_addr().unwrap();
+    (list.addresses_revision, list.voters[1].addresses) = (Revision(2), vec![address]);
+    let (list_version, list) = (list.version(), Some(list.into()));
+    let ack = Ack { tenure, voter: NodeId(1), boot: BootId(1), seq, list_version, list, release: false };
+    let mut bytes = [0; datagram::DATAGRAM_BYTES_MAX];
+    let length = datagram::encode_answer(&Answer::Ack(ack), &key, &mut bytes);
+    guard.network.send(b"here", address);
+    voter.send_to(&bytes[..length], voter.recv_from(&mut [0; 4]).unwrap().1).unwrap();
+    assert!(
+        kernel::wait_readable(guard.network.v4.as_ref().unwrap().as_fd(), crate::fixture::SOON_MS).unwrap()
+    );
+    guard.hear_voters();
+    assert!(
+        std::fs::read_to_string(directory.path().join("guard.succession"))
+            .unwrap()
+            .contains(&address.to_string())
+    );
 }

@@ -195,3 +195,31 @@ fn receive_order(caller: &mut UnixStream) -> io::Result<RunOrder> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{SOON_MS, as_init, as_root, ends_within, idle};
+
+    #[test]
+    fn without_a_proc_of_its_own_the_group_of_a_command_is_ended() {
+        as_root(|| {
+            as_init(|| {
+                let main = idle(0);
+                let other = idle(main.as_raw());
+                end_rest(main);
+                assert!(ends_within(other, SOON_MS));
+            })
+        });
+    }
+
+    #[test]
+    fn the_program_is_not_blamed_for_another_step() {
+        let order = RunOrder { argv: vec!["psql".into()], term: None };
+        let reason = "enter the directory: Permission denied".to_owned();
+        assert_eq!(
+            not_executed(&order, child::ENTER_DIRECTORY, Errno::EACCES),
+            RunOutcome::Failed { reason, status: 126 }
+        );
+    }
+}

@@ -309,3 +309,47 @@ impl Runner<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{SOON_MS, apart, ends_within, idle, launch};
+    use crate::protocol::TaskSpec;
+
+    #[test]
+    fn a_process_that_the_task_needs_is_replaced_after_a_pause() {
+        apart(|| {
+            let (mut checks, now_ns) = (Checks::default(), clock::now().boottime_ns);
+            checks.tend(&launch(TaskSpec::default()), false);
+            assert_eq!((checks.due_ns(), checks.wire_fd()), (None, -1));
+            checks.tend(&launch(TaskSpec { notify: true, ..Default::default() }), false);
+            assert!(checks.pid().is_none() && checks.due_ns() >= Some(now_ns + AGAIN_AFTER_NS));
+        });
+    }
+
+    #[test]
+    fn a_check_that_was_answered_is_not_given_up_later() {
+        let (wire, theirs) = link::pair().unwrap();
+        let process = Some(Process { pid: idle(0), wire });
+        let mut checks = Checks { process, under_way: vec![(1, 10), (2, 20)], ..Default::default() };
+        link::send_json(theirs.as_fd(), &FromInit::Checked { id: 1, how: None }).unwrap();
+        assert_eq!((checks.hear().len(), checks.due_ns()), (1, Some(20)));
+    }
+
+    #[test]
+    fn the_process_sleeps_until_a_check_is_late_and_forgets_commands_that_ended() {
+        apart(|| {
+            let (launch, (wire, _init)) = (&launch(TaskSpec::default()), link::pair().unwrap());
+            // As under a guard: always readable.
+            nix::unistd::dup2_stdout(std::fs::File::open("/dev/null").unwrap()).unwrap();
+            let (ends, stays, signals) = (idle(0), idle(0), SignalFd::new(&SigSet::empty()).unwrap());
+            let running =
+                vec![Running { id: 1, pid: ends, deadline_ns: clock::now().boottime_ns + 20_000_000 }];
+            let mut runner =
+                Runner { launch, wire, signals, readiness: None, running, beside: vec![ends, stays] };
+            assert!(runner.turn().unwrap() && runner.running.is_empty() && ends_within(ends, SOON_MS));
+            runner.reap().unwrap();
+            assert_eq!(runner.beside, [stays]);
+        });
+    }
+}

@@ -272,3 +272,24 @@ fn failure_of(
     };
     fault.map_or_else(|| Failure::at(EXECUTE)(errno), |fault| Failure::of("command", &fault, errno))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{apart, write_program};
+
+    #[test]
+    fn the_search_of_path_goes_on_and_tells_of_the_program_that_it_found() {
+        apart(|| {
+            let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let [first, second] = folders.each_ref().map(|folder| folder.path());
+            let environment =
+                [("PATH".to_owned(), format!("{}:{}", first.display(), second.display()).into())].into();
+            let told = || execute(None, &["run".to_owned()], &environment).step;
+            write_program(&first.join("run"), "#!/no/shell\n", 0o755);
+            assert!(told().contains("'/no/shell'"), "{}", told());
+            write_program(&second.join("run"), "", 0o755);
+            assert!(told().ends_with("is empty"), "{}", told());
+        });
+    }
+}

@@ -119,6 +119,7 @@ mod tests {
             ("JAVA_OPTS=-Dname=\"a b\" -Xmx1g", &[("JAVA_OPTS", "-Dname=\"a b\" -Xmx1g")]),
             ("A=one \\\n  two\nB=$HOME/x#y", &[("A", "one   two"), ("B", "$HOME/x#y")]),
             ("export A=1\nset -e\n1A=2\nA-B=3\nB=", &[("A", "1"), ("B", "")]),
+            ("A=it's", &[("A", "it's")]),
             ("A=\"never closed", &[("A", "never closed")]),
         ] {
             let read = parse(text);

@@ -105,3 +105,29 @@ fn find_group(name: &str) -> Result<Gid, Failure> {
         None => name.parse().map(Gid::from_raw).map_err(|_| failed(Errno::ENOENT)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{STRANGER, as_root, become_stranger};
+
+    fn find(user: Option<u32>, group: Option<u32>) -> Option<Identity> {
+        let [user, group] = [user, group].map(|number| number.map(|number| number.to_string()));
+        Identity::find(&TaskSpec { user, group, ..Default::default() }).unwrap()
+    }
+
+    #[test]
+    fn a_group_alone_leaves_the_user_and_a_user_without_an_entry_has_no_home() {
+        let found = find(None, Some(STRANGER)).unwrap();
+        assert_eq!((found.ids(), found.variables()), ((Uid::effective(), STRANGER.into()), own_variables()));
+        assert!(find(Some(STRANGER), None).unwrap().variables().is_empty() && find(None, None).is_none());
+    }
+
+    #[test]
+    fn a_guard_without_privileges_may_be_told_its_own_user() {
+        as_root(|| {
+            become_stranger();
+            assert_eq!(find(Some(STRANGER), None).unwrap().assume(false), Ok(()));
+        });
+    }
+}

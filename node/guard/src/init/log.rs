@@ -277,6 +277,7 @@ impl Relay<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::{apart, launch};
 
     #[test]
     fn what_was_dropped_is_told_where_it_is_missing() {
@@ -301,5 +302,32 @@ mod tests {
         relay.pass_on(b"last\n");
         assert_eq!(read(), "\n[muster: 8192 bytes of output dropped]\nnext\nlast\n");
         assert_eq!(relay.dropped, 8192);
+    }
+
+    #[test]
+    fn the_relay_ends_when_it_is_asked_to_though_somebody_could_write_on() {
+        let ((from_task, _task), (wire, init)) =
+            (nix::unistd::pipe2(OFlag::O_NONBLOCK).unwrap(), nix::unistd::pipe().unwrap());
+        nix::unistd::write(&init, b"x").unwrap();
+        assert_eq!(
+            Relay { from_task, wire: &wire, to_disk: init, dropped_now: 0, dropped: 0 }.run().unwrap(),
+            0
+        );
+    }
+
+    #[test]
+    fn output_without_a_process_is_dropped_and_a_process_that_is_done_is_not_replaced() {
+        apart(|| {
+            let ((from_task, task), (wire, _theirs)) =
+                (nix::unistd::pipe().unwrap(), UnixStream::pair().unwrap());
+            nix::unistd::write(&task, b"three").unwrap();
+            nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, 0, 0).unwrap();
+            let spec = LogSpec { path: String::new(), max_bytes: 1, keep: 0 };
+            let mut output = Output::begin(&spec, &launch(Default::default()), from_task).unwrap();
+            assert_eq!((output.dropped_bytes(), output.again_at_ns.take().is_some()), (5, true));
+            output.process = Some(LogProcess { pid: Some(Pid::this()), wire });
+            output.note_ended(Pid::this(), ExitHow::Code(0));
+            assert_eq!(output.due_ns(), None);
+        });
     }
 }

@@ -78,6 +78,7 @@ fn last_pid(random: u32, pid_max: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::{as_init, as_root};
 
     #[test]
     fn process_ids_begin_within_the_limits_of_the_kernel() {
@@ -87,5 +88,28 @@ mod tests {
                 assert!((PID_MIN..pid_max).contains(&last), "{random} of {pid_max}: {last}");
             }
         }
+    }
+
+    #[test]
+    fn a_user_stays_who_it_is_in_its_namespace() {
+        as_root(|| {
+            unshare(CloneFlags::CLONE_NEWUSER).unwrap();
+            map_identity(0.into(), 0.into()).unwrap();
+            assert_eq!((Uid::effective(), Gid::effective()), (0.into(), 0.into()));
+        });
+    }
+
+    #[test]
+    fn the_proc_of_a_task_is_mounted_as_warily_as_the_hosts() {
+        as_root(|| {
+            as_init(|| {
+                assert_eq!(own_proc(Isolation::Namespaces), None);
+                let mounts = std::fs::read_to_string("/proc/1/mounts").unwrap();
+                assert!(
+                    mounts.lines().last().unwrap().contains("/proc proc rw,nosuid,nodev,noexec"),
+                    "{mounts}"
+                );
+            })
+        });
     }
 }

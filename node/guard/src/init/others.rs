@@ -70,6 +70,7 @@ fn has_ended(pid: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::{SOON_MS, as_init, as_root, ends_within, idle};
 
     #[test]
     fn programs_are_listed_with_the_number_of_their_processes() {
@@ -79,5 +80,19 @@ mod tests {
         assert_eq!(list(&programs(&some)), "a, b, c, d, e");
         let many = [("a", 1), ("b", 1), ("c", 1), ("d", 1), ("e", 1), ("f", 1)];
         assert_eq!(list(&programs(&many)), "a, b, c, d, e, others");
+    }
+
+    #[test]
+    fn those_that_still_run_are_counted() {
+        as_root(|| {
+            as_init(|| {
+                assert_eq!(super::super::namespace::own_proc(Isolation::Namespaces), None);
+                nix::sys::prctl::set_name(c"db").unwrap();
+                let [helper, ended, ..] = [0; 4].map(idle);
+                kill(ended, Signal::SIGKILL).unwrap();
+                assert!(ends_within(ended, SOON_MS));
+                assert_eq!(named(&[helper]).unwrap(), "db (2 processes)");
+            })
+        });
     }
 }

@@ -153,7 +153,7 @@ mod tests {
         }
         assert_eq!(fault_after(&path, Errno::ETXTBSY), None);
         assert_eq!(fault_after(&directory.path().join("nothing"), Errno::ENOENT), None);
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
+        crate::fixture::write_program(&path, "#!/bin/sh\n", 0o644);
         assert_eq!(fault_after(&path, Errno::EACCES), None, "its own permission is missing");
         assert!(fault_after(directory.path(), Errno::EACCES).unwrap().ends_with("is a directory"));
     }

@@ -75,6 +75,7 @@ mod tests {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
     use super::*;
+    use crate::fixture::{as_init, as_root, is_closed_by_exec};
 
     #[test]
     fn a_task_is_ready_once_it_says_so() {
@@ -93,5 +94,26 @@ mod tests {
         assert!(readiness.hear());
         say(b"READY=1");
         assert!(!readiness.hear(), "told once");
+    }
+
+    #[test]
+    fn nobody_outside_of_a_task_speaks_for_it() {
+        as_root(|| {
+            let (name, ear) = (new_name().unwrap(), crate::within::Ear::open().unwrap());
+            let mut readiness = Readiness::at(open(&name).unwrap());
+            assert!(is_closed_by_exec(crate::kernel::borrowed(&readiness.fd())));
+            let say = || {
+                for name in [&name, &ear.name] {
+                    let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
+                    UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &address).unwrap();
+                }
+            };
+            say();
+            as_init(|| {
+                assert_eq!((readiness.hear(), ear.hear()), (false, None));
+                say();
+                assert_eq!((readiness.hear(), ear.hear().unwrap().as_str()), (true, "READY=1"));
+            });
+        });
     }
 }

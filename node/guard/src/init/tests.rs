@@ -3,20 +3,13 @@
 use std::os::unix::process::ExitStatusExt;
 
 use super::*;
-use crate::launch::Ordinary;
+use crate::fixture::{ends_within, idle, launch};
 use crate::protocol::TaskSpec;
 use crate::timer_page::TimerPage;
 
 /// One that was told these, and the guard's end of its wire.
 fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
-    let launch = Launch {
-        isolation: Isolation::Nothing,
-        spec: TaskSpec::default(),
-        ordinary: Ordinary { nice: 0, oom_score_adj: 0, core_bytes: None },
-        cgroup: None,
-        mounts_of: None,
-        name: String::new(),
-    };
+    let launch = launch(TaskSpec::default());
     let (guard, wire) = link::pair().unwrap();
     for message in messages {
         link::send_json(guard.as_fd(), message).unwrap();
@@ -60,4 +53,21 @@ fn a_signal_before_the_exec_is_not_passed_on() {
         assert!(matches!(init.obey(), Ok(None)));
     }
     assert_eq!(main.wait().unwrap().signal(), Some(libc::SIGUSR1));
+}
+
+#[test]
+fn an_init_wakes_at_its_deadline_by_itself() {
+    let ((mut init, guard), page) = (told(&[]), TimerPage::new().unwrap());
+    init.life = guard;
+    init.timer = TimerView::map(&page.file().try_clone_to_owned().unwrap()).ok();
+    page.set(clock::now().boottime_ns + 20_000_000);
+    assert!(matches!(init.turn(), Ok(Some(End::Lapsed))));
+}
+
+#[test]
+fn a_holder_that_does_not_let_go_is_waited_for_a_second() {
+    let (mut init, main, begun_ns) = (told(&[]).0, idle(0), clock::now().boottime_ns);
+    (init.main, init.launch.spec.release_signal) = (Some(main), Some(libc::SIGURG));
+    init.let_go();
+    assert!(clock::now().boottime_ns >= begun_ns + 1_000_000_000 && !ends_within(main, 0));
 }

@@ -85,7 +85,46 @@ fn a_line_that_was_cut_off_is_not_gone_on_with() {
 
 #[test]
 fn what_a_full_disk_does_not_take_is_counted() {
-    let spec = LogSpec { path: "/dev/full".to_owned(), max_bytes: 1 << 20, keep: 0 };
+    let spec = LogSpec { path: "/dev/full".to_owned(), max_bytes: 1, keep: 0 };
     let mut file = RotatedFile::new(&spec, &LogLines::default()).unwrap();
     assert_eq!([file.write(b"one\n"), file.write(b"two\nthree\n")], [4, 10]);
+}
+
+#[test]
+fn a_file_is_filled_to_its_limit_and_an_empty_one_takes_any_line() {
+    for (max_bytes, is_rotated) in [(40, false), (39, true), (1, true)] {
+        let mut log = Log::new(max_bytes, false);
+        log.file.write(b"12345");
+        log.file.write(b"6789\n1234\n");
+        assert_eq!(["main.log.1", "main.log.2"].map(|name| log.path(name).exists()), [is_rotated, false]);
+    }
+}
+
+#[test]
+fn a_file_without_predecessors_is_emptied() {
+    let mut log = Log::new(1, false);
+    log.file.names.truncate(1);
+    log.file.write(b"one\ntwo\n");
+    assert_eq!(log.read("main.log"), "two\n");
+}
+
+/// As logrotate does it.
+#[test]
+fn a_file_that_is_replaced_gets_the_rest_of_its_line() {
+    let mut log = Log::new(1 << 20, false);
+    log.file.write(b"be");
+    fs::rename(log.path("main.log"), log.path("kept")).unwrap();
+    fs::write(log.path("main.log"), "new\n").unwrap();
+    log.file.write(b"gun\n");
+    log.file.write(b"next\n");
+    assert_eq!([log.read("kept"), log.read("main.log")], ["begun\n", "new\nnext\n"]);
+}
+
+#[test]
+fn a_file_that_could_not_be_written_is_tried_again_at_once() {
+    let mut log = Log::new(1 << 20, false);
+    fs::create_dir_all(log.path("main.log")).unwrap();
+    assert_eq!(log.file.write(b"lost"), 4);
+    fs::remove_dir(log.path("main.log")).unwrap();
+    assert_eq!((log.file.write(b"next\n"), log.read("main.log").as_str()), (0, "next\n"));
 }

@@ -240,3 +240,16 @@ pub struct TaskReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed: Option<String>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_kill_mode_is_not_sent() {
+        let is_sent = |kill_mode| {
+            serde_json::json!(TaskSpec { kill_mode, ..Default::default() }).get("kill_mode").is_some()
+        };
+        assert_eq!([KillMode::All, KillMode::Main].map(is_sent), [false, true]);
+    }
+}

@@ -33,6 +33,7 @@ pub fn trials() -> Vec<Trial> {
         trial("a_command_that_is_not_there_says_so", false, a_command_that_is_not_there_says_so),
         trial("a_command_ends_with_all_that_it_started", false, a_command_ends_with_all_that_it_started),
         trial("a_command_ends_when_its_caller_leaves", false, a_command_ends_when_its_caller_leaves),
+        trial("sixteen_commands_run_beside_a_task", false, sixteen_commands_run_beside_a_task),
         trial("a_command_ends_with_the_lease", false, || ends_with_the_lease(Host::start()?, false)),
         trial("a_frozen_guard_does_not_save_a_command", false, || ends_with_the_lease(Host::start()?, true)),
         trial("without_namespaces_a_command_ends_with_the_lease_too", true, || {
@@ -237,4 +238,12 @@ fn ends_with_the_lease(mut host: Host, frozen: bool) -> TestResult {
         return Err(format!("it ran {late_ns} ns longer than the lease").into());
     }
     host.wait_for_phase(LeasePhase::Lapsed)
+}
+
+fn sixteen_commands_run_beside_a_task() -> TestResult {
+    let mut host = with_task(shell("exec sleep 1000"))?;
+    let mut all = (0..17).map(|_| Beside::run(&mut host, &["cat"])).collect::<Result<Vec<_>, _>>()?;
+    assert!(matches!(outcome(&mut all[16].socket)?, RunOutcome::Failed { status: 126, .. }));
+    assert_eq!(all.remove(15).finish()?.2, RunOutcome::Ended(ExitHow::Code(0)));
+    Ok(())
 }

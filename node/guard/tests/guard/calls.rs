@@ -2,7 +2,9 @@
 
 use libtest_mimic::Trial;
 use muster_guard::client::ClientError;
-use muster_guard::protocol::{Binding, Call, Event, ExitHow, LogSpec, Refusal, Request, TaskCall, TaskSpec};
+use muster_guard::protocol::{
+    Binding, Call, Event, ExitHow, LogSpec, Refusal, Reply, Request, TaskCall, TaskSpec,
+};
 use nix::sys::signal::Signal;
 
 use crate::harness::{Host, TestResult, descendants, eventually, runs, shell, slot, task_name, trial};
@@ -41,6 +43,11 @@ fn signalled(mut host: Host) -> TestResult {
         ["muster-init", "muster-log", "muster-check"].map(|name| descendants(host.pid(), name)).concat();
     assert_eq!(helpers.len(), 3);
     assert!(runs(main));
+    host.call(call(Call::SignalAll { signal: Signal::SIGSTOP as i32 }))?;
+    let check =
+        Request::RunCheck { slot: slot("web"), task: task_name(), argv: shell(":").argv, timeout_ms: 10_000 };
+    assert_eq!(host.call(check)?, Reply::Checked { how: Some(ExitHow::Code(0)) }, "helpers go on");
+    host.call(call(Call::SignalAll { signal: Signal::SIGCONT as i32 }))?;
     let wrong = host.call(call(Call::SignalAll { signal: 0 }));
     assert!(matches!(wrong, Err(ClientError::Refused(Refusal::BadSpec { .. }))), "{wrong:?}");
     host.call(call(Call::SignalAll { signal: Signal::SIGHUP as i32 }))?;

@@ -11,7 +11,10 @@ use crate::harness::{Host, PATIENCE, TestResult, eventually, shell, signal, tria
 use crate::upgrading::own_exe;
 
 pub fn trials() -> Vec<Trial> {
-    vec![trial("systemd_hears_how_its_guard_is", true, systemd_hears_how_its_guard_is)]
+    vec![
+        trial("systemd_hears_how_its_guard_is", true, systemd_hears_how_its_guard_is),
+        trial("the_journal_gets_bare_lines_and_is_never_waited_for", false, the_journal_gets_bare_lines),
+    ]
 }
 
 const READY: &str = "READY=1\nWATCHDOG_USEC=60000000";
@@ -54,5 +57,18 @@ fn systemd_hears_how_its_guard_is() -> TestResult {
     signal(host.pid(), Signal::SIGTERM);
     assert_eq!([hear()?, hear()?], ["STOPPING=1", "EXTEND_TIMEOUT_USEC=60000000"]);
     assert!(host.wait_for_guard()?);
+    Ok(())
+}
+
+fn the_journal_gets_bare_lines() -> TestResult {
+    let journal = tempfile::NamedTempFile::new()?;
+    let script = "JOURNAL_STREAM=$(stat -c %d:%i \"$0\") exec \"$@\" 2>\"$0\"";
+    let host = Host::start_through(
+        ["/bin/sh", "-c", script, &journal.path().to_string_lossy()].map(str::to_owned).into(),
+    )?;
+    assert!(std::fs::read_to_string(&journal)?.starts_with("starts: boot "));
+    let file = std::fs::read_to_string(format!("/proc/{}/fdinfo/2", host.pid()))?;
+    let flags = file.lines().find_map(|line| line.strip_prefix("flags:\t")).ok_or("no flags")?;
+    assert_ne!(i32::from_str_radix(flags, 8)? & libc::O_NONBLOCK, 0);
     Ok(())
 }

@@ -1,15 +1,16 @@
 use muster_core::id::{BootId, ClusterId, Generation, Incarnation, MembershipId, NodeId, Revision};
 use muster_core::lease::{Grant, Membership, Tenure, VoterAddresses, VoterList};
 
-use super::super::tasks::tests::{slot, task};
+use super::super::tasks::tests::{slot, task, wired};
 use super::super::tests::{AGENT, guard};
 use super::*;
+use crate::protocol::{Call, TaskCall};
 
 fn asked(request: u64) -> Asked {
     Asked { client: AGENT, request }
 }
 
-fn grant(session: u64) -> SessionGrant {
+pub(in crate::guard) fn grant(session: u64) -> SessionGrant {
     let tenure = Tenure {
         cluster: ClusterId(1),
         incarnation: Incarnation(1),
@@ -69,4 +70,17 @@ fn what_a_lost_quorum_means_is_changed_for_one_slot() {
     assert_eq!(guard.obey(order, asked(1)), Ok(Some(Reply::Ok)));
     let stops = guard.tasks.all.iter().map(|task| task.order.stop_on_quorum_loss);
     assert_eq!(stops.collect::<Vec<_>>(), [false, true]);
+}
+
+#[test]
+fn a_task_gets_no_signal_before_it_runs_and_no_call_that_its_init_does_not_know() {
+    let ((_directory, mut guard), (task, _init)) = (guard(), wired("db", 1));
+    let (slot, name) = (slot("db"), task.order.task.clone());
+    guard.tasks.all.push(task);
+    let signal = Request::Signal { slot: slot.clone(), task: name.clone(), signal: 1 };
+    assert_eq!(guard.obey(signal.clone(), asked(1)), Err(Refusal::NoSuchTask));
+    guard.tasks.all[0].state = TaskState::Running { pid: 7 };
+    assert_eq!(guard.obey(signal, asked(2)), Ok(Some(Reply::Ok)));
+    let call = TaskCall { slot, task: name, call: Call::SignalAll { signal: 1 } };
+    assert_eq!(guard.call(call), Err(Refusal::TaskTooOld));
 }

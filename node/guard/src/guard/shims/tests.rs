@@ -1,28 +1,5 @@
-use nix::unistd::setpgid;
-
 use super::*;
-use crate::kernel::{self, Fork};
-
-/// Ample for what comes at once.
-const SOON_MS: i32 = 10_000;
-/// Long enough for a process that was killed.
-const A_MOMENT_MS: i32 = 20;
-
-/// A process in that group, or in one of its own, that does nothing until it is killed.
-fn idle(group: i32) -> Pid {
-    match kernel::fork(0).expect("a process") {
-        Fork::Child => {
-            let _dies_with_the_test = kernel::die_with_parent(None);
-            loop {
-                nix::unistd::pause();
-            }
-        }
-        Fork::Parent(pid) => {
-            setpgid(pid, Pid::from_raw(group)).expect("it is a child");
-            pid
-        }
-    }
-}
+use crate::fixture::{A_MOMENT_MS, SOON_MS, ends_within, idle};
 
 pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
     let (wire, _shims) = link::pair().expect("a wire");
@@ -38,11 +15,6 @@ pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
         kill_shim_at_ns: None,
         version: PROTOCOL_HIGHEST,
     }
-}
-
-fn ends_within(pid: Pid, ms: i32) -> bool {
-    let pidfd = kernel::pidfd_open(pid).expect("it is not reaped");
-    kernel::wait_readable(pidfd.as_fd(), ms).expect("it can be waited for")
 }
 
 #[test]
@@ -89,4 +61,27 @@ fn shims_of_older_guards_get_no_more_tasks() {
         }
         assert_eq!(shim.is_old(), is_old, "{shim:?}");
     }
+}
+
+#[test]
+fn a_promoted_slot_keeps_its_shim_and_the_lease_waits_for_that() {
+    let kind = ShimKind::of(Binding::Promotable, &super::super::tasks::tests::slot("db"));
+    let mut shims = Shims { all: vec![shim(kind.clone(), idle(0).as_raw())], made: 1 };
+    assert!(shims.bound_are_gone());
+    shims.all[0].set_primary(true);
+    assert!(shims.all[0].kind.is(&kind) && !shims.bound_are_gone());
+}
+
+#[test]
+fn a_shim_is_killed_also_before_it_leads_its_group() {
+    let shim = shim(ShimKind::Leased, idle(idle(0).as_raw()).as_raw());
+    shim.kill();
+    assert!(ends_within(shim.pid(), SOON_MS));
+}
+
+#[test]
+fn inits_are_woken_when_the_timer_comes_nearer() {
+    let (wire, _shims) = link::pair().unwrap();
+    let shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, 0) };
+    assert_eq!([100, 200, 150, 0].map(|at_ns| shim.arm(at_ns, false).unwrap()), [true, false, true, false]);
 }

@@ -24,6 +24,17 @@ pub(in crate::guard) fn task(service: &str, number: u64) -> Task {
     Task::new(number, order(service, "main", 5), number, None)
 }
 
+/// The same with a wire, and its init's end of that.
+pub(in crate::guard) fn wired(service: &str, number: u64) -> (Task, std::os::fd::OwnedFd) {
+    let (ours, init) = link::pair().unwrap();
+    (Task { wire: Some(ours.into()), ..task(service, number) }, init)
+}
+
+/// Stands for a descriptor that is not used.
+pub(in crate::guard) fn some_handle() -> Option<Handle> {
+    Some(link::pair().unwrap().0.into())
+}
+
 fn all(tasks: impl Into<Vec<Task>>) -> Tasks {
     Tasks { all: tasks.into(), ..Tasks::default() }
 }
@@ -49,8 +60,7 @@ fn who_is_stopped_before_the_start_never_runs() {
 
 /// One that is ready, and has a wire to be told something.
 fn holder(service: &str, number: u64) -> (Task, impl Sized) {
-    let (ours, init) = link::pair().unwrap();
-    let mut task = Task::new(number, order(service, "main", 5), number, Some(ours.into()));
+    let (mut task, init) = wired(service, number);
     task.order.spec.release_signal = Some(Signal::SIGPWR as i32);
     (task.state, task.is_ready, task.pid) = (TaskState::Running { pid: 7 }, true, 7);
     (task, init)
@@ -85,6 +95,8 @@ fn who_uses_what_is_held_ends_with_its_holder() {
     let mut tasks = all([first, among("db", 2), second, task("db", 4), among("web", 5)]);
     tasks.end_users_of(2, 1);
     assert!(tasks.all.iter().all(|task| !task.doomed), "it holds nothing");
+    tasks.end_users_of(3, 1);
+    assert!(tasks.all[2].is_running(), "it is no user of its own");
     tasks.end_users_of(1, 1);
     assert_eq!(
         tasks.all.iter().map(|task| task.doomed).collect::<Vec<_>>(),
@@ -157,4 +169,40 @@ fn a_nearer_deadline_wakes_the_inits_under_its_shim() {
 fn a_shim_waits_only_for_inits_of_its_own_that_know_the_deadline() {
     let tasks = all([Task { takes_deadline: true, ..task("db", 1) }, task("web", 2)]);
     assert_eq!([1, 2, 3].map(|shim| tasks.have_an_init_that_kills(shim)), [true, false, false]);
+}
+
+#[test]
+fn only_a_holder_without_its_init_gets_time_to_let_go() {
+    let waits_ns = |mut task: Task| {
+        task.pidfd = some_handle();
+        task.kill(0);
+        task.kill_init_at_ns
+    };
+    let ((with_init, _wire), (of_old_guard, _init)) = (holder("db", 1), wired("db", 1));
+    assert_eq!(waits_ns(Task { wire: None, ..holder("db", 1).0 }), Some(LET_GO_NS));
+    assert_eq!(waits_ns(Task { takes_deadline: true, ..with_init }), Some(INIT_KILLS_WITHIN_NS));
+    assert_eq!(waits_ns(of_old_guard), None, "its init would not understand");
+}
+
+#[test]
+fn the_limit_for_writing_lengthens_no_other() {
+    let stopping = || Task { state: TaskState::Stopping { pid: 7 }, ..holder("db", 1).0 };
+    for mut task in [
+        holder("db", 1).0,
+        Task { doomed: true, ..stopping() },
+        Task { kill_at_ns: Some(5), ..stopping() },
+        Task { kill_init_at_ns: Some(5), ..stopping() },
+    ] {
+        let before = task.kill_at_ns;
+        task.limit_writing(1);
+        assert_eq!((task.kill_at_ns, task.has_time_to_stop()), (before, before.is_some()));
+    }
+}
+
+#[test]
+fn tasks_are_found_in_their_own_slot() {
+    let mut tasks = all([holder("db", 1).0, task("web", 2)]);
+    assert_eq!(["db", "web"].map(|name| tasks.holder_in(&slot(name))), [Some(7), None]);
+    let found = tasks.find(&slot("web"), &TaskName::new("main").unwrap()).unwrap();
+    assert_eq!((found.number, found.wire_fd(), found.pidfd_fd()), (2, -1, -1));
 }

@@ -1,0 +1,164 @@
+//! What the guard makes of shims and inits. It kills and reaps, so each test has a process of its own.
+
+use muster_core::spec::HostPath;
+
+use super::*;
+use crate::fixture::{A_MOMENT_MS, SOON_MS, apart, ends_within, idle};
+use crate::guard::clean_up::{Traces, Unclean};
+use crate::guard::shims::ShimKind;
+use crate::guard::shims::tests::shim;
+use crate::guard::tasks::tests::{some_handle, task, wired};
+use crate::guard::tasks::{Asked, Task};
+use crate::link::{self, FromInit};
+use crate::protocol::{Binding, ExitHow, LOOK_PATHS_MAX, Refusal};
+
+const EXITED: TaskState = TaskState::Exited { how: ExitHow::Code(0), at_boottime_ns: 1 };
+
+fn with_guard(test: impl FnOnce(&mut Guard)) {
+    apart(|| test(&mut guard().1));
+}
+
+#[test]
+fn an_init_that_hangs_up_without_a_word_has_executed_nothing() {
+    with_guard(|guard| {
+        guard.tasks.all.push(Task { traces: Traces::Possible, pidfd: some_handle(), ..wired("db", 1).0 });
+        guard.hear_init(1);
+        assert!(matches!(guard.tasks.all[0], Task { traces: Traces::Possible, wire: None, .. }));
+    });
+}
+
+#[test]
+fn a_successor_cleans_up_only_after_what_may_have_left_something() {
+    let left = || Task { traces: Traces::Left, ..task("db", 1) };
+    let tasks = [left(), task("db", 1), Task { state: EXITED, ..left() }];
+    assert_eq!(tasks.map(|task| Unclean::of(&task).is_some()), [true, false, false]);
+}
+
+#[test]
+fn only_the_init_of_a_bound_task_ends_the_lease() {
+    with_guard(|guard| {
+        guard.session = Some(Session::new(clock::now(), orders::tests::grant(10), SessionKey([7; 32])));
+        let ((mut free, first), (bound, second)) = (wired("web", 1), wired("db", 2));
+        free.order.binding = Binding::Free;
+        guard.tasks.all = vec![free, bound];
+        for (number, init, phase) in [(1, &first, LeasePhase::Waiting), (2, &second, LeasePhase::Killing)] {
+            link::send_json(init.as_fd(), &FromInit::Lapsed).unwrap();
+            guard.hear_init(number);
+            assert_eq!(guard.lease_status(clock::now()).phase, phase);
+        }
+    });
+}
+
+#[test]
+fn strays_are_killed_after_a_task_that_no_namespace_and_no_init_has_ended() {
+    let cleaner = || Task { cleans: Some(look::NO_TASK), ..task("db", 1) };
+    for (isolation, task, is_killed) in [
+        (Isolation::Nothing, task("db", 1), true),
+        (Isolation::Namespaces, task("db", 1), false),
+        (Isolation::Namespaces, cleaner(), true),
+        (Isolation::Namespaces, Task { how: Some(ExitHow::Code(0)), ..cleaner() }, false),
+    ] {
+        with_guard(|guard| {
+            let stray = idle(0);
+            (guard.isolation, guard.tasks.all) = (isolation, vec![task]);
+            guard.task_ended(1);
+            assert_eq!(ends_within(stray, if is_killed { SOON_MS } else { A_MOMENT_MS }), is_killed);
+        });
+    }
+}
+
+/// Not only when the last of the tasks has ended, which may take long.
+#[test]
+fn without_namespaces_strays_die_with_the_lease() {
+    with_guard(|guard| {
+        let stray = kernel::pidfd_open(idle(0)).unwrap();
+        (guard.isolation, guard.tasks.all) = (Isolation::Nothing, vec![task("db", 1)]);
+        guard.kill_bound(clock::now());
+        assert!(kernel::wait_readable(stray.as_fd(), SOON_MS).unwrap());
+    });
+}
+
+#[test]
+fn a_task_ends_once() {
+    with_guard(|guard| {
+        guard.tasks.all.push(Task { state: EXITED, ..task("db", 1) });
+        guard.task_ended(1);
+        assert_eq!(guard.tasks.all[0].state, EXITED);
+    });
+}
+
+#[test]
+fn a_dead_shim_is_forgotten_when_its_tasks_and_inits_are_gone() {
+    with_guard(|guard| {
+        let (nobody, somebody) = (i32::MAX, idle(0).as_raw());
+        for (dead, state, group, is_kept) in [
+            (true, EXITED, nobody, false),
+            (false, EXITED, nobody, true),
+            (true, TaskState::Starting, nobody, true),
+            (true, EXITED, somebody, true),
+        ] {
+            guard.tasks.all = vec![Task { state, ..wired("db", 1).0 }];
+            guard.shims.all = vec![shim(ShimKind::Leased, group)];
+            guard.shims.all[0].dead = dead;
+            guard.tend_tasks(clock::now());
+            assert_eq!(guard.shims.all.len(), usize::from(is_kept), "{dead} {state:?} {group}");
+        }
+    });
+}
+
+/// The number of a dead one may be that of any process by now, which a successor would kill.
+#[test]
+fn after_an_upgrade_only_living_shims_are_noted() {
+    with_guard(|guard| {
+        guard.shims.all = [idle(0), idle(0)].map(|pid| shim(ShimKind::Free, pid.as_raw())).into();
+        guard.shims.all[1].dead = true;
+        guard.resumed();
+        assert_eq!([0, 1].map(|index| guard.shims.all[index].process.is_some()), [true, false]);
+    });
+}
+
+#[test]
+fn looks_are_limited_and_one_that_hangs_is_not_repeated() {
+    with_guard(|guard| {
+        let look = |guard: &mut Guard, paths| {
+            let (paths, asked) =
+                (vec![HostPath::Exists("/".into()); paths], Asked { client: AGENT, request: 1 });
+            guard.look(&paths, 1000, asked).map(|()| guard.tasks.cleaners.len())
+        };
+        assert!(matches!(look(guard, LOOK_PATHS_MAX + 1), Err(Refusal::BadSpec { .. })));
+        assert_eq!([look(guard, 1), look(guard, 1)], [Ok(1), Ok(2)]);
+        guard.tasks.cleaners[0].started_for = None;
+        assert_eq!([look(guard, 1), look(guard, LOOK_PATHS_MAX)], [Ok(2), Ok(3)]);
+        guard.tasks.cleaners.resize_with(64, || Task { cleans: Some(look::NO_TASK), ..task("db", 9) });
+        assert!(matches!(look(guard, 2), Err(Refusal::TooMany { .. })));
+    });
+}
+
+#[test]
+fn a_task_keeps_its_cgroup_and_is_told_of_limits_that_do_not_hold() {
+    with_guard(|guard| {
+        let (mut order, folder) = (task("db", 1).order, guard.options.run_dir.clone());
+        (order.binding, order.spec.limits.cpu_max_percent) = (Binding::Free, Some(50));
+        for (own, has_cgroup) in [(folder.clone(), true), (folder.join("none"), false)] {
+            guard.cgroups = Cgroups::below(own, &folder, false);
+            let task = guard.spawn(order.clone(), Isolation::Nothing).unwrap();
+            assert_eq!(
+                (task.cgroup.is_some(), task.notes.concat().contains("not enforced")),
+                (has_cgroup, true)
+            );
+        }
+    });
+}
+
+#[test]
+fn an_init_is_not_given_the_clean_up() {
+    with_guard(|guard| {
+        let (mut order, (wire, shims)) = (task("db", 1).order, link::pair().unwrap());
+        (order.binding, order.spec.clean_up) = (Binding::Free, Some(Default::default()));
+        guard.shims.all = vec![shim(ShimKind::Free, i32::MAX)];
+        guard.shims.all[0].wire = wire.into();
+        guard.spawn_in(None, order, Isolation::Nothing, leftovers::MARK).unwrap();
+        let file = link::receive(&shims, false).unwrap().unwrap().fds.remove(0);
+        assert_eq!(crate::launch::Launch::from_file(file).unwrap().spec.clean_up, None);
+    });
+}

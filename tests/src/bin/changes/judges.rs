@@ -30,6 +30,10 @@ const LIMITS: [&str; 2] = ["--data=4294967296", "--rttime=2000000"];
 const AT_ONCE: usize = 4;
 /// Changes are numbered in the order of the source; those that are no further apart are about the same matter.
 const NEARBY: u32 = 30;
+/// A test that has noticed a change nearby is taken to be so many times as likely to notice the next.
+const MORE_LIKELY: u32 = 10;
+/// Such tests load the machine and disturb all others: they are asked last.
+const ALONE: &str = "[alone]";
 /// What a test may take without a change.
 const LONGEST: Duration = Duration::from_secs(120);
 /// What it may take with one, on top of three times its time.
@@ -82,9 +86,9 @@ impl Judges {
     /// Runs the tests that get to a change, until one fails.
     pub fn judge(&self, change: u32) -> Result<Verdict> {
         let mut judges: Vec<&Judge> = self.0.iter().filter(|judge| judge.reached.contains(&change)).collect();
-        // Who has noticed a change nearby is the most likely to notice this one.
         judges.sort_by_cached_key(|judge| {
-            (judge.last_noticed.load(Ordering::Relaxed).abs_diff(change) > NEARBY, judge.takes)
+            let is_near = judge.last_noticed.load(Ordering::Relaxed).abs_diff(change) <= NEARBY;
+            (judge.test.name.starts_with(ALONE), judge.takes / if is_near { MORE_LIKELY } else { 1 })
         });
         for judge in &judges {
             let passes = |change: u32| {

@@ -100,6 +100,9 @@ pub enum Command {
         /// How often it looks [default: as it advises]
         #[arg(long)]
         interval_ms: Option<u64>,
+        /// How long its stop may take, if that is longer than it advises
+        #[arg(long, default_value_t = 0)]
+        stop_ms: u64,
     },
     /// Run a unit of systemd's without systemd (what the driver unit runs)
     #[command(hide = true)]

@@ -78,9 +78,14 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::HoldAddress { address, interface } => {
             Ok(held_address::run(address, interface.as_deref(), command::say)?)
         }
-        Command::RunResourceAgent { agent, interval_ms } => {
+        Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
-            Ok(foreground::run_resource_agent(&agent, interval, command::say)?)
+            Ok(foreground::run_resource_agent(
+                &agent,
+                interval,
+                Duration::from_millis(stop_ms),
+                command::say,
+            )?)
         }
         Command::RunUnit { unit } => Ok(foreground::run_unit(&unit, command::say)?),
         Command::HoldMount(order) => Ok(held_mount::run(&order, command::say)?),

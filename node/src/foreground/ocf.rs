@@ -34,11 +34,16 @@ const RUNNING_PROMOTED: i32 = 8;
 const UNFIT: [i32; 5] = [2, 3, 4, 5, 6];
 
 /// Has the agent start its work, watches it, and has it stopped when this process is asked to. `interval`: how often it looks; none:
-/// as it advises. `said` is told what operators may want to know.
+/// as it advises. `stop_time`: the least that its stop is given. `said` is told what operators may want to know.
 ///
 /// # Errors
 /// [`ForegroundError`].
-pub fn run(name: &str, interval: Option<Duration>, said: fn(&str)) -> Result<(), ForegroundError> {
+pub fn run(
+    name: &str,
+    interval: Option<Duration>,
+    stop_time: Duration,
+    said: fn(&str),
+) -> Result<(), ForegroundError> {
     let children = Children::begin().map_err(failed("hear of processes"))?;
     let surroundings = Surroundings::make(name).map_err(failed("make a folder for the agent"))?;
     let mut agent = Agent {
@@ -47,6 +52,7 @@ pub fn run(name: &str, interval: Option<Duration>, said: fn(&str)) -> Result<(),
         children,
         meta: MetaData::default(),
         interval: Duration::ZERO,
+        stop_time,
         said,
         stops: false,
     };
@@ -89,6 +95,7 @@ struct Agent {
     children: Children,
     meta: MetaData,
     interval: Duration,
+    stop_time: Duration,
     said: fn(&str),
     /// A stop is under way, and another one changes nothing.
     stops: bool,
@@ -194,7 +201,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Has it do something, for as long as it says itself that this may take. None: it took longer, and was killed.
+    /// Has it do something, within its time. None: it took longer, and was killed.
     fn act(&mut self, action: &str) -> Result<Option<ExitHow>, Halt> {
         let pid = self.begin(action, &io::stdout())?;
         self.until_ended(pid, after(Some(self.time_of(action))))
@@ -202,7 +209,8 @@ impl Agent {
 
     fn time_of(&self, action: &str) -> Duration {
         let time = self.meta.action(action).and_then(|action| action.timeout);
-        time.filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT)
+        let advised = time.filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT);
+        if action == "stop" { advised.max(self.stop_time) } else { advised }
     }
 
     fn begin(&self, action: &str, output: &impl AsFd) -> Result<Pid, Halt> {

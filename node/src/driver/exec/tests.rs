@@ -206,3 +206,33 @@ fn a_key_asks_for_a_guard_that_heeds_it() {
         assert_eq!(needed(exec.clone(), None), 3, "{exec:?}");
     }
 }
+
+#[test]
+fn units_resource_agents_and_addresses_are_held_by_this_hosts_program() {
+    let logs = Logs { data_dir: "/data".into(), journal: false };
+    let guard = UnderGuard::new(fixture::no_guard(), logs, Arc::new(Nobody), "muster".into());
+    let work = |driver| {
+        let mut order = order_of(ExecSpec::default());
+        order.spec.driver = driver;
+        let work = guard.task_spec(&order, &SecretValues::new()).unwrap();
+        assert_eq!(work.env["MUSTER_GENERATION"].as_str(), "9");
+        (work.argv.join(" "), work.kill_mode, work.env)
+    };
+    let (command, whom, _) = work(spec::Driver::Unit(spec::UnitSpec::new("db.service".into())));
+    assert_eq!((command.as_str(), whom), ("muster run-unit db.service", KillMode::Main));
+
+    let (parameters, interval) = ([("port".into(), "1".into())].into(), Some(Duration::from_secs(2)));
+    let (command, whom, env) =
+        work(spec::Driver::Ocf(spec::OcfSpec::new("a:b".into(), parameters, interval)));
+    assert_eq!(
+        (command.as_str(), whom),
+        ("muster run-resource-agent a:b --interval-ms=2000 --stop-ms=1000", KillMode::Main)
+    );
+    assert_eq!(
+        ["OCF_RESKEY_port", "OCF_RESOURCE_INSTANCE"].map(|name| env[name].as_str()),
+        ["1", "db-2-server"]
+    );
+
+    let vip = spec::VipSpec { address: "192.0.2.1".parse().unwrap(), interface: Some("eth1".into()) };
+    assert_eq!(work(spec::Driver::Vip(vip)).0, "muster hold-address 192.0.2.1 --interface eth1");
+}

@@ -5,7 +5,7 @@ const ADDRESS: (&str, &str) =
     ("Muster holds addresses itself, and they end with the lease", "use [service.task.vip]");
 const MOUNT: (&str, &str) = (
     "its mount would be seen by no other task, and could outlive the lease",
-    "mount it on the hosts, and name it with requires_mount",
+    "use the task's mounts, or mount it on the hosts and name it with requires_mount",
 );
 const TELLS: (&str, &str) = (
     "it only tells others something of the host",

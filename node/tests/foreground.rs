@@ -1,0 +1,152 @@
+//! The programs that tasks of units, resource agents and addresses begin with, by themselves.
+
+#![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
+#![allow(clippy::disallowed_methods, reason = "the tests are about the program")]
+
+use std::io::Write;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use muster_core::spec::driver::{NOT_UP, UNFIT};
+use nix::sys::signal::{Signal, kill};
+
+/// A script with a file, `$FILE`, which executes `$MUSTER` in the end.
+struct Task {
+    process: Child,
+    folder: tempfile::TempDir,
+}
+
+fn until<T>(mut reached: impl FnMut() -> Option<T>) -> Option<T> {
+    let end = Instant::now() + Duration::from_secs(20);
+    loop {
+        match reached() {
+            None if Instant::now() < end => std::thread::sleep(Duration::from_millis(5)),
+            reached => return reached,
+        }
+    }
+}
+
+impl Task {
+    fn start(wrapper: &[&str], script: &str, file: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, log) =
+            (folder.path().join("it.service"), std::fs::File::create(folder.path().join("log")).unwrap());
+        std::fs::write(&path, file).unwrap();
+        let mut command = Command::new("env");
+        command
+            .args(wrapper)
+            .args(["sh", "-ec", script])
+            .env("MUSTER", env!("CARGO_BIN_EXE_muster"))
+            .env("FILE", path);
+        Self { process: command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap(), folder }
+    }
+
+    fn unit(lines: &str) -> Self {
+        Self::start(&[], r#"exec "$MUSTER" run-unit "$FILE""#, &format!("[Service]\n{lines}\n"))
+    }
+
+    /// With mounts and a network of its own; `None` where `needed` fails there.
+    fn apart(needed: &str, script: &str, file: &str) -> Option<Self> {
+        const APART: [&str; 3] = ["unshare", "--mount", "--net"];
+        if Self::start(&APART, needed, "").end() != 0 {
+            assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "{needed}");
+            // Past the harness, which shows the output of failed tests only.
+            writeln!(std::io::stderr(), "SKIPPED: needs root, for {needed}").ok();
+            return None;
+        }
+        Some(Self::start(&APART, &format!("{needed}; {script}"), file))
+    }
+
+    fn agent(verbs: &str) -> Option<Self> {
+        let meta = r#"<resource-agent name="it"><actions><action name="stop" timeout="100ms"/></actions></resource-agent>"#;
+        let script = r#"install -D "$FILE" /usr/lib/ocf/resource.d/test/it
+            exec "$MUSTER" run-resource-agent test:it --interval-ms=3600000 --stop-ms=60000"#;
+        let file =
+            format!("#!/bin/sh\ncd $HA_RSCTMP\ncase $1 in\nmeta-data) echo '{meta}' ;;\n{verbs}\nesac\n");
+        Self::apart("mount -t tmpfs test /usr/lib/ocf; mount -t tmpfs test /run", script, &file)
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("log")).unwrap()
+    }
+
+    fn says(&self, words: &str) {
+        assert!(until(|| self.log().find(words)).is_some(), "no '{words}' in: {}", self.log());
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill(nix::unistd::Pid::from_raw(self.process.id().cast_signed()), signal).unwrap();
+    }
+
+    fn end(&mut self) -> i32 {
+        until(|| self.process.try_wait().unwrap()).expect("it ends").code().unwrap()
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.process.kill().and_then(|()| self.process.wait()).unwrap();
+    }
+}
+
+#[test]
+fn a_unit_hears_signals_and_is_stopped_as_it_says() {
+    let mut unit = Task::unit(
+        "ExecStartPre=/bin/echo before\n\
+         ExecStart=/bin/sh -c \"trap 'echo rotates' USR1; trap 'echo stays' USR2; echo runs; while :; do sleep 0.01; done\"\n\
+         ExecStartPost=/bin/echo after\nExecReload=/bin/true\nExecStop=/bin/echo stop\nExecStopPost=/bin/echo over\n\
+         KillMode=mixed\nKillSignal=SIGUSR2\nTimeoutStopSec=2",
+    );
+    ["runs", "after"].into_iter().for_each(|words| unit.says(words));
+    for (signal, words) in
+        [(Signal::SIGUSR1, "rotates"), (Signal::SIGHUP, "reloaded"), (Signal::SIGTERM, "stop\nstays\nover\n")]
+    {
+        unit.signal(signal);
+        unit.says(words);
+    }
+    assert!(unit.end() == 0 && unit.log().starts_with("before\n"), "{}", unit.log());
+}
+
+#[test]
+fn a_unit_that_has_a_daemon_do_its_work_is_not_started() {
+    let mut unit = Task::unit("ExecStart=/usr/bin/docker run --no-such-flag");
+    assert_eq!(unit.end(), UNFIT);
+    unit.says("goes on there when this host loses its lease");
+}
+
+#[test]
+fn a_resource_agent_has_the_services_time_to_stop() {
+    let verbs = "monitor) exit 7 ;;\nstop) sleep 0.5; echo stopped within $OCF_RESKEY_CRM_meta_timeout ;;";
+    let Some(mut agent) = Task::agent(verbs) else { return };
+    agent.says("started");
+    agent.signal(Signal::SIGTERM);
+    assert_eq!(agent.end(), 0);
+    agent.says("stopped within 60000");
+}
+
+#[test]
+fn a_resource_that_somebody_else_runs_is_left_alone() {
+    let Some(mut agent) = Task::agent("start | stop) echo touched ;;") else { return };
+    assert_eq!((agent.end(), agent.log().contains("touched")), (NOT_UP, false));
+    agent.says("it runs on this host already");
+}
+
+#[test]
+fn a_resource_agent_learns_nothing_from_pacemaker_and_looks_when_a_process_ends() {
+    let verbs = "monitor) exit 7 ;;\nstart) crm_master -v 1 && crm_attribute -G; echo asked $?\n\
+        (while kill -0 $$; do sleep 0.01; done) & ;;";
+    let Some(mut agent) = Task::agent(verbs) else { return };
+    assert_eq!(agent.end(), 1);
+    ["asked 6", "it does not run any more"].into_iter().for_each(|words| agent.says(words));
+}
+
+#[test]
+fn an_address_of_the_host_itself_is_not_held() {
+    let network =
+        "ip link add one up type veth peer two; ip link set two up; ip address add 192.0.2.1/24 dev one";
+    let Some(mut holder) = Task::apart(network, r#"exec "$MUSTER" hold-address 192.0.2.1"#, "") else {
+        return;
+    };
+    assert_ne!(holder.end(), 0);
+    holder.says("this host itself has 192.0.2.1 on one");
+}

@@ -120,4 +120,11 @@ mod tests {
             gone = tokio::time::timeout(Duration::from_secs(10), gone) => gone.unwrap(),
         }
     }
+
+    #[test]
+    fn a_mark_that_can_not_be_read_is_an_error() {
+        let web = tempfile::tempdir().unwrap();
+        std::fs::create_dir(web.path().join(MARK)).unwrap();
+        assert!(look_at(web.path(), true, 0).is_err());
+    }
 }

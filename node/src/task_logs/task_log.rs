@@ -113,7 +113,11 @@ impl TaskLog {
 fn number_of(metadata: &Metadata) -> u64 {
     let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     let born_ns = born.and_then(|born| u64::try_from(born.as_nanos()).ok()).unwrap_or(0);
-    (metadata.ino().rotate_left(40) ^ born_ns).max(1)
+    number(metadata.ino(), born_ns)
+}
+
+fn number(inode: u64, born_ns: u64) -> u64 {
+    (inode.rotate_left(40) ^ born_ns).max(1)
 }
 
 fn hand_out(from: &mut Opened, partial: &mut Vec<u8>, line: &mut impl FnMut(&[u8], Position)) {
@@ -164,10 +168,37 @@ fn newer_than(current: &Opened, path: &Path) -> io::Result<Option<Opened>> {
         None => {
             let born = |index: u32| rotated(path, index).metadata().and_then(|found| found.created()).ok();
             let is_later = |index: &u32| born(*index).zip(current.born).is_none_or(|(it, own)| it > own);
-            match (0..=last).rev().find(is_later) {
-                Some(index) => Opened::open(&rotated(path, index), 0),
-                None => Ok(None),
-            }
+            // Files that are made within one tick of the kernel's clock have the same time.
+            Opened::open(&rotated(path, (1..=last).rev().find(is_later).unwrap_or(0)), 0)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_are_made_in_one_moment_have_different_numbers() {
+        assert_ne!(number(1, u64::MAX), number(2, u64::MAX));
+        assert_ne!(number(1, 0), number(2, 0));
+    }
+
+    #[test]
+    fn a_file_that_is_gone_is_followed_by_one_of_the_same_moment_and_not_by_its_predecessor() {
+        let folder = tempfile::tempdir().unwrap();
+        let [gone, path, _] = ["gone", "main.log", "main.log.1"].map(|name| {
+            File::create(folder.path().join(name)).unwrap();
+            folder.path().join(name)
+        });
+        // Not every file system knows it.
+        let Ok(born) = rotated(&path, 1).metadata().unwrap().created() else { return };
+        for (born, next) in [(born, 0), (UNIX_EPOCH, 1)] {
+            let gone = Opened { born: Some(born), ..Opened::open(&gone, 0).unwrap().unwrap() };
+            assert_eq!(
+                newer_than(&gone, &path).unwrap().unwrap().number,
+                number_of(&rotated(&path, next).metadata().unwrap())
+            );
         }
     }
 }

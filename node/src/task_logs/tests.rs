@@ -286,3 +286,13 @@ async fn what_is_placed_between_the_first_look_and_the_answer_is_told_from_its_f
     let mut lines = Box::pin(lines.map(|line| line.unwrap()));
     assert_eq!(lines.next().await.unwrap().line, "first");
 }
+
+#[test]
+fn what_can_not_be_read_is_not_taken_for_absent() {
+    let logs = Logs::new();
+    assert!(
+        task_log::open_if_there(&logs.path).unwrap().is_none() && names_in(&logs.path).unwrap().is_empty()
+    );
+    std::os::unix::fs::symlink(&logs.path, &logs.path).unwrap();
+    assert!(task_log::open_if_there(&logs.path).is_err() && names_in(&logs.path).is_err());
+}

@@ -26,5 +26,7 @@ mod quorum;
 mod secrets;
 #[path = "core/trust.rs"]
 mod trust;
+#[path = "core/updates.rs"]
+mod updates;
 #[path = "core/world.rs"]
 mod world;

@@ -18,7 +18,7 @@ fn home(world: &World, id: &SlotId) -> Option<NodeId> {
     world.state.slots.get(id)?.current().map(|p| p.node)
 }
 
-fn current(world: &World, id: &SlotId) -> Placement {
+pub fn current(world: &World, id: &SlotId) -> Placement {
     world.state.slots[id].current().unwrap().clone()
 }
 
@@ -194,4 +194,71 @@ fn nobody_is_moved_away_for_one_that_may_not_need_the_room_any_more() {
     assert!(late.actions.len() == 2 && late.actions.iter().all(of_one), "{late:?}");
     world.put(spec("c", Mode::Exclusive)).reply.unwrap();
     assert!(world.apply(Command::ApplyPlan(late)).reply.is_err());
+}
+
+/// Whether a step that is planned now is carried out after a change that does not concern it.
+fn is_taken_late(world: &World, id: &SlotId, kind: &ActionKind) -> bool {
+    let (late, mut world) = (world.step(id, kind), world.clone());
+    world.put(spec("another", Mode::Exclusive)).reply.unwrap();
+    world.apply(Command::ApplyPlan(late)).reply.is_ok()
+}
+
+/// Two instances of `web` run; the first of them, and the node that has none.
+fn at_rest() -> (World, SlotId, NodeId) {
+    let mut world = World::new(3, 1);
+    world.put(spec("web", REPLICATED)).reply.unwrap();
+    world.come_to_rest();
+    let homes = [0, 1].map(|index| current(&world, &slot("web", index)).node);
+    let free = *world.state.nodes.keys().find(|node| !homes.contains(node)).unwrap();
+    (world, slot("web", 0), free)
+}
+
+#[test]
+fn a_plan_counts_from_the_last_change_of_voters_until_now() {
+    let (mut world, id, free) = at_rest();
+    let goes =
+        ActionKind::Revoke { generation: current(&world, &id).generation, target: Some(world.target(free)) };
+    world.set_voters([NodeId(1), free].into());
+    assert_eq!(world.state.touched.all, world.state.topology);
+    assert!(is_taken_late(&world, &id, &goes));
+    assert!(
+        world.apply(Command::ApplyPlan(Plan { base: world.next(), ..world.step(&id, &goes) })).reply.is_err()
+    );
+}
+
+#[test]
+fn a_late_move_needs_a_target_that_takes_it_and_no_healthy_others() {
+    let (mut world, id, free) = at_rest();
+    let goes =
+        ActionKind::Revoke { generation: current(&world, &id).generation, target: Some(world.target(free)) };
+    let mut restarted = world.clone();
+    restarted.must(Command::RestartService { service: name("web") });
+    assert!(is_taken_late(&restarted, &id, &goes), "a rollout goes on while all others run");
+    super::updates::observe(&mut world, 1, InstanceState::Starting);
+    assert!(is_taken_late(&world, &id, &goes));
+    cordon(&mut world, free);
+    assert!(!is_taken_late(&world, &id, &goes));
+}
+
+#[test]
+fn what_is_wanted_is_stopped_only_by_a_plan_that_is_in_time() {
+    let (mut world, id, free) = at_rest();
+    let stops = ActionKind::Revoke { generation: current(&world, &id).generation, target: None };
+    assert!(!is_taken_late(&world, &id, &stops));
+    let mut lost = world.clone();
+    lost.must(Command::Fenced {
+        session: world.target(free).session.unwrap(),
+        plan: world.step(&id, &stops),
+    });
+    assert!(current(&lost, &id).is_revoking());
+    world.must(Command::SetServiceWanted { service: name("web"), wanted: false });
+    assert!(is_taken_late(&world, &id, &stops));
+}
+
+#[test]
+fn a_lost_replica_is_replaced_late_while_the_brake_is_off() {
+    let (mut world, id, free) = at_rest();
+    world.must(Command::Fenced { session: current(&world, &id).session.unwrap(), plan: Plan::default() });
+    world.wait(std::time::Duration::from_secs(600));
+    assert!(is_taken_late(&world, &id, &ActionKind::Assign(world.target(free))));
 }

@@ -12,6 +12,7 @@ use muster_core::id::{
     BootId, ClusterId, Generation, Incarnation, NodeId, NodeName, RequestId, Revision, ServiceName,
     SessionId, SlotId, TaskName,
 };
+use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::scheduler;
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, Resources, ServiceSpec, TaskSpec};
 use muster_core::state::apply::Outcome;
@@ -22,6 +23,7 @@ const TOKEN: [u8; 32] = [7; 32];
 /// The boot of every guard.
 pub const GUARD: BootId = BootId(1);
 
+#[derive(Clone)]
 pub struct World {
     pub state: State,
     pub now: Stamp,
@@ -175,6 +177,18 @@ impl World {
             }
             reports.into_iter().for_each(|report| drop(self.must(report)));
         }
+    }
+
+    /// A plan of one step, made now.
+    pub fn step(&self, slot: &SlotId, kind: &ActionKind) -> Plan {
+        Plan {
+            base: self.state.topology,
+            actions: vec![Action { slot: slot.clone(), kind: kind.clone(), reason: String::new() }],
+        }
+    }
+
+    pub fn target(&self, node: NodeId) -> Target {
+        Target { node, session: self.state.nodes[&node].session }
     }
 
     pub fn close(&mut self, session: SessionId) {

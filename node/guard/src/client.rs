@@ -147,12 +147,15 @@ mod tests {
 
     #[test]
     fn the_newest_events_are_kept_and_no_answer_is_awaited_for_ever() {
-        let (stream, _guard) = UnixStream::pair().unwrap();
-        let mut client = Client { stream, decoder: FrameDecoder::new(), events: VecDeque::new(), last_id: 0 };
-        let event = |number| Event::ReleaseRequested { session: muster_core::id::SessionId(number) };
-        (0..=EVENTS_MAX as u64).for_each(|number| client.keep(event(number)));
-        assert_eq!(client.next_event().unwrap(), event(1));
-        client.set_timeout(Some(Duration::from_millis(1))).unwrap();
-        assert!(matches!(client.call(Request::LeaseStatus), Err(ClientError::Io(_))));
+        crate::fixture::apart(|| {
+            let (stream, _guard) = UnixStream::pair().unwrap();
+            let mut client =
+                Client { stream, decoder: FrameDecoder::new(), events: VecDeque::new(), last_id: 0 };
+            let event = |number| Event::ReleaseRequested { session: muster_core::id::SessionId(number) };
+            (0..=EVENTS_MAX as u64).for_each(|number| client.keep(event(number)));
+            assert_eq!(client.next_event().unwrap(), event(1));
+            client.set_timeout(Some(Duration::from_millis(1))).unwrap();
+            assert!(matches!(client.call(Request::LeaseStatus), Err(ClientError::Io(_))));
+        });
     }
 }

@@ -291,4 +291,18 @@ mod tests {
             [false, true, true, false]
         );
     }
+
+    #[test]
+    fn who_has_no_key_reads_that_a_session_is_closed() {
+        let tenure = Tenure {
+            cluster: ClusterId(1),
+            incarnation: Incarnation(2),
+            node: NodeId(3),
+            session: SessionId(4),
+        };
+        let (closed, mut bytes) =
+            (Answer::Closed(Closed { tenure, voter: NodeId(5) }), [0; DATAGRAM_BYTES_MAX]);
+        let length = encode_answer(&closed, &SessionKey([7; 32]), &mut bytes);
+        assert_eq!(read_closed_unverified(&bytes[..length]), Some(tenure));
+    }
 }

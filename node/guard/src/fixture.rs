@@ -4,12 +4,14 @@ use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::mount::{MsFlags, mount};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Gid, Pid, Uid};
 
 use crate::kernel::{self, Fork};
 use crate::launch::{Isolation, Launch, Ordinary};
 use crate::protocol::TaskSpec;
+use crate::report::report;
 
 /// A user and a group without an entry.
 pub(crate) const STRANGER: u32 = 54_321;
@@ -22,18 +24,23 @@ pub(crate) fn apart(test: impl FnOnce()) {
     });
 }
 
-/// The same for one that needs root.
+/// The same for one that needs root, with the right to make namespaces.
 pub(crate) fn as_root(test: impl FnOnce()) {
-    if Uid::effective().is_root() {
-        return apart(test);
-    }
-    assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "this needs root");
-    println!("SKIPPED: this needs root");
+    apart(|| {
+        if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).is_ok() {
+            return test();
+        }
+        assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "this needs root");
+        report!("SKIPPED a test that needs root");
+    });
 }
 
 /// Goes on as the first process of new namespaces, as an init does. Only within [`as_root`].
 pub(crate) fn as_init(test: impl FnOnce()) {
-    forked(Isolation::Namespaces.clone_flags(), test);
+    // Whatever the code under test does, no mount reaches the host.
+    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+    forked(libc::CLONE_NEWPID | libc::CLONE_NEWNS, test);
 }
 
 fn forked(namespaces: i32, test: impl FnOnce()) {
@@ -41,9 +48,12 @@ fn forked(namespaces: i32, test: impl FnOnce()) {
         let Err(panic) = catch_unwind(AssertUnwindSafe(test)) else { kernel::exit_now(0) };
         // What the harness has captured ends with this process.
         let why = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-        let _unread = nix::unistd::write(std::io::stderr(), format!("{}\n", why.unwrap_or("")).as_bytes());
+        report!("{}", why.unwrap_or_default());
         kernel::exit_now(1);
     };
+    if !ends_within(pid, 3 * SOON_MS) {
+        nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).unwrap();
+    }
     assert_eq!(waitpid(pid, None), Ok(WaitStatus::Exited(pid, 0)));
 }
 

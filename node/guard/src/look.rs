@@ -45,6 +45,9 @@ fn mount_point(line: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::id::{ServiceName, TaskName};
+    use muster_core::spec::{Driver, Mode, ServiceSpec, TaskSpec, UnitSpec};
+
     use super::*;
 
     const MOUNTS: &str = "22 28 0:20 / /proc rw,nosuid shared:12 - proc proc rw\n\
@@ -71,5 +74,33 @@ mod tests {
         let unit = |name: &str| HostPath::Unit(format!("{path}/{name}"));
         assert_eq!(missing(&[unit("a.service"), unit("b.service")]), 0b10);
         assert_eq!(missing(&[HostPath::FreeUnit(format!("{path}/a.service"))]), 0);
+    }
+
+    #[test]
+    fn a_host_whose_systemd_would_start_a_unit_lacks_what_the_unit_needs() {
+        crate::fixture::as_root(|| {
+            crate::fixture::as_init(|| {
+                nix::mount::mount(
+                    Some("test"),
+                    "/run",
+                    Some("tmpfs"),
+                    nix::mount::MsFlags::empty(),
+                    None::<&str>,
+                )
+                .unwrap();
+                fs::create_dir_all("/run/systemd/system/timers.target.wants").unwrap();
+                fs::write("/run/systemd/system/job.service", "[Service]\n").unwrap();
+                let task = TaskSpec::new(
+                    TaskName::new("main").unwrap(),
+                    Driver::Unit(UnitSpec::new("job.service".into())),
+                );
+                let job =
+                    ServiceSpec::with_defaults(ServiceName::new("job").unwrap(), Mode::Exclusive, vec![task]);
+                let needs: Vec<_> = job.needs().map(|need| need.into_owned()).collect();
+                assert_eq!(missing(&needs), 0);
+                fs::write("/run/systemd/system/timers.target.wants/job.timer", "").unwrap();
+                assert_eq!(missing(&needs), 0b10);
+            })
+        });
     }
 }

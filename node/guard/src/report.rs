@@ -1,6 +1,5 @@
 //! The guard's own log: lines on its standard error, which never waits; what does not fit is dropped.
 
-use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_core::calendar::UtcTime;
@@ -27,8 +26,9 @@ pub(crate) fn write_line(line: std::fmt::Arguments<'_>) {
     } else {
         format!("{} guard: {line}\n", UtcTime(clock::wall_ms()))
     };
-    // In one piece, since others write there too. `eprintln!` would panic where the journal is full or gone.
-    let _dropped = std::io::stderr().write_all(line.as_bytes());
+    // In one piece, since others write there too. `eprintln!` would panic where the journal is full or gone, and takes a
+    // lock that a fork may have left locked.
+    let _dropped = nix::unistd::write(std::io::stderr(), line.as_bytes());
 }
 
 /// `report!("…", …)`, like `println!`.

@@ -169,25 +169,27 @@ mod tests {
 
     #[test]
     fn what_is_ready_is_heard_in_every_turn_whoever_keeps_the_list() {
-        let (mut a, mut a_far) = UnixStream::pair().unwrap();
-        let (b, mut b_far) = UnixStream::pair().unwrap();
-        let both = [(a.as_raw_fd(), 1), (b.as_raw_fd(), 2)];
-        let mut watch = Watch::default();
-        b_far.write_all(b"x").unwrap();
-        assert_eq!(turn(&mut watch, &both), [2]);
-        assert!(matches!(watch.kept, Kept::No));
-        for _ in 0..3 {
+        crate::fixture::apart(|| {
+            let (mut a, mut a_far) = UnixStream::pair().unwrap();
+            let (b, mut b_far) = UnixStream::pair().unwrap();
+            let both = [(a.as_raw_fd(), 1), (b.as_raw_fd(), 2)];
+            let mut watch = Watch::default();
+            b_far.write_all(b"x").unwrap();
             assert_eq!(turn(&mut watch, &both), [2]);
-            assert!(matches!(watch.kept, Kept::ByKernel(_)));
-        }
-        a_far.write_all(b"x").unwrap();
-        assert_eq!(turn(&mut watch, &both), [1, 2]);
-        a.read_exact(&mut [0]).unwrap();
-        assert_eq!(turn(&mut watch, &both), [2]);
-        // A far end that is gone is told as well.
-        drop(a_far);
-        assert_eq!(turn(&mut watch, &both), [1, 2]);
-        assert_eq!(turn(&mut watch, &both[..1]), [1]);
+            assert!(matches!(watch.kept, Kept::No));
+            for _ in 0..3 {
+                assert_eq!(turn(&mut watch, &both), [2]);
+                assert!(matches!(watch.kept, Kept::ByKernel(_)));
+            }
+            a_far.write_all(b"x").unwrap();
+            assert_eq!(turn(&mut watch, &both), [1, 2]);
+            a.read_exact(&mut [0]).unwrap();
+            assert_eq!(turn(&mut watch, &both), [2]);
+            // A far end that is gone is told as well.
+            drop(a_far);
+            assert_eq!(turn(&mut watch, &both), [1, 2]);
+            assert_eq!(turn(&mut watch, &both[..1]), [1]);
+        });
     }
 
     #[test]

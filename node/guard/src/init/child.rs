@@ -276,7 +276,7 @@ fn failure_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{apart, write_program};
+    use crate::fixture::{apart, as_init, as_root, write_program};
 
     #[test]
     fn the_search_of_path_goes_on_and_tells_of_the_program_that_it_found() {
@@ -290,6 +290,33 @@ mod tests {
             assert!(told().contains("'/no/shell'"), "{}", told());
             write_program(&second.join("run"), "", 0o755);
             assert!(told().ends_with("is empty"), "{}", told());
+        });
+    }
+
+    #[test]
+    fn a_task_is_told_where_its_directories_are() {
+        as_root(|| {
+            as_init(|| {
+                for base in ["/run", "/var/lib"] {
+                    nix::mount::mount(
+                        Some("test"),
+                        base,
+                        Some("tmpfs"),
+                        nix::mount::MsFlags::empty(),
+                        None::<&str>,
+                    )
+                    .unwrap();
+                }
+                let spec = TaskSpec {
+                    runtime_directory: Some("a".into()),
+                    state_directory: Some("b".into()),
+                    ..Default::default()
+                };
+                let all = environment(&spec, None).unwrap();
+                for (variable, path) in [("RUNTIME_DIRECTORY", "/run/a"), ("STATE_DIRECTORY", "/var/lib/b")] {
+                    assert!(all[variable].as_str() == path && Path::new(path).is_dir(), "{variable}");
+                }
+            })
         });
     }
 }

@@ -118,9 +118,14 @@ mod tests {
 
     #[test]
     fn a_group_alone_leaves_the_user_and_a_user_without_an_entry_has_no_home() {
-        let found = find(None, Some(STRANGER)).unwrap();
-        assert_eq!((found.ids(), found.variables()), ((Uid::effective(), STRANGER.into()), own_variables()));
-        assert!(find(Some(STRANGER), None).unwrap().variables().is_empty() && find(None, None).is_none());
+        crate::fixture::apart(|| {
+            let found = find(None, Some(STRANGER)).unwrap();
+            assert_eq!(
+                (found.ids(), found.variables()),
+                ((Uid::effective(), STRANGER.into()), own_variables())
+            );
+            assert!(find(Some(STRANGER), None).unwrap().variables().is_empty() && find(None, None).is_none());
+        });
     }
 
     #[test]

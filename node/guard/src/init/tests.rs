@@ -57,17 +57,21 @@ fn a_signal_before_the_exec_is_not_passed_on() {
 
 #[test]
 fn an_init_wakes_at_its_deadline_by_itself() {
-    let ((mut init, guard), page) = (told(&[]), TimerPage::new().unwrap());
-    init.life = guard;
-    init.timer = TimerView::map(&page.file().try_clone_to_owned().unwrap()).ok();
-    page.set(clock::now().boottime_ns + 20_000_000);
-    assert!(matches!(init.turn(), Ok(Some(End::Lapsed))));
+    crate::fixture::apart(|| {
+        let ((mut init, guard), page) = (told(&[]), TimerPage::new().unwrap());
+        init.life = guard;
+        init.timer = TimerView::map(&page.file().try_clone_to_owned().unwrap()).ok();
+        page.set(clock::now().boottime_ns + 20_000_000);
+        assert!(matches!(init.turn(), Ok(Some(End::Lapsed))));
+    });
 }
 
 #[test]
 fn a_holder_that_does_not_let_go_is_waited_for_a_second() {
-    let (mut init, main, begun_ns) = (told(&[]).0, idle(0), clock::now().boottime_ns);
-    (init.main, init.launch.spec.release_signal) = (Some(main), Some(libc::SIGURG));
-    init.let_go();
-    assert!(clock::now().boottime_ns >= begun_ns + 1_000_000_000 && !ends_within(main, 0));
+    crate::fixture::apart(|| {
+        let (mut init, main, begun_ns) = (told(&[]).0, idle(0), clock::now().boottime_ns);
+        (init.main, init.launch.spec.release_signal) = (Some(main), Some(libc::SIGURG));
+        init.let_go();
+        assert!(clock::now().boottime_ns >= begun_ns + 1_000_000_000 && !ends_within(main, 0));
+    });
 }

@@ -62,10 +62,12 @@ fn what_a_task_needs_stays_mounted() -> TestResult {
     let spec = TaskSpec { mounts: vec![inner.0.display().to_string()], ..shell("exec sleep 1000") };
     let pid = host.start_task(host.order("db", 3, Binding::Free, spec))?;
     let check = descendants(host.pid(), "muster-check")[0];
-    eventually("it is held", || {
+    let held = eventually("it is held", || {
         let mut fds = std::fs::read_dir(format!("/proc/{check}/fd")).ok()?.flatten();
         fds.find(|fd| std::fs::read_link(fd.path()).is_ok_and(|path| path == inner.0))
     })?;
+    let access = std::os::unix::fs::MetadataExt::mode(&held.metadata()?) & 0o700;
+    assert_eq!(access, 0, "nothing of the file system is opened");
     assert_eq!(unmount(), Err(Errno::EBUSY));
     crate::harness::signal(pid, nix::sys::signal::Signal::SIGKILL);
     eventually("it can be unmounted", || unmount().ok())

@@ -46,6 +46,11 @@ pub fn trials() -> Vec<Trial> {
         ),
         trial("an_orderly_stop_ends_in_a_kill", false, an_orderly_stop_ends_in_a_kill),
         trial("the_family_is_known_by_its_names", false, the_family_is_known_by_its_names),
+        trial(
+            "without_namespaces_a_task_dies_with_its_init",
+            false,
+            without_namespaces_a_task_dies_with_its_init,
+        ),
         trial("the_newest_agent_wins", false, the_newest_agent_wins),
         trial("an_unprivileged_guard_uses_user_namespaces", true, an_unprivileged_guard_uses_user_namespaces),
     ]
@@ -128,7 +133,7 @@ fn a_task_gets_what_its_spec_says() -> TestResult {
     let file = host.path("variables");
     std::fs::write(&file, "B=of a file\nMUSTER_GUARD=another\n")?;
     let spec = TaskSpec {
-        env: [("A".to_owned(), "b c".into())].into(),
+        env: [("A".to_owned(), "b c".into()), ("B".to_owned(), "a file wins".into())].into(),
         env_files: vec![file.display().to_string()],
         directory: Some("/usr".to_owned()),
         umask: Some(0o027),
@@ -165,12 +170,13 @@ fn process_ids_begin_anew_nowhere() -> TestResult {
 
 fn a_task_runs_as_its_user() -> TestResult {
     let mut host = Host::start()?;
-    let spec = TaskSpec { user: Some("nobody".to_owned()), ..shell("id -u; id -g; id -G; echo $USER") };
+    let spec =
+        TaskSpec { user: Some("nobody".to_owned()), ..shell("id -u; id -g; id -G; echo $USER $LOGNAME") };
     let output = output_of(&mut host, spec)?;
     let lines: Vec<&str> = output.lines().collect();
     assert_eq!(lines[0], NOBODY.to_string());
     assert_eq!(lines[1], lines[2], "no group of root's is left: {output}");
-    assert_eq!(lines[3], "nobody");
+    assert_eq!(lines[3], "nobody nobody");
     Ok(())
 }
 
@@ -406,5 +412,12 @@ fn an_unprivileged_guard_uses_user_namespaces() -> TestResult {
     assert_eq!(host.refusal(order)?, Refusal::MayNotBecome { user: "root".into() });
     let output = output_of(&mut host, shell("id -u; [ $$ -gt 1000 ] && cat /proc/1/comm"))?;
     assert_eq!(output, format!("{NOBODY}\nmuster-init\n"));
+    Ok(())
+}
+
+fn without_namespaces_a_task_dies_with_its_init() -> TestResult {
+    let Some(mut host) = Host::start_without_namespaces()? else { return Ok(()) };
+    let output = output_of(&mut host, shell("exec setpriv --dump"))?;
+    assert!(output.contains("Parent death signal: KILL"), "{output}");
     Ok(())
 }

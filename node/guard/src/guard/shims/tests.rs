@@ -82,6 +82,6 @@ fn a_shim_is_killed_also_before_it_leads_its_group() {
 #[test]
 fn inits_are_woken_when_the_timer_comes_nearer() {
     let (wire, _shims) = link::pair().unwrap();
-    let shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, 0) };
+    let shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, i32::MAX) };
     assert_eq!([100, 200, 150, 0].map(|at_ns| shim.arm(at_ns, false).unwrap()), [true, false, true, false]);
 }

@@ -71,12 +71,6 @@ pub struct Options {
     pub secrets: Arc<dyn SecretSource>,
 }
 
-impl std::fmt::Debug for Options {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Options").field("node", &self.node).finish_non_exhaustive()
-    }
-}
-
 /// How the agent and its guard are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentStatus {

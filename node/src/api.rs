@@ -34,6 +34,7 @@ mod route;
 mod secrets;
 mod services;
 mod thinking;
+mod threads;
 mod tokens;
 mod view;
 mod watch;
@@ -45,8 +46,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::Stream;
 use futures::future::OptionFuture;
-use futures::{Stream, StreamExt};
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_proto::v1::cluster_server::ClusterServer;
@@ -60,6 +61,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
+use tower::layer::layer_fn;
 
 use self::thinking::Thinker;
 use crate::api_error::ApiError;
@@ -176,6 +178,7 @@ pub async fn serve<C>(
     let remote = || {
         let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
         let serving = server()
+            .layer(layer_fn(threads::Aside))
             .layer(gate.clone())
             .add_service(cluster_service(&api))
             .add_service(link_service(&api))
@@ -188,17 +191,8 @@ pub async fn serve<C>(
         (queue, serving)
     };
     let ((to_others, others), (to_workers, workers)) = (remote(), remote());
-    let dividing = shutdown.run_until_cancelled(async {
-        let mut incoming = std::pin::pin!(incoming);
-        while let Some(connection) = incoming.next().await {
-            let queue = match &connection {
-                Ok(open) if is_outside_raft(&api.state(), &open.connect_info()) => &to_workers,
-                _ => &to_others,
-            };
-            // A server is gone only when the agent stops.
-            drop(queue.send(connection).await);
-        }
-    });
+    let dividing = threads::divide(incoming, &api.handles.published.state, &to_workers, &to_others);
+    let dividing = shutdown.run_until_cancelled(dividing);
     let local = OptionFuture::from(unix.map(|listener| {
         server()
             .layer(gate.clone())
@@ -224,11 +218,6 @@ pub async fn serve<C>(
         () = all => {}
         () = overdue => tracing::debug!("calls under way were cut off"),
     }
-}
-
-/// Whether the caller is a node that is known to follow by stream.
-fn is_outside_raft(state: &State, caller: &Caller) -> bool {
-    caller.principal.node().is_some_and(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
 }
 
 /// The cluster as this node knows it, without asking the leader.

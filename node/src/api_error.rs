@@ -405,4 +405,11 @@ mod tests {
         assert_eq!(leader_of(&status), Some(7));
         assert!(is_ours(&status) && !is_ours(&Status::unavailable("connect")));
     }
+
+    #[test]
+    fn what_can_not_be_read_is_told_with_its_cause() {
+        let error = muster_wire::spec_from_proto(muster_proto::v1::ServiceSpec::default()).unwrap_err();
+        let cause = std::error::Error::source(&error).unwrap();
+        assert_eq!(ApiError::of_declaration(&error), ApiError::BadDeclaration(format!("{error}: {cause}")));
+    }
 }

@@ -5,7 +5,6 @@
 
 mod http;
 
-use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
@@ -35,13 +34,17 @@ impl Kind {
             Self::Docker => "Docker",
         }
     }
+}
 
-    fn socket(self) -> &'static Path {
-        Path::new(match self {
-            Self::Podman => "/run/podman/podman.sock",
-            Self::Docker => "/run/docker.sock",
-        })
-    }
+/// Where engines listen.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sockets {
+    pub podman: &'static str,
+    pub docker: &'static str,
+}
+
+impl Sockets {
+    pub const USUAL: Self = Self { podman: "/run/podman/podman.sock", docker: "/run/docker.sock" };
 }
 
 /// Why an engine did not do what it was asked for.
@@ -93,8 +96,8 @@ impl EngineError {
 pub struct Engine {
     /// Which.
     pub kind: Kind,
-    /// Whose socket it listens on: podman may stand in for Docker.
-    door: Kind,
+    /// Podman may listen on Docker's.
+    socket: &'static str,
 }
 
 /// What is asked of an engine.
@@ -118,13 +121,18 @@ impl Engine {
     /// # Errors
     /// When there is none, or it does not answer.
     pub async fn find(wanted: container::Engine) -> Result<Self, EngineError> {
-        let kinds: &[Kind] = match wanted {
-            container::Engine::Auto => &[Kind::Podman, Kind::Docker],
-            container::Engine::Podman => &[Kind::Podman],
-            container::Engine::Docker => &[Kind::Docker],
+        Self::find_at(Sockets::USUAL, wanted).await
+    }
+
+    pub(crate) async fn find_at(sockets: Sockets, wanted: container::Engine) -> Result<Self, EngineError> {
+        let podman = Self { kind: Kind::Podman, socket: sockets.podman };
+        let docker = Self { kind: Kind::Docker, socket: sockets.docker };
+        let engines: &[Self] = match wanted {
+            container::Engine::Auto => &[podman, docker],
+            container::Engine::Podman => &[podman],
+            container::Engine::Docker => &[docker],
         };
-        for kind in kinds {
-            let engine = Self { kind: *kind, door: *kind };
+        for &engine in engines {
             let ping = Question {
                 step: "a sign of life",
                 method: Method::GET,

@@ -6,7 +6,7 @@ use muster_core::id::{
     SessionId, TaskName,
 };
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, ServiceSpec, TaskSpec};
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_core::time::{Stamp, Timing};
 use muster_tls::{Authority, Credentials, Identity, KeyPair, Subject, Trust};
 
@@ -28,6 +28,12 @@ pub(crate) fn founded(now: Stamp, node: NodeDescription) -> State {
     state
 }
 
+/// The same with all rules of this version in force.
+pub(crate) fn newest() -> State {
+    let node = NodeDescription { features: (features::LOWEST, features::HIGHEST), ..Default::default() };
+    State { features: features::HIGHEST, ..founded(Stamp(0), node) }
+}
+
 /// Applies a command that is accepted; where it stands in the log.
 pub(crate) fn write(state: &mut State, now: Stamp, command: Command) -> Revision {
     let at = Revision(state.revision.0 + 1);
@@ -38,7 +44,11 @@ pub(crate) fn write(state: &mut State, now: Stamp, command: Command) -> Revision
 
 /// Opens the session of n1.
 pub(crate) fn open_session(state: &mut State) -> SessionId {
-    let (node, guard_boot, key, inventory) = (NodeId(1), BootId(1), SessionKey::default(), Vec::new());
+    open_session_of(state, NodeId(1))
+}
+
+pub(crate) fn open_session_of(state: &mut State, node: NodeId) -> SessionId {
+    let (guard_boot, key, inventory) = (BootId(1), SessionKey::default(), Vec::new());
     let enforcement = Enforcement::Kernel;
     let open = OpenSession { node, guard_boot, key, inventory, enforcement };
     SessionId(write(state, Stamp(0), Command::OpenSession(open)).0)

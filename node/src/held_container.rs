@@ -275,6 +275,9 @@ async fn remove(engine: &Engine, id: &str) -> Result<(), EngineError> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::Stdio;
+
     use super::*;
 
     #[test]
@@ -283,5 +286,38 @@ mod tests {
         let known = json!({ "HostConfig": { "Memory": 0, "NanoCpus": 5 } });
         assert_eq!(dropped_limits(&told, &known).collect::<Vec<_>>(), ["memory_max"]);
         assert_eq!(dropped_limits(&json!({}), &known).count(), 0);
+    }
+
+    /// The engine names a process of another PID namespace.
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "it takes such a process")]
+    async fn a_container_outside_of_its_task_is_removed() {
+        let mut unshare = std::process::Command::new("unshare");
+        unshare.args(["-Urpf", "sh", "-c", "read pid rest < /proc/self/stat; echo $pid; read end"]);
+        let mut other = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let pid = BufReader::new(other.stdout.take().unwrap()).lines().next();
+        let Some(pid) = pid.map(|pid| pid.unwrap().parse::<i64>().unwrap()) else {
+            other.wait().unwrap();
+            assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "no namespaces");
+            return eprintln!("SKIPPED: no user namespaces here");
+        };
+        let (folder, (asked, last)) =
+            (tempfile::tempdir().unwrap(), tokio::sync::watch::channel(String::new()));
+        let socket = &*folder.path().join("socket").display().to_string().leak();
+        let routes = axum::Router::new().fallback(move |method: Method, uri: hyper::Uri| async move {
+            if method == Method::DELETE {
+                asked.send_replace(uri.to_string());
+            }
+            json!({ "State": { "Running": true, "Pid": pid } }).to_string()
+        });
+        tokio::spawn(axum::serve(tokio::net::UnixListener::bind(socket).unwrap(), routes).into_future());
+        let sockets = crate::engine::Sockets { podman: socket, docker: socket };
+        let engine = Engine::find_at(sockets, Default::default()).await.unwrap();
+        let (output, status) = (Output::attach(engine, "a").await.unwrap(), tokio::spawn(async { None }));
+        let begun = Begun { engine, id: "a".into(), told: Value::Null, output, status };
+        let ended = begun.until_its_end(&mut Signals::default()).await;
+        other.wait().unwrap();
+        assert!(matches!(ended, Err(HoldError::Astray(_))), "{ended:?}");
+        assert_eq!(*last.borrow(), "/containers/a?force=1&v=1");
     }
 }

@@ -62,14 +62,19 @@ impl Drop for RaftThread {
     }
 }
 
+/// Where work goes that must leave this thread; `None` unless it is Raft's.
+fn elsewhere() -> Option<Handle> {
+    GENERAL.with(|known| known.get().cloned())
+}
+
 /// The runtime for all other work.
 pub(crate) fn general() -> Handle {
-    GENERAL.with(|known| known.get().cloned()).unwrap_or_else(Handle::current)
+    elsewhere().unwrap_or_else(Handle::current)
 }
 
 /// Does something off Raft's thread; anywhere else it is done in place.
 pub(crate) async fn aside<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    match GENERAL.with(|known| known.get().cloned()) {
+    match elsewhere() {
         Some(general) => on(&general, work).await,
         None => work.await,
     }
@@ -90,7 +95,7 @@ pub(crate) async fn on<T: Send + 'static>(
 
 /// The same answer, encoded off Raft's thread: tonic does that only when the connection asks for the next frame.
 pub(crate) fn encoded_aside(mut body: Body) -> Body {
-    let Some(general) = GENERAL.with(|known| known.get().cloned()).filter(|_| !body.is_end_stream()) else {
+    let Some(general) = elsewhere().filter(|_| !body.is_end_stream()) else {
         return body;
     };
     let (queue, frames) = mpsc::channel(FRAMES_AHEAD);

@@ -1,5 +1,5 @@
 //! The API of one agent, called as operators and other agents call it: a cluster of one voter in this process, on
-//! loopback. Its agent's part has no guard, so that nothing runs.
+//! loopback. Its agent's part has no guard, so that nothing runs, except in `running`.
 
 #![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
 
@@ -17,14 +17,20 @@ mod events;
 mod hostile;
 #[path = "api/levels.rs"]
 mod levels;
+#[path = "api/limits.rs"]
+mod limits;
 #[path = "api/logs.rs"]
 mod logs;
 #[path = "api/members.rs"]
 mod members;
+#[path = "api/pair.rs"]
+mod pair;
 #[path = "api/renewal.rs"]
 mod renewal;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/running.rs"]
+mod running;
 #[path = "api/secrets.rs"]
 mod secrets;
 #[path = "api/solo.rs"]
@@ -56,6 +62,7 @@ async fn status_and_raft_are_linearizable_and_complete() {
         .into_inner();
     assert_eq!((status.voters, status.voters_alive, status.margin), (1, 1, 0));
     assert_eq!((status.leader.as_str(), status.answered_by.as_str()), ("n1", "n1"));
+    assert_eq!(status.warnings, [""; 0]);
     let node = &status.nodes[0];
     assert_eq!(
         (node.state.as_str(), node.role.as_str(), node.agent.as_str()),
@@ -87,7 +94,8 @@ async fn a_service_is_declared_planned_explained_and_removed() {
     let again = api.apply(apply(true)).await.unwrap().into_inner();
     assert!(!again.plan.unwrap().changes, "the declaration is the same");
 
-    let listed = api.list_services(v1::ListServicesRequest::default()).await.unwrap().into_inner();
+    let named = v1::ListServicesRequest { names: vec!["db".into()], ..Default::default() };
+    let listed = api.list_services(named).await.unwrap().into_inner();
     let status = listed.services[0].status.as_ref().unwrap();
     assert_eq!((status.state.as_str(), status.wanted, status.running), ("unplaced", 1, 0));
     assert!(status.reason.contains("the only node cannot take it: n1 "), "{}", status.reason);
@@ -165,7 +173,8 @@ async fn hosts_join_with_tokens_and_are_removed_when_gone() {
         host_is_off: false,
     };
     // Who only asks changes nothing, and hears what would become of it.
-    assert!(!api.act_on_node(remove("n2", false)).await.unwrap().into_inner().changed);
+    let asked = api.act_on_node(remove("n2", false)).await.unwrap().into_inner();
+    assert_eq!((asked.changed, asked.revision), (false, solo.revision()));
     assert!(api.act_on_node(remove("n2", true)).await.unwrap().into_inner().changed);
     for really in [false, true] {
         let last = api.act_on_node(remove("n1", really)).await.unwrap_err();
@@ -332,13 +341,23 @@ async fn probes_and_metrics_answer() {
     solo.announce_voter().await;
     let (code, body) = solo.get("/readyz").await;
     assert_eq!((code, body.as_str()), (200, "ready\n"));
+    access::status(solo.stranger()).await.unwrap_err();
     let (code, body) = solo.get("/metrics").await;
     assert_eq!(code, 200);
-    for name in ["muster_raft_term", "muster_quorum_margin", "muster_heartbeats_answered_total"] {
+    for name in [
+        "muster_raft_term",
+        "muster_quorum_margin",
+        "muster_heartbeats_answered_total",
+        "muster_refused_total{reason=\"call\"}",
+        "muster_certificate_end_timestamp_seconds{of=\"node\"}",
+        "muster_certificate_end_timestamp_seconds{of=\"ca\"}",
+    ] {
         assert!(body.contains(name), "{name} is missing in\n{body}");
     }
     let (code, body) = solo.get("/v1/status").await;
     assert!(code == 200 && body.contains("\"quorum\""), "{body}");
+    let told: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert!(told["cluster"]["name"] == "solo" && told["cluster"]["stale"] == true, "{body}");
     assert!(!body.contains("127.0.0.1:"), "nobody is told here where agents listen: {body}");
     assert_eq!(solo.get("/v1/services/none/leader").await.0, 404);
     assert_eq!(solo.get("/").await.0, 200);

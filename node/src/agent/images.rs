@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::engine::{Engine, EngineError, Question, escaped};
+use crate::engine::{Engine, EngineError, Question, Sockets, escaped};
 use progress::Progress;
 
 /// An image that is there is looked for again after this time: somebody may have removed it.
@@ -66,9 +66,7 @@ pub(super) fn wishes(state: &State, node: NodeId) -> BTreeMap<String, Wish> {
             let (engine, pull, declared) = (container.engine, container.pull, service.declared);
             let wish = Wish { engine, pull, declared, is_told: session.is_some_and(has_it) };
             let known = all.entry(container.image.clone()).or_insert(wish);
-            if known.declared < wish.declared {
-                *known = wish;
-            }
+            *known = std::cmp::max_by_key(wish, *known, |wish| wish.declared);
         }
     }
     all
@@ -80,6 +78,7 @@ pub(super) struct Images {
     known: Arc<Mutex<BTreeMap<String, Known>>>,
     /// One has come, or could not be fetched.
     news: Arc<Notify>,
+    sockets: Sockets,
 }
 
 #[derive(Clone, Debug)]
@@ -102,8 +101,8 @@ enum Image {
 }
 
 impl Images {
-    pub fn new(news: Arc<Notify>) -> Self {
-        Self { known: Arc::default(), news }
+    pub fn new(news: Arc<Notify>, sockets: Sockets) -> Self {
+        Self { known: Arc::default(), news, sockets }
     }
 
     /// Those that are not there. What can be fetched is on its way from now on.
@@ -155,7 +154,7 @@ impl Images {
     }
 
     async fn look(&self, name: &str, wish: Wish, engines: &mut Engines) -> Image {
-        let (engine, is_there) = match engines.look(wish.engine, name).await {
+        let (engine, is_there) = match engines.look(self.sockets, wish.engine, name).await {
             Ok(found) => found,
             Err(why) => return self.note(name, Image::Missing { why, again_after: MISS_AGAIN }, None),
         };
@@ -200,12 +199,12 @@ struct Engines(Vec<(Wanted, Result<Engine, String>)>);
 
 impl Engines {
     /// Who has to have the image, and whether it is there; or why nobody knows.
-    async fn look(&mut self, wanted: Wanted, name: &str) -> Result<(Engine, bool), String> {
+    async fn look(&mut self, sockets: Sockets, wanted: Wanted, name: &str) -> Result<(Engine, bool), String> {
         let known = self.0.iter().find(|(known, _)| *known == wanted).map(|(_, engine)| engine.clone());
         let engine = match known {
             Some(engine) => engine?,
             None => {
-                let engine = Engine::find(wanted).await.map_err(|error| said(&error));
+                let engine = Engine::find_at(sockets, wanted).await.map_err(|error| said(&error));
                 self.0.push((wanted, engine.clone()));
                 engine?
             }
@@ -283,44 +282,4 @@ fn image_and_tag(name: &str) -> (&str, &str) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_tag_is_fetched() {
-        for (name, parts) in [
-            ("redis", ("redis", "latest")),
-            ("redis:7", ("redis", "7")),
-            ("10.0.0.1:5000/redis", ("10.0.0.1:5000/redis", "latest")),
-            ("10.0.0.1:5000/redis:7", ("10.0.0.1:5000/redis", "7")),
-            ("redis@sha256:ab", ("redis@sha256:ab", "")),
-        ] {
-            assert_eq!(image_and_tag(name), parts);
-        }
-    }
-
-    #[test]
-    fn reasons_are_short_and_no_progress() {
-        assert_eq!(said(&"disk full:\n  100%"), "disk full: 100");
-        assert_eq!(said(&"x".repeat(999)).len(), WHY_CHARS_MAX);
-    }
-
-    #[tokio::test]
-    async fn what_is_known_holds_for_a_while() {
-        let images = Images::new(Arc::default());
-        let wish = |pull, declared| {
-            let (engine, declared) = (Wanted::Podman, Revision(declared));
-            Wish { engine, pull, declared, is_told: false }
-        };
-        assert_eq!(images.settled("a", wish(Pull::Missing, 1)), None);
-        images.note("a", Image::Fetched(30), None);
-        let fetched: BTreeSet<_> = images.missing(&[("a".to_owned(), wish(Pull::Missing, 1))].into()).await;
-        assert_eq!(fetched, [HostPath::Image("a 30%".to_owned())].into());
-        images.note("a", Image::There, Some(Revision(1)));
-        assert_eq!(images.settled("a", wish(Pull::Always, 1)), Some(Image::There));
-        assert_eq!(images.settled("a", wish(Pull::Always, 2)), None, "each declaration has it fetched anew");
-        assert_eq!(images.settled("a", wish(Pull::Missing, 2)), Some(Image::There));
-        assert!(images.missing(&BTreeMap::new()).await.is_empty());
-        assert_eq!(images.settled("a", wish(Pull::Missing, 2)), None, "nobody needs it any more");
-    }
-}
+mod tests;

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::images::{self, Images, Wish};
 use crate::clock;
 use crate::driver::LookError;
+use crate::engine::Sockets;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::submit::Submit;
 
@@ -49,7 +50,7 @@ pub(super) struct HostPaths {
 impl HostPaths {
     pub fn new(guard: GuardLink) -> Self {
         let found = Arc::default();
-        Self { guard, images: Images::new(Arc::clone(&found)), found }
+        Self { guard, images: Images::new(Arc::clone(&found), Sockets::USUAL), found }
     }
 
     /// Whether a task that needs these may be started now.
@@ -232,7 +233,12 @@ impl Manners {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::spec::Driver;
+    use muster_core::spec::driver::container::ContainerSpec;
+    use muster_core::time::Stamp;
+
     use super::*;
+    use crate::fixture;
 
     #[test]
     fn what_comes_and_goes_is_told_ever_more_rarely() {
@@ -243,5 +249,49 @@ mod tests {
         };
         assert_eq!(told(0..200), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
         assert_eq!(told(600..603), [600, 601]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_told_every_three_seconds_and_holds_up_no_other_news() {
+        let images = |told: &[&str]| told.iter().map(|told| HostPath::Image((*told).to_owned())).collect();
+        let mut manners = Manners::default();
+        for (seconds, missing, is_told) in
+            [(0, "a 10%", true), (0, "b 0%", true), (2, "a 20%", false), (1, "a 30%", true)]
+        {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            assert_eq!(manners.may_tell_of(&images(&[missing]), &images(&["a 0%"])), is_told, "{missing}");
+        }
+        assert!(manners.may_tell_of(&images(&[]), &images(&["a 0%"])), "it has come");
+    }
+
+    #[test]
+    fn each_change_of_what_is_needed_is_looked_for_at_once() {
+        let (mut state, node) = (fixture::newest(), NodeId(1));
+        let (session, mut db) = (fixture::open_session(&mut state), fixture::service("db"));
+        db.tasks[0].needs = [HostPath::Exists("/etc".to_owned())].into();
+        db.tasks[0].driver =
+            Driver::Container(ContainerSpec { image: "db".into(), ..Default::default() }.into());
+        let looked = fixture::write(
+            &mut state,
+            Stamp(0),
+            Command::PutServices { services: vec![db], if_revision: None },
+        );
+        let is_news = |state: &State, forget: fn(&mut Wanted)| {
+            let mut wanted = Wanted::default();
+            assert!(wanted.follow(state, node) && !wanted.follow(state, node));
+            wanted.seen = None;
+            forget(&mut wanted);
+            wanted.follow(state, node)
+        };
+        assert!(is_news(&state, |_| ()), "the cluster still waits for the answer");
+        fixture::write(
+            &mut state,
+            Stamp(0),
+            Command::NotePaths { node, session, missing: [].into(), looked },
+        );
+        assert!(!is_news(&state, |_| ()));
+        assert!(is_news(&state, |wanted| wanted.needs.clear()));
+        assert!(is_news(&state, |wanted| wanted.images.clear()));
+        assert!(is_news(&state, |wanted| wanted.session = None));
     }
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod fake_guard;
+mod host;
 mod leases;
 mod safe;
 
@@ -46,6 +47,10 @@ impl World {
     }
 
     fn start_agent(&self) -> AgentHandle {
+        self.start_agent_with(door(self.dir.path()))
+    }
+
+    fn start_agent_with(&self, guard: Arc<dyn GuardDoor>) -> AgentHandle {
         let options = Options {
             node: NODE,
             node_name: NodeName::new("n1").unwrap(),
@@ -54,7 +59,7 @@ impl World {
             incarnation: Incarnation(1),
             data_dir: self.dir.path().join("data"),
             journal: false,
-            guard: door(self.dir.path()),
+            guard,
         };
         start(options, self.cluster.watch(), Arc::clone(&self.cluster) as Arc<dyn Submit>)
     }
@@ -156,30 +161,6 @@ async fn a_task_waits_for_its_secrets_and_fails_for_no_lack_of_them() {
     let start = &world.guard.started()[0];
     assert_eq!(start.spec.env.get("PASSWORD").map(EnvText::as_str), Some(VALUE));
     assert!(!format!("{start:?}").contains(VALUE), "it is shown");
-    let placement = world.cluster.placement(&slot("db")).unwrap();
-    assert_eq!((placement.observed.restarts, world.cluster.failure(&slot("db"))), (0, None));
-}
-
-#[tokio::test]
-async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
-    let (world, _agent) = World::with_session().await;
-    let mut spec = service("db", Mode::Exclusive, &["server"]);
-    let mount = HostPath::Mounted("/srv".to_owned());
-    spec.tasks[0].needs = [mount.clone(), HostPath::Exists("/etc".to_owned())].into();
-    world.guard.set_missing(std::slice::from_ref(&mount));
-    world.cluster.declare(spec);
-    world.cluster.place(&slot("db"));
-    let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
-    until("the lack to be noted", || missing() == [mount.clone()].into()).await;
-    let waits = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m == "task server waits for its host: it has nothing mounted at /srv")
-    };
-    until("the instance to say so", waits).await;
-    assert_eq!(world.guard.starts("server"), 0);
-    world.guard.set_missing(&[]);
-    world.until_state(&slot("db"), InstanceState::Running).await;
-    until("the end of the lack to be noted", || missing().is_empty()).await;
     let placement = world.cluster.placement(&slot("db")).unwrap();
     assert_eq!((placement.observed.restarts, world.cluster.failure(&slot("db"))), (0, None));
 }
@@ -386,29 +367,6 @@ async fn an_instance_given_up_before_a_restart_of_the_agent_is_not_started_again
     assert_eq!(world.guard.starts("server"), 1);
 }
 
-#[tokio::test]
-async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_missing() {
-    let (world, _agent) = World::with_session().await;
-    let [there, hangs] = ["/etc", "/srv"].map(|path| HostPath::Mounted(path.to_owned()));
-    let mut spec = service("db", Mode::Exclusive, &["server"]);
-    spec.tasks[0].needs = [there, hangs.clone()].into();
-    world.guard.set_strange(&hangs, None);
-    world.cluster.declare(spec);
-    world.cluster.place(&slot("db"));
-    let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
-    until("the lack to be noted", || !missing().is_empty()).await;
-    assert_eq!(missing(), [hangs.clone()].into());
-
-    // What is no answer says nothing about the host.
-    world.guard.set_strange(&hangs, Some(ExitHow::Code(127)));
-    let waits = || {
-        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m.ends_with("the guard's answer does not fit the request"))
-    };
-    until("the instance to say so", waits).await;
-    assert_eq!(missing(), [hangs].into());
-}
-
 /// It would run the task without what it does not know; after an upgrade in place it is asked again.
 #[tokio::test]
 async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
@@ -443,7 +401,10 @@ async fn a_guard_that_was_upgraded_in_place_is_asked_again_before_a_start_is_ref
     let mut spec = service("db", Mode::Exclusive, &["server"]);
     spec.restart.attempts = 0;
     spec.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
+    world.run(spec.clone()).await;
+    spec.name = slot("next").service;
     world.run(spec).await;
+    assert_eq!(world.guard.hellos(), 2, "once is enough");
 }
 
 #[tokio::test]

@@ -157,3 +157,41 @@ fn movement(request: &v1::MoveRequest) -> String {
     let to = if request.to.is_empty() { String::new() } else { format!(" to={}", request.to) };
     format!("{}{index}{to}", request.service)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    macro_rules! told {
+    ($message:ident { $($field:ident: $value:expr),* }) => {{
+        let mut message = v1::$message::default();
+        $(message.$field = $value.into();)*
+        message.summary().map(|it| format!("{}: {}", it.verb, it.target)).unwrap_or_default()
+    }};
+}
+
+    #[test]
+    fn what_is_refused_is_told_as_it_was_asked_for() {
+        use v1::RolloutDecision::{Resume, Revert};
+        use v1::act_on_node_request::Act::Cordon;
+        use v1::act_on_service_request::Act::Rollout;
+        use v1::revoke_certificates_request::Holder::User;
+        let db = v1::ServiceSpec { name: "db".into(), ..Default::default() };
+        let slot = v1::SlotId { service: "db".into(), index: 1 };
+        for (told, words) in [
+            (told!(ApplyRequest { services: [db], if_revision: 7 }), "service apply: db if-revision=7"),
+            (told!(DrainRequest { node: "n1" }), "drain: n1"),
+            (told!(RebalanceRequest { dry_run: false }), "rebalance: "),
+            (told!(RebalanceRequest { dry_run: true }), ""),
+            (told!(ActOnServiceRequest { act: Rollout(Revert.into()) }), "service rollout revert: "),
+            (told!(ActOnServiceRequest { act: Rollout(Resume.into()) }), "service rollout resume: "),
+            (told!(ActOnNodeRequest { node: "n1", act: Cordon(false) }), "node uncordon: n1"),
+            (told!(GetSecretsRequest { slot: slot, task: "main" }), "secret read: db/1 main"),
+            (told!(RevokeCertificatesRequest { holder: User("ops".into()) }), "cert revoke: user ops"),
+            (told!(RotateAuthorityRequest { finish: true, force: true }), "cert rotate-ca: finish force"),
+            (told!(MoveRequest { service: "db", index: 1, to: "n2" }), "move: db/1 to=n2"),
+        ] {
+            assert_eq!(told, words);
+        }
+    }
+}

@@ -24,7 +24,7 @@ use tonic::{Code, Response, Status};
 use super::caller::Caller;
 use super::route::Client;
 use super::{Api, convert};
-use crate::api_error::{ApiError, CODE_KEY};
+use crate::api_error::{ApiError, is_ours};
 use crate::driver::TaskId;
 use crate::peers::PeerError;
 
@@ -184,18 +184,23 @@ impl Api {
         let unreachable = |why: String| ApiError::Unreachable { node: name.clone(), why };
         let client = client.map_err(|error| unreachable(error.to_string()))?;
         match tokio::time::timeout(limit, call(client)).await {
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                Err(ApiError::NotCalled(format!("the agent of {name} is of an older version")).into())
-            }
-            // Connected only now. What an agent itself refuses has a code of Muster's.
-            Ok(Err(status))
-                if status.code() == Code::Unavailable && !status.metadata().contains_key(CODE_KEY) =>
-            {
-                Err(unreachable(status.message().to_owned()).into())
-            }
-            Ok(answer) => answer.map(Response::into_inner),
+            Ok(answer) => answer.map(Response::into_inner).map_err(|status| failure_of(&name, status)),
             Err(_) => Err(unreachable("no answer".to_owned()).into()),
         }
+    }
+}
+
+/// Why a call to the agent of this host failed, in an operator's words.
+fn failure_of(host: &str, status: Status) -> Status {
+    match status.code() {
+        Code::Unimplemented => {
+            ApiError::NotCalled(format!("the agent of {host} is of an older version")).into()
+        }
+        // The connection is made only with the call.
+        Code::Unavailable if !is_ours(&status) => {
+            ApiError::Unreachable { node: host.to_owned(), why: status.message().to_owned() }.into()
+        }
+        _ => status,
     }
 }
 
@@ -274,5 +279,14 @@ mod tests {
         assert_eq!(holds, [false, true]);
         let unknown = Whom::read("web", Some(7), "").unwrap().check(&state).unwrap_err();
         assert_eq!(unknown.code(), "MU1005");
+    }
+
+    #[test]
+    fn a_host_that_is_old_or_away_is_named_and_its_own_words_are_kept() {
+        let told = |status| failure_of("n2", status).message().to_owned();
+        assert!(told(Status::unimplemented("")).contains("the agent of n2 is of an older version"));
+        assert!(told(Status::unavailable("connect")).contains("n2 could not be reached"));
+        let own = ApiError::NoLeader("an election".into());
+        assert_eq!(told(own.clone().into()), own.to_string());
     }
 }

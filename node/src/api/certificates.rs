@@ -290,8 +290,22 @@ mod tests {
         let stamp = Stamp(1_000_000);
         let state = crate::fixture::founded(stamp, NodeDescription::default());
         let after = |days: u64| stamp.plus(Duration::from_secs(days * 24 * 3600));
-        assert!(warnings(&state, after(16)).is_empty(), "it is being renewed");
+        assert!(
+            warnings(&state, stamp.plus(NODE_CERTIFICATE_LIFE * 3 / 4)).is_empty(),
+            "it is being renewed"
+        );
         assert!(warnings(&state, after(25))[0].contains("ends in 5 days"));
         assert!(warnings(&state, after(31))[0].contains("muster join"));
+    }
+
+    #[test]
+    fn the_end_of_the_ca_is_told_half_a_year_before() {
+        let (mut state, authority) = (crate::fixture::newest(), crate::fixture::authority());
+        let (certificate, key) = (authority.certificate(), AuthorityKey(authority.key_der().into()));
+        let new = NewAuthority { certificate: certificate.der().as_ref().into(), introduction: None, key };
+        crate::fixture::write(&mut state, Stamp(0), Command::AddAuthority(new));
+        let before = |days: u64| warnings(&state, Stamp(certificate.ends().0 - days * 86_400_000)).join("\n");
+        assert!(!before(180).contains("CA"), "{}", before(180));
+        assert!(before(179).contains("the cluster's CA ends in 179 days"));
     }
 }

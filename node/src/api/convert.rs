@@ -62,3 +62,13 @@ pub(super) fn own_request() -> Result<RequestId, ApiError> {
     let client = getrandom::u64().map_err(|error| ApiError::Internal(error.to_string()))?;
     Ok(RequestId { client: client.max(1), seq: 1 })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_request_of_an_agent_is_taken_for_a_retry_of_another() {
+        assert_ne!(own_request().unwrap(), own_request().unwrap());
+    }
+}

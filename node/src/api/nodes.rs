@@ -85,11 +85,7 @@ impl Api {
         let plan = move |state: &State, now, budget: &Budget<'_>| plans::drain(state, now, &name, budget);
         let left = caller.timeout.saturating_sub(begun.elapsed());
         let preview = self.think_about(caller, state, left, plan).await;
-        let preview = preview.unwrap_or_else(|error| v1::PlanReply {
-            summary: format!("draining {}: what moves is not known yet", request.node),
-            incomplete: error.to_string(),
-            ..Default::default()
-        });
+        let preview = preview.unwrap_or_else(|error| without_forecast(&request.node, &error));
         Ok(v1::PlanReply { revision: reply.revision.0, changes: reply.changed, ..preview })
     }
 
@@ -155,6 +151,11 @@ fn successor(state: &State, ready: &[u64], wanted: Option<NodeId>) -> Result<Nod
     best.ok_or_else(|| ApiError::NoSuccessor("no other voter is up and not being drained".to_owned()))
 }
 
+fn without_forecast(node: &str, why: &ApiError) -> v1::PlanReply {
+    let summary = format!("draining {node}: what moves is not known yet");
+    v1::PlanReply { summary, incomplete: why.to_string(), ..Default::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use muster_core::command::{Command, NodeDescription};
@@ -179,5 +180,11 @@ mod tests {
         fixture::write(&mut state, Stamp(0), Command::ChangeNode { node: NodeId(1), change: drain });
         assert_eq!(next(&state, &[1, 2], None), Ok(2));
         assert!(next(&state, &[1], None).is_err());
+    }
+
+    #[test]
+    fn a_drain_without_a_forecast_does_not_look_like_one_that_moves_nothing() {
+        let told = without_forecast("n1", &ApiError::Busy);
+        assert!(told.summary.contains("not known yet") && !told.incomplete.is_empty(), "{told:?}");
     }
 }

@@ -344,4 +344,50 @@ mod tests {
         stays(&mut answer, &slot("db"), &refusal);
         assert!(!answer.changes);
     }
+
+    #[test]
+    fn a_plan_tells_of_each_service_and_of_where_new_instances_go() {
+        let services = ["new", "web"].map(|name| muster_wire::spec_to_proto(&service(name))).into();
+        let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
+        let answer = apply(&state(&["web"]), Stamp(0), request, &Budget::patient()).unwrap();
+        assert_eq!(
+            answer.services.iter().map(|it| it.what()).collect::<Vec<_>>(),
+            [What::Created, What::Unchanged]
+        );
+        assert!(answer.plan.unwrap().items.iter().any(|item| item.instance == "new/0"));
+    }
+
+    #[test]
+    fn only_an_instance_that_exists_is_explained() {
+        let ask =
+            |index| v1::ExplainRequest { service: "web".into(), index: Some(index), ..Default::default() };
+        let is_explained =
+            |index| explain(&state(&["web"]), Stamp(0), &ask(index), &Budget::patient()).is_ok();
+        assert_eq!([0, 1].map(is_explained), [true, false]);
+    }
+
+    #[test]
+    fn more_losses_than_are_tried_are_admitted() {
+        let mut state = state(&[]);
+        for id in (100..111).map(NodeId) {
+            state.nodes.insert(id, Node { id, session: None, ..state.nodes[&NodeId(1)].clone() });
+            fixture::open_session_of(&mut state, id);
+        }
+        for (survive, told) in [(1, ""), (6, "there are more than 500 cases")] {
+            let request = v1::SimulateRequest { survive, ..Default::default() };
+            assert_eq!(simulate(&state, Stamp(0), &request, &Budget::patient()).unwrap().incomplete, told);
+        }
+    }
+
+    #[test]
+    fn the_steps_of_a_plan_become_wishes() {
+        let mut state = state(&[]);
+        fixture::write(
+            &mut state,
+            Stamp(0),
+            Command::PutServices { services: vec![service("db")], if_revision: None },
+        );
+        let slot = SlotId { service: service("db").name, index: 0 };
+        assert_eq!(moves(&scheduler::plan(&state, Stamp(0))), [(slot, NodeId(1))]);
+    }
 }

@@ -21,15 +21,19 @@ pub(super) struct Reach {
     voters: Vec<NodeId>,
 }
 
+impl Reach {
+    fn is_news(&self, membership: MembershipId, now: Instant) -> bool {
+        self.membership == membership && now < self.at + PROBE_TIMEOUT
+    }
+}
+
 impl Api {
     /// The voters that answer, this node included. All who want to know at the same time ask once: without a quorum that
     /// is every write that waits.
     pub(super) async fn reachable_voters(&self, state: &State) -> Vec<NodeId> {
         let mut last = self.reach.lock().await;
         let membership = state.membership.id;
-        let news =
-            |reach: &&Reach| reach.membership == membership && clock::monotonic() < reach.at + PROBE_TIMEOUT;
-        if let Some(reach) = last.as_ref().filter(news) {
+        if let Some(reach) = last.as_ref().filter(|reach| reach.is_news(membership, clock::monotonic())) {
             return reach.voters.clone();
         }
         let voters = self.probe_voters(state).await;
@@ -49,5 +53,17 @@ impl Api {
             matches!(answered, Ok(Ok(_))).then_some(voter)
         });
         join_all(probes).await.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_found_holds_for_a_moment_and_for_the_same_voters() {
+        let reach = Reach { at: clock::monotonic(), membership: MembershipId(1), voters: Vec::new() };
+        let is_news = |(id, ms)| reach.is_news(MembershipId(id), reach.at + Duration::from_millis(ms));
+        assert_eq!([(1, 399), (1, 400), (2, 0)].map(is_news), [true, false, false]);
     }
 }

@@ -130,9 +130,13 @@ pub(super) fn tokens(state: &State) -> v1::ListTokensReply {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::command::Command;
     use muster_core::id::Revision;
+    use muster_core::spec::selector::{Requirement, Test};
+    use muster_core::time::Stamp;
 
     use super::*;
+    use crate::fixture;
 
     #[test]
     fn a_broken_invariant_is_told_and_a_sound_state_is_not() {
@@ -143,5 +147,28 @@ mod tests {
         let expected =
             "an invariant of the state is broken, please report it: the topology: is newer than the state";
         assert_eq!(told, [expected]);
+    }
+
+    #[test]
+    fn three_misplaced_instances_are_named_and_the_others_counted() {
+        for (count, last) in [(3, "not where it should be: "), (5, "2 more instances are not")] {
+            let mut state = fixture::newest();
+            fixture::open_session(&mut state);
+            let mut services: Vec<_> =
+                (0..count).map(|number| fixture::service(&format!("s{number}"))).collect();
+            fixture::write(
+                &mut state,
+                Stamp(0),
+                Command::PutServices { services: services.clone(), if_revision: None },
+            );
+            let plan = scheduler::plan(&state, Stamp(0));
+            fixture::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+            for service in &mut services {
+                service.placement.require.push(Requirement { label: "gpu".into(), test: Test::Has });
+            }
+            fixture::write(&mut state, Stamp(0), Command::PutServices { services, if_revision: None });
+            let told = misplaced(&state);
+            assert!(told.len() == count.min(4) && told.last().unwrap().starts_with(last), "{told:?}");
+        }
     }
 }

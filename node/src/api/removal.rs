@@ -15,7 +15,6 @@ use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::node::Node;
 use muster_proto::v1;
-use tokio::time::Instant;
 
 use super::caller::Caller;
 use super::{Api, convert};
@@ -49,20 +48,24 @@ impl Api {
             }
             let facts = self.facts(&state);
             let raft = &self.handles.raft;
-            match removal_step(&state, &facts, id) {
+            let changed = match removal_step(&state, &facts, id) {
                 Some(MembershipChange::SetVoters(voters)) => {
-                    let voters = voters.into_iter().map(|voter| voter.0).collect();
-                    self.changed(until, &state, &name, raft.change_voters(voters).await).await?;
+                    raft.change_voters(voters.into_iter().map(|voter| voter.0).collect()).await
                 }
-                Some(MembershipChange::RemoveStandby(standby)) => {
-                    self.changed(until, &state, &name, raft.remove_learner(standby.0).await).await?;
-                }
+                Some(MembershipChange::RemoveStandby(standby)) => raft.remove_learner(standby.0).await,
                 // A joint membership is on its way to the next one; the controller finishes it.
                 Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None
-                    if state.membership.is_joint() => {}
+                    if state.membership.is_joint() =>
+                {
+                    Ok(())
+                }
                 Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None => {
                     return Err(why_not(&state, &facts, node, &self.suspects(&state)));
                 }
+            };
+            let left = until.saturating_duration_since(clock::monotonic());
+            if let Some(error) = changed.err().filter(|error| is_final(error, &state, &self.state(), left)) {
+                return Err(self.not_changed(name, error).await);
             }
             self.wait_for_members(&state).await;
         }
@@ -105,33 +108,16 @@ impl Api {
         healths.values().filter(|h| h.overdue).map(|h| state.name_of(h.node)).collect()
     }
 
-    /// What a change of the members came to; one that was only not possible yet is left to the next turn.
-    async fn changed(
-        &self,
-        until: Instant,
-        old: &State,
-        name: &str,
-        result: Result<(), ChangeError>,
-    ) -> Result<(), ApiError> {
-        match result {
-            Ok(()) => Ok(()),
-            Err(ChangeError::Busy { detail }) => {
-                if clock::monotonic() + BUSY_PAUSE >= until {
-                    return Err(ApiError::UnsafeRemoval { node: name.to_owned(), why: detail });
-                }
-                tokio::time::sleep(BUSY_PAUSE).await;
-                Ok(())
+    async fn not_changed(&self, node: String, error: ChangeError) -> ApiError {
+        match error {
+            ChangeError::Busy { detail } | ChangeError::Refused { detail } => {
+                ApiError::UnsafeRemoval { node, why: detail }
             }
-            // The controller looks after the members too, and may have been first.
-            Err(ChangeError::Refused { .. }) if differ(old, &self.state()) => Ok(()),
-            Err(ChangeError::Refused { detail }) => {
-                Err(ApiError::UnsafeRemoval { node: name.to_owned(), why: detail })
+            ChangeError::Propose(ProposeError::NotLeader { leader }) => {
+                ApiError::NotLeader { me: self.handles.name.to_string(), leader }
             }
-            Err(ChangeError::Propose(ProposeError::NotLeader { leader })) => {
-                Err(ApiError::NotLeader { me: self.handles.name.to_string(), leader })
-            }
-            Err(ChangeError::Propose(ProposeError::Fatal { reason })) => Err(ApiError::Internal(reason)),
-            Err(ChangeError::Propose(_)) => Err(self.why_no_leader().await),
+            ChangeError::Propose(ProposeError::Fatal { reason }) => ApiError::Internal(reason),
+            ChangeError::Propose(_) => self.why_no_leader().await,
         }
     }
 
@@ -139,6 +125,16 @@ impl Api {
     async fn wait_for_members(&self, old: &State) {
         let mut states = self.handles.published.state.clone();
         tokio::time::timeout(BUSY_PAUSE, states.wait_for(|new| differ(old, new))).await.ok();
+    }
+}
+
+/// Whether a change of the members is not worth another turn in the time that is `left`.
+fn is_final(error: &ChangeError, old: &State, new: &State, left: Duration) -> bool {
+    match error {
+        ChangeError::Busy { .. } => left <= BUSY_PAUSE,
+        // The controller looks after the members too, and may have been first.
+        ChangeError::Refused { .. } => !differ(old, new),
+        ChangeError::Propose(_) => true,
     }
 }
 
@@ -212,5 +208,30 @@ mod tests {
         for (new, is_other) in [(&lost, false), (&alive, true), (&alone, true), (&with_standby, true)] {
             assert_eq!(differ(&lost, new), is_other);
         }
+    }
+
+    #[test]
+    fn a_change_is_tried_again_while_that_may_help() {
+        let (old, new, long) = (State::default(), fixture::newest(), Duration::from_secs(1));
+        let (busy, refused) =
+            (ChangeError::Busy { detail: "".into() }, ChangeError::Refused { detail: "".into() });
+        assert_eq!([long, BUSY_PAUSE].map(|left| is_final(&busy, &old, &old, left)), [false, true]);
+        assert_eq!([&new, &old].map(|now| is_final(&refused, &old, now, long)), [false, true]);
+    }
+
+    #[test]
+    fn a_voter_that_has_to_stay_is_told_how_the_others_are() {
+        let mut state = fixture::newest();
+        state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
+        let (caught_up, outdated) = Default::default();
+        let facts = Facts {
+            reachable: [NodeId(2)].into(),
+            caught_up,
+            outdated,
+            sessions_in_time: true,
+            now: Stamp(0),
+        };
+        let told = why_not(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
+        assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");
     }
 }

@@ -312,14 +312,30 @@ mod tests {
 
     #[test]
     fn what_an_older_version_accepted_may_stay_as_it_is() {
-        let mut odd = fixture::service("odd");
-        odd.tasks[0].driver.as_exec_mut().unwrap().command = vec!["/bin/server --port 1".to_owned()];
-        let mut state = fixture::founded(Stamp(0), NodeDescription::default());
-        let declared = |state: &State| specs(state, vec![muster_wire::spec_to_proto(&odd)]);
-        assert!(declared(&state).is_err());
-        let accepted = Command::PutServices { services: vec![odd.clone()], if_revision: None };
-        fixture::write(&mut state, Stamp(0), accepted);
-        assert_eq!(declared(&state).unwrap(), [odd.clone()]);
+        for command in [&["/bin/server --port 1"][..], &["systemctl", "start", "db"]] {
+            let mut odd = fixture::service("odd");
+            odd.tasks[0].driver.as_exec_mut().unwrap().command =
+                command.iter().map(ToString::to_string).collect();
+            let mut state = fixture::founded(Stamp(0), NodeDescription::default());
+            let declared = |state: &State| {
+                specs(
+                    &State { features: features::EDGES, ..state.clone() },
+                    vec![muster_wire::spec_to_proto(&odd)],
+                )
+            };
+            assert!(declared(&state).is_err());
+            let accepted = Command::PutServices { services: vec![odd.clone()], if_revision: None };
+            fixture::write(&mut state, Stamp(0), accepted);
+            assert_eq!(declared(&state).unwrap(), [odd.clone()]);
+        }
+    }
+
+    #[test]
+    fn a_key_that_all_agents_know_still_waits_until_it_is_in_force() {
+        let mut db = fixture::service("db");
+        db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
+        let state = State { features: features::EDGES, ..fixture::newest() };
+        assert_eq!(check_in_force(&state, &db), Err(ApiError::NotInForce("db".into())));
     }
 
     #[test]

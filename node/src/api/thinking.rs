@@ -112,6 +112,8 @@ impl Thinker {
 mod tests {
     use std::sync::mpsc;
 
+    use futures::FutureExt;
+
     use super::*;
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -166,13 +168,21 @@ mod tests {
         assert_eq!(hears.try_iter().collect::<Vec<_>>(), ["ann", "bob", "ann"]);
     }
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[tokio::test(start_paused = true)]
     async fn it_ends_while_its_caller_still_waits() {
-        let timeout = Duration::from_secs(1);
-        let (told, hears) = mpsc::sync_channel(2);
-        let answer =
-            tokio::time::timeout(timeout, Thinker::default().run("ann", timeout, endless(told))).await;
-        assert_eq!(answer, Ok(Ok(())));
-        assert_eq!(hears.try_iter().collect::<Vec<_>>(), ["begins", "ends"]);
+        let (thinker, timeout) = (Thinker::default(), Duration::from_secs(8));
+        let seconds = thinker.run("ann", timeout, move |budget| {
+            let seconds_of = |budget: &Budget<'_>| {
+                let second = |_: &u32| _ = tokio::time::advance(Duration::from_secs(1)).now_or_never();
+                (0..99).take_while(|_| budget.lasts()).inspect(second).count()
+            };
+            Ok([seconds_of(&budget.first_half()), seconds_of(budget)])
+        });
+        assert_eq!(seconds.await, Ok([3, 3]));
+        let (_taken, begun) = (thinker.turn.acquire().await, clock::monotonic());
+        assert_eq!(
+            (thinker.run("ann", timeout, |_| Ok(())).await, begun.elapsed().as_secs()),
+            (Err(ApiError::Busy), 4)
+        );
     }
 }

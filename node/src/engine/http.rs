@@ -53,7 +53,7 @@ impl Stream {
 
 /// Asks, and waits until the answer begins.
 pub(super) async fn ask(engine: Engine, question: Question<'_>) -> Result<Stream, EngineError> {
-    let socket = match UnixStream::connect(engine.door.socket()).await {
+    let socket = match UnixStream::connect(engine.socket).await {
         Ok(socket) => socket,
         // Where a socket lies without anybody behind it, the engine was removed or stopped.
         Err(error) if [ErrorKind::NotFound, ErrorKind::ConnectionRefused].contains(&error.kind()) => {

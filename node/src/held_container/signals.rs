@@ -18,6 +18,7 @@ const PASSED_ON: [Signal; 7] = [
 ];
 
 /// Hears them.
+#[cfg_attr(test, derive(Default))]
 pub struct Signals(Vec<(Signal, Heard)>);
 
 impl Signals {

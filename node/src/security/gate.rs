@@ -24,16 +24,14 @@ use super::principal::{Caller, Door, FORWARDED_KEY, Principal};
 use super::recorder::{AnsweredCall, Recorder};
 use super::rejections::Rejections;
 use crate::api_error::{ApiError, CODE_KEY, JUDGED_KEY};
-use crate::{clock, raft_thread};
+use crate::clock;
 
 /// How many calls a user may have under way on one agent; what is more waits for nobody and is refused.
 const CALLS_OF_A_USER: usize = 1024;
 /// How many calls all strangers together may have under way: each is a try to join.
 const CALLS_OF_STRANGERS: usize = 16;
 /// How the methods of Raft begin; they have no places to hold, as only other agents call them.
-const RAFT: &str = "/muster.v1.Raft/";
-/// Programs make this call by the thousand, and it does nothing but propose a small command: it stays on Raft's thread.
-const ANNOTATE: &str = "/muster.v1.Cluster/Annotate";
+pub(crate) const RAFT: &str = "/muster.v1.Raft/";
 /// The services whose calls agents pass on for others; in all else a node acts for itself.
 const FOR_CALLERS: [&str; 2] = ["/muster.v1.Cluster/", "/muster.v1.Joining/"];
 /// The header of an answer that is nothing but a status.
@@ -246,19 +244,14 @@ where
                 request.extensions_mut().insert(note.clone());
                 let answer = self.inner.call(request);
                 let gate = self.gate.clone();
-                let is_light = path == ANNOTATE;
-                let answering: Self::Future = Box::pin(async move {
+                Box::pin(async move {
                     let _place = place;
                     let answer = answer.await;
                     if is_watched && let Ok(response) = &answer {
                         gate.answered(&note, &path, response);
                     }
                     answer
-                });
-                if is_light {
-                    return answering;
-                }
-                Box::pin(async { Ok(raft_thread::aside(answering).await?.map(raft_thread::encoded_aside)) })
+                })
             }
             Err(error) => {
                 let note = self.gate.note(&caller, is_passed_on);

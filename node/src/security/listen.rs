@@ -394,4 +394,43 @@ mod tests {
         };
         assert_eq!(tokio::time::timeout(Duration::from_secs(10), to_the_end).await.unwrap().unwrap(), 0);
     }
+
+    #[tokio::test]
+    async fn a_connection_too_many_is_refused_and_a_stranger_has_half_a_minute() {
+        let now = clock::wall_now();
+        let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
+        let live =
+            Live::new(fixture::credentials(&authority, now, now.plus(Duration::from_secs(3600)))).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let entrance = Entrance::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
+        let accept = async || {
+            let (tcp, remote) = listener.accept().await.unwrap();
+            entrance
+                .secure(
+                    tcp,
+                    remote,
+                    Door::Any,
+                    StrangersPlace::take(&entrance.strangers, remote.ip()).unwrap(),
+                )
+                .await
+        };
+        let _others = entrance.places.try_acquire_many(4096).unwrap();
+        let node = SecureConnector::new(live, &address, Expected::Node(NodeId(1)));
+        assert!(tokio::join!(accept(), node.connect()).0.is_none());
+
+        let stranger = SecureConnector::pinned(
+            &muster_tls::Pinned::new(authority.certificate().pin()).unwrap(),
+            &address,
+        );
+        let (secured, _open) = tokio::join!(accept(), stranger.connect());
+        let mut secured = secured.unwrap();
+        tokio::time::pause();
+        for (seconds, is_cut) in [(25, false), (6, true)] {
+            assert_eq!(
+                tokio::time::timeout(Duration::from_secs(seconds), secured.read_u8()).await.is_ok(),
+                is_cut
+            );
+        }
+    }
 }

@@ -1,8 +1,11 @@
 //! The audit trail: every change and every refusal, with who, from where, what and the outcome.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::command::{Role, UserRole};
+use muster_core::command::{Command, Proposal, Role, UserRole};
+use muster_core::id::{NodeId, Revision};
+use muster_core::time::{Stamp, Timing};
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::joining_client::JoiningClient;
@@ -168,5 +171,51 @@ async fn the_trail_is_read_in_pages_and_holds_no_secret() {
     assert_eq!(latest, all.records[all.records.len() - 2..]);
     let later = v1::ReadAuditRequest { since_ms: Some(u64::MAX), ..Default::default() };
     assert!(read(solo.local(), later).await.records.is_empty());
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn what_only_the_history_has_comes_in_pages_and_what_nobody_has_is_counted() {
+    let mut solo = Solo::start().await;
+    let (mut api, copy) = solo.follower(NodeId(1)).await;
+    for name in ["a", "b"] {
+        solo.cluster().apply(apply(name, None)).await.unwrap();
+    }
+    let mut page =
+        async || api.read_audit(v1::ReadAuditRequest { limit: 1, ..Default::default() }).await.unwrap();
+    let mut state = Arc::unwrap_or_clone(solo.state());
+    state.audit = Default::default();
+    copy.send_replace(state.clone().into());
+    assert!(page().await.get_ref().more);
+
+    let refused = Timing { kill_budget_ms: 0, ..Timing::LAN };
+    for timing in [Timing::LAN, Timing::WAN].into_iter().cycle().take(1030).chain([refused]) {
+        let (request, command) = (Default::default(), Command::SetTiming(timing));
+        state.apply(
+            Revision(state.revision.0 + 1),
+            &Proposal { stamp: Stamp(0), request, actor: "test".into(), command },
+        );
+    }
+    copy.send_replace(state.into());
+    assert_eq!(page().await.get_ref().missing, 6, "the state keeps 1024 changes");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn a_host_joins_and_renews_under_its_own_name() {
+    let solo = Solo::start().await;
+    let latest = v1::ReadAuditRequest { latest: true, limit: 1, ..Default::default() };
+    let actor = async || who(&read(solo.local(), latest).await.records[0]);
+    let request = crate::renewal::join_request(&solo, "w1").await;
+    let certificate_request = request.certificate_request.clone();
+    let node = solo.joining().join(request).await.unwrap().into_inner().node;
+    assert_eq!(actor().await, "joining node w1 ACTOR_ROLE_NONE 127.0.0.1 n1");
+
+    let mut link =
+        NodeLinkClient::new(solo.with(solo.credentials(muster_tls::Subject::Node(NodeId(node)), node)));
+    link.renew(v1::RenewRequest { sender: Some(v1::Sender { node, ..solo.sender() }), certificate_request })
+        .await
+        .unwrap();
+    assert_eq!(actor().await, "node w1 ACTOR_ROLE_NODE 127.0.0.1 n1");
     solo.stop().await;
 }

@@ -9,11 +9,12 @@ use muster_proto::v1::act_on_service_request::Act;
 
 use crate::solo::{Solo, exec_service, meta};
 
-async fn raise(solo: &Solo) {
-    let node = NodeId(1);
-    let mut description = solo.handles.published.state.borrow().nodes[&node].description.clone();
-    description.features = (features::LOWEST, features::HIGHEST);
-    solo.write(Command::DescribeNode { node, description }).await;
+pub async fn raise(solo: &Solo) {
+    for (&node, known) in &solo.state().nodes {
+        let mut description = known.description.clone();
+        description.features = (features::LOWEST, features::HIGHEST);
+        solo.write(Command::DescribeNode { node, description }).await;
+    }
     solo.write(Command::RaiseFeatures { to: features::HIGHEST }).await;
 }
 
@@ -41,7 +42,7 @@ async fn a_key_and_a_decision_that_older_agents_do_not_know_wait_for_the_last_of
     let listed = api.list_services(list).await.unwrap().into_inner().services;
     let former: Vec<&str> =
         listed[0].kept.iter().flat_map(|kept| &kept.spec).map(|s| s.name.as_str()).collect();
-    assert_eq!(former, ["db"]);
+    assert_eq!((former, listed[0].former), (vec!["db"], 1));
     let resumed = api.act_on_service(decide(v1::RolloutDecision::Resume)).await.unwrap().into_inner();
     assert_eq!((resumed.changed, resumed.message.as_str()), (false, "service db has no rollout that waits"));
     let reverted = api.act_on_service(decide(v1::RolloutDecision::Revert)).await.unwrap().into_inner();
@@ -77,6 +78,7 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
     solo.place("db", session).await;
     let stays = api.r#move(to("n1", false)).await.unwrap().into_inner();
     assert_eq!((stays.changed, stays.message.as_str()), (false, "instance db/0 is on n1 already"));
+    assert_eq!(stays.revision, solo.revision());
     let nowhere = api.r#move(to("", false)).await.unwrap_err();
     assert_eq!(meta(&nowhere, "muster-code"), "MU2015");
 
@@ -87,6 +89,8 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
         let reply = api.drain(drain).await.unwrap().into_inner();
         assert_eq!((is_drained(), reply.revision > before), (!dry_run, !dry_run), "{reply:?}");
     }
+    let again = api.drain(v1::DrainRequest { node: "n1".into(), ..Default::default() }).await.unwrap();
+    assert!(!again.into_inner().changes);
     // Its host is lost, and the service with it: that is a failover, which has to be asked for.
     solo.write(Command::Fenced { session, plan: Plan::default() }).await;
     for (failover, code) in [(false, "MU2013"), (true, "MU2015")] {
@@ -95,7 +99,8 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
     let even = api.rebalance(v1::RebalanceRequest::default()).await.unwrap().into_inner();
     assert_eq!(even.summary, "nothing to move: the cluster is even");
     let leads = v1::HandOverRequest { to: "n1".into() };
-    assert_eq!(api.transfer_leader(leads).await.unwrap().into_inner().message, "n1 leads already");
+    let leads = api.transfer_leader(leads).await.unwrap().into_inner();
+    assert_eq!((leads.message.as_str(), leads.revision), ("n1 leads already", solo.revision()));
     let alone = api.transfer_leader(v1::HandOverRequest::default()).await.unwrap_err();
     assert_eq!(meta(&alone, "muster-code"), "MU2008");
     solo.stop().await;

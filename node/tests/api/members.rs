@@ -66,7 +66,7 @@ async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
     let mut raft = async |stale| api.get_raft(v1::GetRaftRequest { stale }).await;
     let leads = raft(false).await.unwrap().into_inner();
     let own = leads.members.iter().find(|member| member.id == 1).and_then(|member| member.matched_index);
-    assert_eq!(own, Some(leads.last_log_index));
+    assert_eq!((own, leads.members[1].matched_index), (Some(leads.last_log_index), None));
     let handle = solo.handles.raft.clone();
     let changing = tokio::spawn(async move { handle.change_voters([1, gone.0].into()).await });
     let quorum_is_lost = async {
@@ -76,7 +76,8 @@ async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
     };
     tokio::time::timeout(Duration::from_secs(20), quorum_is_lost).await.expect("it is noticed");
     assert_eq!(meta(&raft(false).await.unwrap_err(), "muster-code"), "MU2001");
-    assert_eq!(raft(true).await.unwrap().into_inner().leader, "");
+    let old = raft(true).await.unwrap().into_inner();
+    assert_eq!((old.leader.as_str(), old.joint), ("", true));
     changing.abort();
     solo.stop().await;
 }
@@ -129,5 +130,23 @@ async fn more_heartbeats_than_voters_answer_are_warned_of() {
     let timing = Some(muster_wire::timing_to_proto(&muster_core::time::Timing::FASTEST));
     let reply = api.set_timing(v1::SetTimingRequest { request: None, timing }).await.unwrap().into_inner();
     assert!(reply.warnings.iter().any(|told| told.starts_with("500 nodes send a voter 50000 ")), "{reply:?}");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn a_removal_waits_for_the_end_of_a_joint_membership() {
+    let mut solo = Solo::start().await;
+    let (me, (gone, _)) = (NodeId(1), solo.node("n2", Role::Auto).await);
+    let (mut api, copy) = solo.follower(me).await;
+    copy.send_modify(|state| {
+        let at = state.revision;
+        Arc::make_mut(state).apply_membership(at, vec![[me, gone].into(), [me].into()], [].into());
+    });
+    let act = Some(v1::act_on_node_request::Act::Remove(true));
+    let mut removal =
+        Box::pin(api.act_on_node(v1::ActOnNodeRequest { node: "n2".into(), act, ..Default::default() }));
+    tokio::time::timeout(Duration::from_millis(300), &mut removal).await.expect_err("it waits");
+    copy.send_replace(solo.state());
+    assert!(removal.await.unwrap().into_inner().changed);
     solo.stop().await;
 }

@@ -225,3 +225,55 @@ async fn a_user_gets_a_certificate_and_renews_it() {
     assert_eq!((listed.authorities.len(), listed.certificates.len(), listed.old.len()), (1, 3, 0));
     solo.stop().await;
 }
+
+#[tokio::test]
+async fn a_renewal_by_way_of_an_older_agent_lasts_as_long_as_what_the_user_has() {
+    let solo = Solo::start().await;
+    solo.user("alice", UserRole::Viewer).await;
+    let mut passed_on = tonic::Request::new(v1::RenewCertificateRequest {
+        certificate_request: KeyPair::generate().unwrap().request().unwrap().into(),
+        name: "alice".into(),
+        role: v1::UserRole::Viewer.into(),
+        ..Default::default()
+    });
+    passed_on.metadata_mut().insert("muster-forwarded", "1".parse().unwrap());
+    let mut api = ClusterClient::new(solo.with(solo.node("n2", Role::Auto).await.1));
+    let issued = api.renew_certificate(passed_on).await.unwrap().into_inner().certificates.unwrap();
+    let issued = muster::security::issue::issued_from_proto(&issued).unwrap();
+    assert!((3500..=3600).contains(&issued.chain[0].identity().unwrap().issued_life().as_secs()));
+    solo.stop().await;
+}
+
+/// Of a worker, with a new token.
+pub async fn join_request(solo: &Solo, name: &str) -> v1::JoinRequest {
+    v1::JoinRequest {
+        token: solo
+            .cluster()
+            .create_token(v1::CreateTokenRequest::default())
+            .await
+            .unwrap()
+            .into_inner()
+            .token,
+        name: name.to_owned(),
+        description: Some(v1::NodeDescription {
+            addresses: vec!["127.0.0.1:1".into()],
+            ..Default::default()
+        }),
+        role: v1::Role::Worker.into(),
+        certificate_request: KeyPair::generate().unwrap().request().unwrap().into(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn who_comes_under_the_name_of_a_lost_host_is_told_how_to_replace_it() {
+    let solo = Solo::start().await;
+    let session = solo.open_session_of(solo.node("w1", Role::Worker).await.0).await;
+    let told = async || solo.joining().join(join_request(&solo, "w1").await).await.unwrap_err();
+    let hint = |status| solo::meta(&status, "muster-hint");
+    let how = hint(muster::api_error::ApiError::NameOfLostNode("w1".into()).into());
+    assert_ne!(hint(told().await), how);
+    solo.write(Command::Fenced { session, plan: Default::default() }).await;
+    assert_eq!(hint(told().await), how);
+    solo.stop().await;
+}

@@ -1,4 +1,7 @@
-//! A cluster of one voter in this process.
+//! A cluster of one voter in this process, which a second agent may join.
+
+#[path = "solo/aids.rs"]
+mod aids;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +56,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+pub use self::aids::{between, credentials, exec_service, meta, until};
+
 pub const CLUSTER: ClusterId = ClusterId(0x5010);
 const ME: NodeId = NodeId(1);
 /// A test that hangs has failed.
@@ -65,7 +70,7 @@ pub struct Solo {
     http: String,
     stop: CancellationToken,
     servers: JoinSet<()>,
-    pub authority: Authority,
+    pub authority: Arc<Authority>,
     pub rejections: Rejections,
     /// The sessions of which it is proven that nothing runs.
     pub fenced: mpsc::Receiver<SessionId>,
@@ -85,16 +90,26 @@ fn no_guard(directory: &Path) -> Arc<LocalGuard> {
     })
 }
 
+/// Who an agent is, and where it listens.
+struct Member {
+    id: NodeId,
+    name: &'static str,
+    timing: Timing,
+    authority: Arc<Authority>,
+    address: String,
+}
+
 fn raft_options(
+    member: &Member,
     directory: &std::path::Path,
     live: &Live,
     acks: &Acks,
     replica: NodeReplica,
 ) -> raft::Options {
     raft::Options {
-        id: ME.0,
+        id: member.id.0,
         group: Group { cluster_id: CLUSTER.0, incarnation: 1 },
-        timing: Timing::FAST,
+        timing: member.timing,
         directory: directory.join("raft"),
         storage_key: Arc::new(keys::storage_key(directory).unwrap()),
         dialer: Arc::new(SecureDial(live.clone())),
@@ -106,9 +121,9 @@ fn raft_options(
     }
 }
 
-fn keeper(handles: &Handles) -> Keeper {
+fn keeper(me: NodeId, handles: &Handles) -> Keeper {
     Keeper {
-        me: ME,
+        me,
         keyring: handles.keyring.clone(),
         state: handles.published.state.clone(),
         raft: handles.raft.clone(),
@@ -118,6 +133,7 @@ fn keeper(handles: &Handles) -> Keeper {
 }
 
 fn agent_options(
+    member: &Member,
     directory: &std::path::Path,
     keyring: &Keyring,
     state: &watch::Receiver<Arc<State>>,
@@ -125,9 +141,9 @@ fn agent_options(
 ) -> agent::Options {
     let (keyring, state, peers) = (keyring.clone(), state.clone(), peers.clone());
     agent::Options {
-        secrets: Arc::new(Fetcher { me: ME, keyring, state, peers }),
-        node: ME,
-        node_name: NodeName::new("n1").unwrap(),
+        secrets: Arc::new(Fetcher { me: member.id, keyring, state, peers }),
+        node: member.id,
+        node_name: NodeName::new(member.name).unwrap(),
         cluster: CLUSTER,
         incarnation: Incarnation(1),
         data_dir: directory.to_owned(),
@@ -151,37 +167,62 @@ impl Solo {
 
     /// The same with an API that takes itself for that node. Any other one passes calls on to the leader, and gets them itself.
     pub async fn start_as(me: NodeId) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        Self::found(me, Timing::FAST).await
+    }
+
+    /// The voter n1 and the standby n2. Their Raft is patient, so that a busy machine causes no election.
+    pub async fn pair() -> [Self; 2] {
+        let (first, (listener, address)) = (Self::found(ME, Timing::WAN).await, listening().await);
+        let (id, _) = first.node_at("n2", Role::Auto, &address).await;
+        let peer = Peer { name: "n2".into(), addresses: vec![address.clone()] };
+        let member =
+            Member { id, name: "n2", timing: Timing::WAN, authority: first.authority.clone(), address };
+        let second = Self::launch(member, id, listener).await;
+        first.handles.raft.add_learner(id.0, peer).await.unwrap();
+        until("it follows", async || second.state().standbys.contains(&id)).await;
+        [first, second]
+    }
+
+    async fn found(me: NodeId, timing: Timing) -> Self {
+        let authority = Authority::generate(CLUSTER, clock::wall_now()).unwrap().into();
         let (listener, address) = listening().await;
+        let solo =
+            Self::launch(Member { id: ME, name: "n1", timing, authority, address }, me, listener).await;
+        tokio::time::timeout(PATIENCE, solo.make_cluster()).await.expect("the cluster is made in time");
+        solo
+    }
+
+    async fn launch(member: Member, me: NodeId, listener: TcpListener) -> Self {
+        let directory = tempfile::tempdir().unwrap();
         let (http_listener, http_address) = listening().await;
-        let authority = Authority::generate(CLUSTER, clock::wall_now()).unwrap();
-        let live = Live::new(credentials(&authority, Subject::Node(ME), 1)).unwrap();
+        let Member { id, name, .. } = member;
+        let live = Live::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let history = History::open(&directory.path().join("history"));
         let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
-        let acks = Acks::new(VoterIdentity { cluster, incarnation, node: ME, boot });
+        let acks = Acks::new(VoterIdentity { cluster, incarnation, node: id, boot });
         let (replica, published) = NodeReplica::new(acks.clone(), history.clone());
         let (raft, service) =
-            raft::start(raft_options(directory.path(), &live, &acks, replica)).await.unwrap();
+            raft::start(raft_options(&member, directory.path(), &live, &acks, replica)).await.unwrap();
         let state = published.state.clone();
         let peers = Peers::new(state.clone(), Arc::new(SecureDial(live.clone())));
-        let leader_view = LeaderView::new(ME, raft.clone(), state.clone());
+        let leader_view = LeaderView::new(id, raft.clone(), state.clone());
         let proposer =
-            Proposer::new(ME, "n1", raft.clone(), leader_view.clone(), peers.clone(), state.clone());
+            Proposer::new(id, name, raft.clone(), leader_view.clone(), peers.clone(), state.clone());
         let keyring = Keyring::open(directory.path()).unwrap();
-        let options = agent_options(directory.path(), &keyring, &state, &peers);
+        let options = agent_options(&member, directory.path(), &keyring, &state, &peers);
         let agent = agent::start(options, state.clone(), Arc::new(proposer.clone()));
         let (fenced, fenced_receiver) = mpsc::channel(1);
         let (healths, healths_receiver) = watch::channel(Healths::default());
         let handles = Handles {
-            gate: Gate::new(ME, state.clone(), rejections.clone(), recorder.clone()),
+            gate: Gate::new(id, state.clone(), rejections.clone(), recorder.clone()),
             joins: JoinRate::default(),
             keyring,
             live: Some(live.clone()),
             rejections: rejections.clone(),
             recorder,
             me,
-            name: "n1".into(),
+            name: name.into(),
             data_dir: directory.path().to_owned(),
             published,
             is_in_touch: watch::channel(false).1,
@@ -199,16 +240,16 @@ impl Solo {
         };
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();
-        servers.spawn(keeper(&handles).run(stop.clone()));
+        servers.spawn(keeper(id, &handles).run(stop.clone()));
         let secured = Entrance::new(live, state, rejections.clone()).open(vec![(listener, Door::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
         servers.spawn(api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
-        let solo = Self {
-            authority,
+        Self {
+            authority: member.authority,
             rejections,
             handles,
-            address,
+            address: member.address,
             http: http_address,
             stop,
             servers,
@@ -216,9 +257,7 @@ impl Solo {
             healths,
             service,
             _directory: directory,
-        };
-        tokio::time::timeout(PATIENCE, solo.make_cluster()).await.expect("the cluster is made in time");
-        solo
+        }
     }
 
     async fn make_cluster(&self) {
@@ -317,8 +356,14 @@ impl Solo {
 
     /// Places the first instance of a service on this node; its generation.
     pub async fn place(&self, service: &str, session: SessionId) -> u64 {
-        let slot = SlotId { service: ServiceName::new(service).unwrap(), index: 0 };
-        let kind = ActionKind::Assign(Target { node: ME, session: Some(session) });
+        self.place_instance(service, 0, session).await
+    }
+
+    /// The same for any instance, on the node of that session.
+    pub async fn place_instance(&self, service: &str, index: u64, session: SessionId) -> u64 {
+        let slot = SlotId { service: ServiceName::new(service).unwrap(), index };
+        let kind =
+            ActionKind::Assign(Target { node: self.state().sessions[&session].node, session: Some(session) });
         let actions = vec![Action { slot: slot.clone(), kind, reason: String::new() }];
         let base = self.handles.published.state.borrow().topology;
         let generation = self.write(Command::ApplyPlan(Plan { base, actions })).await;
@@ -344,7 +389,8 @@ impl Solo {
     /// A channel to this agent with credentials.
     pub fn with(&self, credentials: Credentials) -> Channel {
         let live = Live::new(credentials).unwrap();
-        let connector = SecureConnector::new(live, &self.address, Expected::Node(ME));
+        let connector =
+            SecureConnector::new(live, &self.address, Expected::Node(self.handles.acks.identity().node));
         muster_tls::channel(&peers::settings(&self.address).unwrap(), connector)
     }
 
@@ -371,11 +417,15 @@ impl Solo {
 
     /// A node that exists, with its certificate.
     pub async fn node(&self, name: &str, role: Role) -> (NodeId, Credentials) {
+        self.node_at(name, role, "127.0.0.1:1").await
+    }
+
+    async fn node_at(&self, name: &str, role: Role, address: &str) -> (NodeId, Credentials) {
         let hash = *blake3::hash(name.as_bytes()).as_bytes();
         let (id, expires) = (name.to_owned(), muster_core::time::Stamp(u64::MAX));
         self.write(Command::CreateToken(TokenGrant { id, hash, role, expires, uses: 1 })).await;
         let description =
-            NodeDescription { addresses: vec!["127.0.0.1:1".to_owned()], ..NodeDescription::default() };
+            NodeDescription { addresses: vec![address.to_owned()], ..NodeDescription::default() };
         let name = NodeName::new(name).unwrap();
         let add = AddNode { name, description, role, token_hash: hash };
         let id = self.write(Command::AddNode(add)).await;
@@ -417,64 +467,4 @@ impl Solo {
         tokio::time::timeout(PATIENCE, ended).await.expect("the servers end in time");
         self.handles.raft.shutdown().await;
     }
-}
-
-/// Credentials that hold from yesterday until tomorrow.
-pub fn credentials(authority: &Authority, subject: Subject, certificate: u64) -> Credentials {
-    let now = clock::wall_now();
-    let day = Duration::from_secs(24 * 3600);
-    between(authority, subject, certificate, muster_core::time::Stamp(now.0 - 86_400_000), now.plus(day))
-}
-
-/// Credentials that hold between two times.
-pub fn between(
-    authority: &Authority,
-    subject: Subject,
-    certificate: u64,
-    begins: muster_core::time::Stamp,
-    ends: muster_core::time::Stamp,
-) -> Credentials {
-    let certificate = muster_core::id::CertificateId(certificate);
-    let identity = muster_tls::Identity { cluster: CLUSTER, subject, certificate, begins, ends };
-    let key = KeyPair::generate().unwrap();
-    let own = authority.sign(&key.request().unwrap(), &identity).unwrap();
-    let trust = muster_tls::Trust::new(CLUSTER, vec![authority.certificate().clone()]);
-    Credentials::new(key, vec![own, authority.certificate().clone()], trust).unwrap()
-}
-
-/// An exclusive service of one process, that requires these labels.
-pub fn exec_service(name: &str, labels: &[&str]) -> v1::ServiceSpec {
-    let require = labels.iter().map(|label| v1::Requirement {
-        label: (*label).to_owned(),
-        test: v1::requirement::Test::Has.into(),
-        values: Vec::new(),
-    });
-    let exec = v1::ExecSpec { command: vec!["/bin/true".into()], ..Default::default() };
-    v1::ServiceSpec {
-        name: name.to_owned(),
-        mode: Some(v1::service_spec::Mode::Exclusive(v1::ExclusiveMode {})),
-        priority: 50,
-        stop_timeout_ms: 1000,
-        enforcement: v1::Enforcement::Kernel.into(),
-        replace_after_ms: 5000,
-        placement: Some(v1::PlacementSpec { require: require.collect(), ..Default::default() }),
-        resources: Some(v1::Resources::default()),
-        restart: Some(v1::RestartPolicy {
-            attempts: 3,
-            window_ms: 300_000,
-            backoff_min_ms: 1000,
-            backoff_max_ms: 30_000,
-        }),
-        tasks: vec![v1::TaskSpec {
-            name: "main".into(),
-            driver: Some(v1::task_spec::Driver::Exec(exec)),
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
-}
-
-/// A metadata value of a status.
-pub fn meta(status: &tonic::Status, key: &str) -> String {
-    status.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
 }

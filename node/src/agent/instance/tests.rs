@@ -1,4 +1,5 @@
 mod found;
+mod life;
 mod steps;
 
 use std::collections::BTreeMap;

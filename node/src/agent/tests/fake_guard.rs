@@ -3,21 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use muster_core::id::{BootId, Generation, SessionId, SlotId, TaskName};
 use muster_core::spec::HostPath;
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
+
+use crate::guard_link::door::{GuardDoor, GuardStream};
 
 const FRAMES_MAX: usize = 1024;
 
 type TaskKey = (SlotId, TaskName);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Inner {
     boot: BootId,
     lease: LeaseStatus,
@@ -39,6 +43,10 @@ struct Inner {
     stops: Vec<TaskName>,
     /// Signals, and whether they were for all processes.
     signals: Vec<(i32, bool)>,
+    /// How long a look takes.
+    look_time: Duration,
+    looks: usize,
+    hellos: usize,
     clock_ns: u64,
     out: Option<mpsc::Sender<GuardFrame>>,
 }
@@ -47,6 +55,21 @@ pub struct FakeGuard {
     inner: Arc<Mutex<Inner>>,
     socket: PathBuf,
     listener: Mutex<Option<AbortHandle>>,
+}
+
+#[derive(Debug)]
+struct InMemory(Arc<Mutex<Inner>>);
+
+impl GuardDoor for InMemory {
+    fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn GuardStream>>> {
+        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        tokio::spawn(serve(ours, Arc::clone(&self.0)));
+        Box::pin(async { Ok(Box::new(theirs) as Box<dyn GuardStream>) })
+    }
+
+    fn start_guard(&self) -> std::io::Result<bool> {
+        Ok(false)
+    }
 }
 
 impl FakeGuard {
@@ -81,6 +104,23 @@ impl FakeGuard {
         let started = std::mem::take(&mut self.inner.lock().unwrap().started);
         *self.inner.lock().unwrap() = Inner { started, ..Inner::default() };
         self.listen(boot);
+    }
+
+    /// A way to it for tests on a paused clock, which does not wait for sockets.
+    pub fn in_memory(&self) -> Arc<dyn GuardDoor> {
+        Arc::new(InMemory(Arc::clone(&self.inner)))
+    }
+
+    pub fn set_look_time(&self, time: Duration) {
+        self.inner.lock().unwrap().look_time = time;
+    }
+
+    pub fn looks(&self) -> usize {
+        self.inner.lock().unwrap().looks
+    }
+
+    pub fn hellos(&self) -> usize {
+        self.inner.lock().unwrap().hellos
     }
 
     pub fn break_task(&self, task: &str, refusal: Refusal) {
@@ -354,7 +394,7 @@ impl Inner {
     }
 }
 
-async fn serve(mut stream: UnixStream, inner: Arc<Mutex<Inner>>) {
+async fn serve(mut stream: impl GuardStream, inner: Arc<Mutex<Inner>>) {
     let (out, mut frames) = mpsc::channel(FRAMES_MAX);
     let mut decoder = FrameDecoder::new();
     let mut bytes = [0; 4096];
@@ -365,6 +405,11 @@ async fn serve(mut stream: UnixStream, inner: Arc<Mutex<Inner>>) {
                 Ok(count) => {
                     decoder.push(&bytes[..count]);
                     while let Some(RequestFrame { id, request }) = decoder.next().unwrap() {
+                        if let Request::Look { .. } = request {
+                            inner.lock().unwrap().looks += 1;
+                            let time = inner.lock().unwrap().look_time;
+                            tokio::time::sleep(time).await;
+                        }
                         let mut inner = inner.lock().unwrap();
                         if let Request::StopGuard { grace_ms } = request {
                             inner.ends_within_ms = Some(grace_ms);
@@ -377,6 +422,7 @@ async fn serve(mut stream: UnixStream, inner: Arc<Mutex<Inner>>) {
                         };
                         out.try_send(GuardFrame::Reply { id, outcome }).unwrap();
                         if is_hello {
+                            inner.hellos += 1;
                             inner.out = Some(out.clone());
                         }
                     }

@@ -280,4 +280,9 @@ mod tests {
         assert!(named("xterm-256color") && named(&"x".repeat(MAX_TERM_BYTES)));
         assert!(!named("xterm\u{1b}[2J") && !named(&"x".repeat(MAX_TERM_BYTES + 1)));
     }
+
+    #[test]
+    fn a_command_may_have_64_kib() {
+        assert_eq!([65_536, 65_537].map(|bytes| check_command(&["a".repeat(bytes)]).is_ok()), [true, false]);
+    }
 }

@@ -76,3 +76,19 @@ fn has_nothing_to_do(driver: &Driver) -> bool {
     let work = load::find(unit.name()).map(|found| Work::read(&found, values::of_this_host()));
     matches!(work, Ok(Ok(work)) if !work.reloads())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_is_reloaded_only_if_it_says_how() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("db.service");
+        let unit = Driver::Unit(muster_core::spec::UnitSpec::new(path.display().to_string()));
+        for (line, is_in_vain) in [("", true), ("ExecReload=/bin/true", false)] {
+            std::fs::write(&path, format!("[Service]\nExecStart=/bin/serve\n{line}\n")).unwrap();
+            assert_eq!(has_nothing_to_do(&unit), is_in_vain);
+        }
+    }
+}

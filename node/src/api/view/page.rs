@@ -45,3 +45,13 @@ impl Page {
         (page, String::new())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_asks_for_pages_gets_them() {
+        assert_eq!([true, false].map(|is_paged| Page::of(is_paged, "db").bytes), [Some(PAGE_BYTES), None]);
+    }
+}

@@ -27,6 +27,7 @@ use muster_proto::v1;
 use super::{Page, Sight, View};
 use crate::api::planner;
 
+mod details;
 mod pages;
 
 /// A state and the log that makes it.

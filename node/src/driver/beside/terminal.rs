@@ -72,6 +72,8 @@ mod tests {
     #[tokio::test]
     async fn what_is_typed_comes_out_at_the_other_end_and_back() {
         let (screen, theirs) = Screen::open(Size { rows: 30, columns: 100 }).unwrap();
+        let flags = rustix::io::fcntl_getfd(&screen.0).unwrap();
+        assert_eq!(flags, rustix::io::FdFlags::CLOEXEC, "a guard that is started meanwhile does not get it");
         let (mut typed, mut shown) = screen.streams().unwrap();
         typed.write_all(b"a\n").await.unwrap();
         let mut command = File::from(theirs.try_clone().unwrap());

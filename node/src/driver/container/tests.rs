@@ -92,6 +92,8 @@ fn the_containers_of_an_instance_share_the_network_of_the_first_that_stays() {
         assert_eq!((&guest["PortBindings"], &guest["ExtraHosts"]), (&json!({}), &json!([])));
     }
     assert_eq!(host(4)["NetworkMode"], "host");
+    let apart = order(&all, 4, &[]);
+    assert_eq!(Company::of(&apart.service, &apart.id.task), Company::Alone);
 }
 
 #[test]

@@ -1,0 +1,94 @@
+//! What tasks need of their host.
+
+use muster_core::spec::Mount;
+use muster_core::spec::mount::Device;
+
+use super::*;
+use crate::driver::DriverError;
+
+#[tokio::test]
+async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
+    let (world, _agent) = World::with_session().await;
+    let mut spec = service("db", Mode::Exclusive, &["server"]);
+    let mount = HostPath::Mounted("/srv".to_owned());
+    spec.tasks[0].needs = [mount.clone(), HostPath::Exists("/etc".to_owned())].into();
+    world.guard.set_missing(std::slice::from_ref(&mount));
+    world.cluster.declare(spec);
+    world.cluster.place(&slot("db"));
+    let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
+    until("the lack to be noted", || missing() == [mount.clone()].into()).await;
+    let waits = || {
+        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        told.is_some_and(|m| m == "task server waits for its host: it has nothing mounted at /srv")
+    };
+    until("the instance to say so", waits).await;
+    assert_eq!(world.guard.starts("server"), 0);
+    world.guard.set_missing(&[]);
+    world.until_state(&slot("db"), InstanceState::Running).await;
+    until("the end of the lack to be noted", || missing().is_empty()).await;
+    let placement = world.cluster.placement(&slot("db")).unwrap();
+    assert_eq!((placement.observed.restarts, world.cluster.failure(&slot("db"))), (0, None));
+}
+
+#[tokio::test]
+async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_missing() {
+    let (world, _agent) = World::with_session().await;
+    let [there, hangs] = ["/etc", "/srv"].map(|path| HostPath::Mounted(path.to_owned()));
+    let mut spec = service("db", Mode::Exclusive, &["server"]);
+    spec.tasks[0].needs = [there, hangs.clone()].into();
+    world.guard.set_strange(&hangs, None);
+    world.cluster.declare(spec);
+    world.cluster.place(&slot("db"));
+    let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
+    until("the lack to be noted", || !missing().is_empty()).await;
+    assert_eq!(missing(), [hangs.clone()].into());
+
+    // What is no answer says nothing about the host.
+    world.guard.set_strange(&hangs, Some(ExitHow::Code(127)));
+    let waits = || {
+        let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
+        told.is_some_and(|m| m.ends_with("the guard's answer does not fit the request"))
+    };
+    until("the instance to say so", waits).await;
+    assert_eq!(missing(), [hangs].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_has_everything_says_so_once_and_looks_every_five_seconds() {
+    for (look_seconds, looks) in [(0, 3), (4, 2)] {
+        let world = World::new();
+        world.guard.set_look_time(Duration::from_secs(look_seconds));
+        let agent = world.start_agent_with(world.guard.in_memory());
+        until("a valid session", || agent.valid_session().is_some()).await;
+        let mut spec = service("db", Mode::Exclusive, &["server"]);
+        spec.tasks[0].needs = [HostPath::Exists("/etc".to_owned())].into();
+        world.cluster.declare(spec);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        let told = world.cluster.count(|command| matches!(command, Command::NotePaths { .. }));
+        assert_eq!((world.guard.looks(), told), (looks, 1));
+    }
+}
+
+#[tokio::test]
+async fn a_task_runs_among_what_the_guards_program_has_mounted_for_it() {
+    let (world, _agent) = World::with_session().await;
+    let mut spec = service("db", Mode::Exclusive, &["server"]);
+    let [device, path, kind, options] = ["tmpfs", "/db", "tmpfs", ""].map(str::to_owned);
+    spec.tasks[0].mounts = vec![Mount { device: Device::new(device), path, kind, options, is_local: false }];
+    world.guard.set_check(ExitHow::Code(0));
+    world.run(spec).await;
+    let started = world.guard.started();
+    let started: Vec<_> = started.iter().map(|start| (&*start.spec.argv[0], start.spec.among_held)).collect();
+    assert_eq!(started, [("/nonexistent", false), ("/bin/server", true)]);
+}
+
+#[tokio::test]
+async fn an_engine_that_hangs_makes_no_container_unhealthy() {
+    let (world, agent) = World::with_session().await;
+    let logs = Logs { data_dir: PathBuf::new(), journal: false };
+    let driver = UnderGuard::new(agent.guard.clone(), logs, world.safe.clone(), PathBuf::new());
+    let id = TaskId { slot: slot("db"), task: TaskName::new("server").unwrap() };
+    let check = |verb: &str| driver.check(id.clone(), vec!["muster".into(), verb.into()], DEADLINE);
+    assert_eq!(check("in-container").await, Err(DriverError::Unknown(GuardError::TimedOut)));
+    assert_eq!(check("other").await, Ok(None));
+}

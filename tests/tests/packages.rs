@@ -179,3 +179,17 @@ fn the_manual_shows_the_files_for_ansible() {
         assert!(page.contains(&file), "docs/operate/ansible.md shows another {name}");
     }
 }
+
+#[test]
+fn the_agent_runs_without_privileges() {
+    let unit = fs::read_to_string(repository().join("deploy/systemd/muster.service")).expect("the unit");
+    for (key, value) in
+        [("CapabilityBoundingSet=", ""), ("NoNewPrivileges=", "yes"), ("ProtectSystem=", "full")]
+    {
+        assert_eq!(
+            unit.lines().filter_map(|line| line.strip_prefix(key)).collect::<Vec<_>>(),
+            [value],
+            "{key}"
+        );
+    }
+}

@@ -24,6 +24,8 @@ fn apply_is_idempotent_and_says_what_it_did() {
     assert_eq!(json["services"][0]["status"]["state"], "running");
     let json = fake.ctl(&["service", "apply", "--detach", "-f", &orders, "-o", "json"]).expect(0).json();
     assert_eq!(json["services"][0]["status"], serde_json::Value::Null);
+    fake.ctl(&["service", "apply", "--if-revision", "41", "-f", &orders]).expect(0);
+    assert_eq!(fake.scene().if_revision, Some(41));
 }
 
 #[test]
@@ -74,6 +76,7 @@ fn editing_applies_what_the_editor_left() {
     assert_eq!(status("true"), Some(0));
     assert_eq!(fake.scene().writes.len(), 1, "nothing was changed, so nothing is sent");
     assert_eq!(status("sed -i s/8080/9090/"), Some(0));
+    assert!(fake.scene().if_revision.is_some(), "what others changed meanwhile is not overwritten");
     let exec = fake.scene().specs[0].tasks[0].driver.clone();
     let Some(pb::task_spec::Driver::Exec(exec)) = exec else { panic!("an exec task") };
     assert_eq!(exec.command.last().unwrap(), "9090");

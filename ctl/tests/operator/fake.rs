@@ -70,6 +70,8 @@ pub struct Scene {
     /// The audit trail, and what of it was asked for.
     pub audit: Vec<pb::AuditRecord>,
     pub audited: Vec<pb::ReadAuditRequest>,
+    /// Of the last declarations.
+    pub if_revision: Option<u64>,
     pub drained: Option<pb::DrainRequest>,
     /// What was decided on rollouts.
     pub decisions: Vec<pb::RolloutDecision>,

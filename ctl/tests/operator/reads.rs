@@ -446,3 +446,18 @@ fn an_unknown_error_is_a_failure() {
     let ended = fake.ctl(&["node", "list"]).expect(1);
     assert!(ended.stderr.contains("oops"), "{}", ended.stderr);
 }
+
+#[test]
+fn what_a_stranger_wrote_into_the_audit_trail_stays_text() {
+    let (fake, name) = (Fake::start(), "a\u{1b}[2J\nforged\r");
+    let mut join = record(42, "join", Some(("MU1008", name)));
+    (join.target, join.actor.as_mut().unwrap().name) = (name.into(), name.into());
+    fake.scene().audit = vec![join];
+    for format in ["table", "wide", "json"] {
+        let shown = fake.ctl(&["audit", "-o", format]).expect(0).stdout;
+        assert!(
+            shown.contains("[2J") && !shown.contains(['\u{1b}', '\r']) && !shown.contains("\nforged"),
+            "{shown:?}"
+        );
+    }
+}

@@ -79,7 +79,18 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     cluster.whole()?;
     let host = cluster.host("n1")?;
     says(&host.muster("agent", &[])?, 107, &["another agent is using"])?;
-    says(&cluster.musterctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "hint"])
+    says(&cluster.musterctl(&["node", "remove", "n1", "--yes"])?, 107, &["n1", "hint"])?;
+    twin(cluster.host("n1")?)
+}
+
+/// The cluster knows a start of this voter that its data directory does not.
+fn twin(host: &mut muster_tests::harness::Host) -> Played {
+    host.stop_agent()?;
+    let boots = host.data_dir().join("boots.json");
+    std::fs::write(boots, r#"{"seen":[1,7],"announced":[]}"#).map_err(HarnessError::io("boots.json"))?;
+    host.start()?;
+    let (status, text) = host.agent_ends(END_LIMIT)?;
+    said("muster agent with a twin", status, &text, 1, &["another agent has started as node n1"])
 }
 
 fn with_machine_id(identity: &str, id: &str) -> String {

@@ -43,6 +43,7 @@ impl Service {
     pub(super) fn apply(&self, request: Request<pb::ApplyRequest>) -> Reply<pb::ApplyReply> {
         let request = request.into_inner();
         let mut scene = self.write("apply", request.request)?;
+        scene.if_revision = request.if_revision;
         let mut services = Vec::new();
         for spec in &request.services {
             let known = scene.specs.iter().find(|known| known.name == spec.name);

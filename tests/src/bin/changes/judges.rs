@@ -124,9 +124,10 @@ impl Test {
         let place = open_folder()?;
         let status = Command::new("prlimit")
             .args(LIMITS)
+            // Outside, where no change can stop it.
+            .args(["timeout", "--signal=KILL", &limit.as_secs_f32().to_string()])
             .args(["unshare", "--pid", "--net", "--fork", "--kill-child", "--mount-proc"])
             .args(["sh", "-c", "ip link set lo up && \"$@\"; exit", "sh"])
-            .args(["timeout", "--signal=KILL", &limit.as_secs_f32().to_string()])
             .arg(&self.program)
             .args(["--exact", &self.name])
             .current_dir(&self.folder)

@@ -164,7 +164,9 @@ fn a_rollout_is_paused_once_for_a_wanted_instance_that_no_host_can_take() {
 
     let mut smaller = world.clone();
     smaller.must(Command::ScaleService { service: name("web"), count: 1 });
+    looked(&mut smaller, 0, false);
     looked(&mut smaller, 1, true);
+    start_anew(&mut smaller, 0);
     looked(&mut world, 1, true);
     assert_eq!([&smaller, &world].map(|world| web(world).is_paused()), [false, true]);
 

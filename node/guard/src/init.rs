@@ -30,7 +30,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Gid, Pid, Uid, pipe2};
 
 use crate::clock;
@@ -390,7 +390,7 @@ impl Init {
 
     fn reap(&mut self) -> nix::Result<()> {
         let mut has_done_well = false;
-        while let Some((pid, how)) = ended_child()? {
+        while let Some((pid, how)) = kernel::ended_child()? {
             if self.main == Some(pid) {
                 self.main = None;
                 self.ended = Some(Ended::now(how));
@@ -417,20 +417,5 @@ impl Init {
             return true;
         }
         signal.is_none() || stray::kill_descendants(&[])
-    }
-}
-
-/// Reaps a child that has ended, if there is one.
-fn ended_child() -> nix::Result<Option<(Pid, ExitHow)>> {
-    loop {
-        match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
-            Ok(WaitStatus::Exited(pid, code)) => return Ok(Some((pid, ExitHow::Code(code)))),
-            Ok(WaitStatus::Signaled(pid, signal, _)) => {
-                return Ok(Some((pid, ExitHow::Signal(signal as i32))));
-            }
-            Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return Ok(None),
-            Ok(_) | Err(Errno::EINTR) => {}
-            Err(errno) => return Err(errno),
-        }
     }
 }

@@ -7,6 +7,8 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use crate::protocol::ExitHow;
+
 /// libc's constant of this name does not fit its type.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
@@ -57,6 +59,27 @@ fn side_of(result: libc::c_long) -> nix::Result<Fork> {
     match Errno::result(result)? {
         0 => Ok(Fork::Child),
         pid => Ok(Fork::Parent(Pid::from_raw(i32::try_from(pid).expect("a process id")))),
+    }
+}
+
+/// Reaps a child that has ended, if there is one; helpers too. nix's wrapper knows no real-time signals: it would reap a child
+/// that one has ended, and then fail.
+pub(crate) fn ended_child() -> nix::Result<Option<(Pid, ExitHow)>> {
+    loop {
+        let mut status = 0;
+        // SAFETY: the status outlives the call.
+        let found = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::__WALL) };
+        let pid = match Errno::result(found) {
+            Ok(0) | Err(Errno::ECHILD) => return Ok(None),
+            pid => Pid::from_raw(pid?),
+        };
+        if libc::WIFEXITED(status) {
+            return Ok(Some((pid, ExitHow::Code(libc::WEXITSTATUS(status)))));
+        }
+        if libc::WIFSIGNALED(status) {
+            return Ok(Some((pid, ExitHow::Signal(libc::WTERMSIG(status)))));
+        }
+        // It has asked to be traced, and was only stopped.
     }
 }
 
@@ -294,7 +317,7 @@ pub(crate) fn poll_for(entries: &mut [libc::pollfd], timeout: Option<std::time::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{apart, idle};
+    use crate::fixture::{SOON_MS, apart, ends_within, idle};
 
     #[test]
     fn a_priority_stays_kept_from_children_when_it_is_taken() {
@@ -302,6 +325,21 @@ mod tests {
             keep_priority_from_children().unwrap();
             take_priority(THIS).unwrap();
             assert_eq!(scheduler(THIS), Ok((libc::SCHED_RESET_ON_FORK, 0)));
+        });
+    }
+
+    #[test]
+    fn a_child_is_reaped_whichever_signal_ends_it() {
+        apart(|| {
+            for signal in [libc::SIGKILL, libc::SIGRTMIN(), libc::SIGRTMAX()] {
+                let child = idle(0);
+                assert_eq!(ended_child(), Ok(None), "it runs");
+                // SAFETY: integers only.
+                unsafe { libc::kill(child.as_raw(), signal) };
+                assert!(ends_within(child, SOON_MS));
+                assert_eq!(ended_child(), Ok(Some((child, ExitHow::Signal(signal)))));
+            }
+            assert_eq!(ended_child(), Ok(None), "there is none");
         });
     }
 

@@ -19,8 +19,8 @@ use crate::init::identity::Identity;
 use crate::init::{directories, readiness};
 use crate::launch::{Isolation, Launch, Ordinary};
 use crate::process::Process;
-use crate::protocol::{EnvText, Refusal, TaskSpec};
-use crate::{link, stray};
+use crate::protocol::{EnvText, ExitHow, Refusal, TaskSpec};
+use crate::{kernel, link, stray};
 
 /// A command.
 #[derive(Clone, Debug, Default)]
@@ -118,6 +118,14 @@ pub fn signal_all(signal: Signal) {
 pub fn kill_all() {
     // What it could not kill ends with the task.
     let _is_clean = stray::kill_descendants(&[]);
+}
+
+/// Reaps a child that has ended, if there is one.
+///
+/// # Errors
+/// When the system refuses.
+pub fn ended_child() -> io::Result<Option<(Pid, ExitHow)>> {
+    Ok(kernel::ended_child()?)
 }
 
 /// The children of this process, those among them that lost their own parent.

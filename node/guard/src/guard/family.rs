@@ -4,7 +4,6 @@ use std::os::fd::AsFd;
 
 use muster_core::time::HostInstant;
 use nix::errno::Errno;
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
 use super::Guard;
 use super::clean_up::Traces;
@@ -282,13 +281,8 @@ impl Guard {
 
     /// Reaps. Inits are the shims' children; they come here only when their shim died before them.
     pub(super) fn reap(&mut self) {
-        loop {
-            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => self.reaped(pid, code == 0),
-                Ok(WaitStatus::Signaled(pid, _, _)) => self.reaped(pid, false),
-                Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return,
-                Ok(_) | Err(_) => {}
-            }
+        while let Ok(Some((pid, how))) = kernel::ended_child() {
+            self.reaped(pid, how == ExitHow::Code(0));
         }
     }
 

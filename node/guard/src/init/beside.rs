@@ -16,7 +16,7 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{Pid, getpid, pipe2};
 
 use super::child::{self, Command};
-use super::{KILL_AGAIN_AFTER, ended_child, terminal};
+use super::{KILL_AGAIN_AFTER, terminal};
 use crate::kernel::{self, Fork};
 use crate::launch::Launch;
 use crate::protocol::codec::{FrameDecoder, encode_frame};
@@ -116,7 +116,7 @@ fn wait(main: Pid, signals: &SignalFd, caller: &UnixStream) -> io::Result<Option
         let [signalled, hung_up] = entries.map(|entry| entry.revents != 0);
         if signalled {
             while signals.read_signal()?.is_some() {}
-            while let Some((pid, how)) = ended_child()? {
+            while let Some((pid, how)) = kernel::ended_child()? {
                 if pid == main {
                     return Ok(Some(how));
                 }

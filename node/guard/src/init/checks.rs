@@ -14,9 +14,9 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, pipe2};
 
+use super::beside;
 use super::child::Command;
 use super::readiness::{self, Readiness};
-use super::{beside, ended_child};
 use crate::clock;
 use crate::kernel::{self, Fork};
 use crate::launch::Launch;
@@ -299,7 +299,7 @@ impl Runner<'_> {
     }
 
     fn reap(&mut self) -> nix::Result<()> {
-        while let Some((pid, how)) = ended_child()? {
+        while let Some((pid, how)) = kernel::ended_child()? {
             self.beside.retain(|watcher| *watcher != pid);
             if let Some(index) = self.running.iter().position(|check| check.pid == pid) {
                 let check = self.running.swap_remove(index);

@@ -108,6 +108,13 @@ fn a_unit_hears_signals_and_is_stopped_as_it_says() {
 }
 
 #[test]
+fn a_real_time_signal_ends_only_the_process_of_a_unit_that_gets_it() {
+    let mut unit =
+        Task::unit("ExecStartPre=-/bin/sh -c 'kill -40 $$$$'\nExecStart=/bin/sh -c 'kill -41 $$$$'");
+    assert_eq!(unit.end(), 128 + 41, "{}", unit.log());
+}
+
+#[test]
 fn a_unit_that_has_a_daemon_do_its_work_is_not_started() {
     let mut unit = Task::unit("ExecStart=/usr/bin/docker run --no-such-flag");
     assert_eq!(unit.end(), UNFIT);

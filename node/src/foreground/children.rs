@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
@@ -53,6 +53,10 @@ impl Children {
     /// Makes this process the parent of whatever loses its own.
     pub fn begin() -> io::Result<Self> {
         nix::sys::prctl::set_child_subreaper(true)?;
+        Self::listen()
+    }
+
+    fn listen() -> io::Result<Self> {
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         HEARD.into_iter().for_each(|signal| mask.add(signal));
@@ -63,24 +67,25 @@ impl Children {
 
     /// Waits for the next thing to happen; `until` when at most.
     pub fn next(&self, until: Option<Instant>) -> io::Result<News> {
+        self.next_by(until, || !matches!(look(), Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)))
+    }
+
+    /// The same; `one_has_ended` looks for a child that waits to be reaped.
+    fn next_by(&self, until: Option<Instant>, mut one_has_ended: impl FnMut() -> bool) -> io::Result<News> {
         loop {
-            // What was said before an end comes before it.
+            // What was said before an end comes before it, so it is heard after the look.
+            let has_ended = one_has_ended();
             if let Some(said) = self.ear.hear() {
                 return Ok(News::Said(said));
             }
-            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, status)) => return Ok(News::Ended(pid, ExitHow::Code(status))),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => {
-                    return Ok(News::Ended(pid, ExitHow::Signal(signal as i32)));
-                }
-                Ok(_) | Err(Errno::ECHILD | Errno::EINTR) => {}
-                Err(errno) => return Err(errno.into()),
+            if has_ended && let Some((pid, how)) = within::ended_child()? {
+                return Ok(News::Ended(pid, how));
             }
-            while let Some(told) = self.signals.read_signal()? {
-                let signal =
-                    i32::try_from(told.ssi_signo).ok().and_then(|signal| Signal::try_from(signal).ok());
-                if let Some(signal) = signal.filter(|signal| *signal != Signal::SIGCHLD) {
-                    return Ok(News::Asked(signal));
+            if let Some(told) = self.signals.read_signal()? {
+                match i32::try_from(told.ssi_signo).map(Signal::try_from) {
+                    Ok(Ok(signal)) if signal != Signal::SIGCHLD => return Ok(News::Asked(signal)),
+                    // A child may have ended since the look, and nothing else would tell of it.
+                    _ => continue,
                 }
             }
             let left = until.map(|until| until.saturating_duration_since(clock::monotonic()));
@@ -108,13 +113,50 @@ impl Children {
 
     /// Whether any process is left below this one, ended but not reaped ones among them.
     pub fn are_left(&self) -> bool {
-        let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-        waitid(Id::All, look) != Err(Errno::ECHILD)
+        look() != Err(Errno::ECHILD)
     }
+}
+
+/// Looks for a child that has ended, and reaps none. The end by a real-time signal is `EINVAL` to nix.
+fn look() -> nix::Result<WaitStatus> {
+    waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT)
 }
 
 /// Not shorter: it would be asked for again and again.
 fn timeout(time: Duration) -> PollTimeout {
     let ms = i32::try_from(time.as_millis()).unwrap_or(i32::MAX - 1);
     PollTimeout::try_from(ms + 1).unwrap_or(PollTimeout::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    use nix::sys::signal::raise;
+
+    use super::*;
+
+    #[test]
+    fn a_child_that_ends_just_after_the_look_is_looked_for_again() {
+        let (children, mut looks) = (Children::listen().unwrap(), 0);
+        let news = children.next_by(Some(clock::monotonic()), || {
+            looks += 1;
+            if looks == 1 {
+                raise(Signal::SIGCHLD).unwrap();
+            }
+            false
+        });
+        assert_eq!(news.unwrap(), News::Nothing);
+        assert!(looks > 1, "its signal was taken, and it would have been waited for in vain");
+    }
+
+    #[test]
+    fn the_last_words_of_a_child_come_before_its_end() {
+        let children = Children::listen().unwrap();
+        let ear = SocketAddr::from_abstract_name(children.ear.name.trim_start_matches('@')).unwrap();
+        let says_and_ends = || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &ear).is_ok();
+        let news = children.next_by(Some(clock::monotonic()), says_and_ends);
+        assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
+    }
 }

@@ -160,50 +160,38 @@ mod tests {
     use nix::sys::wait::{WaitStatus, waitpid};
 
     use super::*;
-    use crate::kernel::Fork;
+    use crate::fixture::{apart, idle};
 
-    /// What `look` finds out in a process that may open nothing more.
-    fn without_descriptors(look: impl FnOnce() -> bool) -> bool {
-        match kernel::fork(0).expect("a process") {
-            Fork::Child => {
-                let limited = setrlimit(Resource::RLIMIT_NOFILE, 0, 0).is_ok();
-                kernel::exit_now(i32::from(!(limited && look())));
-            }
-            Fork::Parent(pid) => waitpid(pid, None) == Ok(WaitStatus::Exited(pid, 0)),
-        }
+    /// Fails unless `look` says yes in a process that may open nothing more.
+    fn without_descriptors(look: impl FnOnce() -> bool) {
+        apart(|| {
+            setrlimit(Resource::RLIMIT_NOFILE, 0, 0).unwrap();
+            assert!(look());
+        });
     }
 
     #[test]
     fn who_can_not_look_takes_nothing_for_ended() {
         let me = Process::read(nix::unistd::getpid()).expect("it can be read").expect("it runs");
-        assert!(without_descriptors(|| me.try_to_end().is_err()));
-        assert!(without_descriptors(|| Process::read(me.pid()).is_err() && Process::all().is_err()));
-        assert!(without_descriptors(|| !crate::stray::kill_descendants(&[])));
+        without_descriptors(|| me.try_to_end().is_err());
+        without_descriptors(|| Process::read(me.pid()).is_err() && Process::all().is_err());
+        without_descriptors(|| !crate::stray::kill_descendants(&[]));
     }
 
     #[test]
     fn what_has_ended_is_known_without_descriptors() {
-        let ended = match kernel::fork(0).expect("a process") {
-            Fork::Child => kernel::exit_now(0),
-            Fork::Parent(pid) => {
-                let process = Process::read(pid).expect("it can be read").expect("it is not reaped");
-                waitpid(pid, None).expect("it ends");
-                process
-            }
-        };
-        assert!(without_descriptors(|| matches!(ended.try_to_end(), Ok(false))));
+        let pid = idle(0);
+        let ended = Process::read(pid).expect("it can be read").expect("it runs");
+        nix::sys::signal::kill(pid, Signal::SIGKILL).unwrap();
+        waitpid(pid, None).expect("it ends");
+        without_descriptors(|| matches!(ended.try_to_end(), Ok(false)));
         assert_eq!(Process::read(ended.pid()).unwrap(), None);
         assert_eq!(Process::children(ended.pid()).unwrap(), Some(Vec::new()));
     }
 
     #[test]
     fn what_runs_is_killed_and_waited_for() {
-        let pid = match kernel::fork(0).expect("a process") {
-            Fork::Child => loop {
-                nix::unistd::pause();
-            },
-            Fork::Parent(pid) => pid,
-        };
+        let pid = idle(0);
         let process = Process::read(pid).expect("it can be read").expect("it runs");
         assert!(process.kill_and_wait());
         assert!(!process.kill_and_wait(), "it only waits to be reaped");

@@ -40,27 +40,22 @@ fn are_usual([begin, arguments_end, environment_begin, end]: [usize; 4]) -> bool
 
 #[cfg(test)]
 mod tests {
-    use nix::sys::wait::{WaitStatus, waitpid};
-
     use super::*;
-    use crate::kernel::{self, Fork};
+    use crate::fixture::apart;
 
-    /// What a process that shows these words is seen as.
-    fn is_seen_as(words: &str, seen: impl FnOnce(&str) -> bool) -> bool {
-        match kernel::fork(0).expect("a process") {
-            Fork::Child => {
-                show(words);
-                let line = std::fs::read("/proc/self/cmdline").unwrap_or_default();
-                let line = String::from_utf8_lossy(&line);
-                kernel::exit_now(i32::from(!seen(line.trim_end_matches('\0'))));
-            }
-            Fork::Parent(pid) => waitpid(pid, None) == Ok(WaitStatus::Exited(pid, 0)),
-        }
+    /// Fails unless `seen` says yes to the command line of a process that shows these words.
+    fn is_seen_as(words: &str, seen: impl FnOnce(&str) -> bool) {
+        apart(|| {
+            show(words);
+            let line = std::fs::read("/proc/self/cmdline").unwrap();
+            let line = String::from_utf8_lossy(&line);
+            assert!(seen(line.trim_end_matches('\0')), "{line}");
+        });
     }
 
     #[test]
     fn the_words_take_the_place_of_the_arguments() {
-        assert!(is_seen_as("init web/0 main", |line| line == "muster: init web/0 main"));
+        is_seen_as("init web/0 main", |line| line == "muster: init web/0 main");
         let own = std::fs::read("/proc/self/cmdline").expect("it can be read");
         assert!(!own.starts_with(b"muster: "), "those of the parent stay");
     }
@@ -69,9 +64,9 @@ mod tests {
     fn long_words_go_on_in_the_environment_and_no_further() {
         let [begin, arguments_end, _, end] = places().expect("they are as usual");
         let behind_arguments = "x".repeat(arguments_end - begin);
-        assert!(is_seen_as(&behind_arguments, |line| line == format!("muster: {behind_arguments}")));
+        is_seen_as(&behind_arguments, |line| line == format!("muster: {behind_arguments}"));
         let too_long = "x".repeat(end - begin);
-        assert!(is_seen_as(&too_long, |line| line.starts_with("muster: xxx") && line.len() < end - begin));
+        is_seen_as(&too_long, |line| line.starts_with("muster: xxx") && line.len() < end - begin);
     }
 
     #[test]

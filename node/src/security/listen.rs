@@ -370,8 +370,8 @@ mod tests {
         assert_eq!(lock(&entrance.open).len(), 2);
     }
 
-    #[tokio::test]
-    async fn a_slow_reader_gets_all_that_was_written_and_then_the_end() {
+    /// The entrance of node 1, which is not open yet, with what it takes to get in.
+    async fn listening() -> (muster_tls::Authority, Live, TcpListener, String, Entrance) {
         let now = clock::wall_now();
         let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
         let live =
@@ -379,6 +379,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let entrance = Entrance::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
+        (authority, live, listener, address, entrance)
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_all_that_was_written_and_then_the_end() {
+        let (_, live, listener, address, entrance) = listening().await;
         let mut incoming = entrance.open(vec![(listener, Door::Any)], &CancellationToken::new());
         let mut reader =
             SecureConnector::new(live, &address, Expected::Node(NodeId(1))).connect().await.unwrap();
@@ -397,13 +403,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_too_many_is_refused_and_a_stranger_has_half_a_minute() {
-        let now = clock::wall_now();
-        let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
-        let live =
-            Live::new(fixture::credentials(&authority, now, now.plus(Duration::from_secs(3600)))).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let entrance = Entrance::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
+        let (authority, live, listener, address, entrance) = listening().await;
         let accept = async || {
             let (tcp, remote) = listener.accept().await.unwrap();
             entrance

@@ -1,7 +1,6 @@
 //! The audit trail: every change and every refusal, with who, from where, what and the outcome.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_core::command::{Command, Proposal, Role, UserRole};
 use muster_core::id::{NodeId, Revision};
@@ -14,10 +13,7 @@ use muster_proto::v1::{ActorRole, AuditOutcome, AuditRecord};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::solo::{Solo, exec_service, meta};
-
-/// What the trail says in this time is what it says.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::solo::{Solo, exec_service, found, meta};
 
 async fn read(channel: Channel, request: v1::ReadAuditRequest) -> v1::ReadAuditReply {
     ClusterClient::new(channel).read_audit(request).await.unwrap().into_inner()
@@ -25,20 +21,12 @@ async fn read(channel: Channel, request: v1::ReadAuditRequest) -> v1::ReadAuditR
 
 /// The record of that verb, code and actor, once there is one.
 async fn record(solo: &Solo, verb: &str, code: &str, actor: &str) -> AuditRecord {
-    let found = async {
-        loop {
-            let records = read(solo.local(), v1::ReadAuditRequest::default()).await.records;
-            let is_it = |record: &AuditRecord| {
-                record.verb == verb && record.code == code && who(record).starts_with(actor)
-            };
-            if let Some(record) = records.into_iter().rev().find(is_it) {
-                return record;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let found = tokio::time::timeout(PATIENCE, found).await;
-    found.unwrap_or_else(|_| panic!("the trail has no '{verb}' {code} of {actor}"))
+    let is_it =
+        |record: &AuditRecord| record.verb == verb && record.code == code && who(record).starts_with(actor);
+    found(&format!("the trail has '{verb}' {code} of {actor}"), async || {
+        read(solo.local(), v1::ReadAuditRequest::default()).await.records.into_iter().rfind(is_it)
+    })
+    .await
 }
 
 fn who(record: &AuditRecord) -> String {

@@ -1,7 +1,5 @@
 //! What is asked of instances that run, where nothing does.
 
-use std::time::Duration;
-
 use futures::stream;
 use muster_core::command::UserRole;
 use muster_proto::v1;
@@ -9,7 +7,7 @@ use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::exec_input::Input;
 use tonic::Status;
 
-use crate::solo::{Solo, exec_service, meta};
+use crate::solo::{Solo, exec_service, found, meta};
 
 fn code<T: std::fmt::Debug>(answer: Result<T, Status>) -> String {
     meta(&answer.unwrap_err(), "muster-code")
@@ -62,16 +60,11 @@ async fn the_audit_trail_has_the_program_and_not_its_arguments() {
     solo.record_calls();
     let mut api = ClusterClient::new(solo.with(solo.user("alice", UserRole::Operator).await));
     api.exec(order("none", &["psql", "password=hidden"])).await.unwrap_err();
-    let recorded = async {
-        loop {
-            let trail = api.read_audit(v1::ReadAuditRequest::default()).await.unwrap().into_inner();
-            if let Some(record) = trail.records.into_iter().find(|record| record.verb == "service exec") {
-                return record;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let record = tokio::time::timeout(Duration::from_secs(20), recorded).await.unwrap();
+    let record = found("the call is in the trail", async || {
+        let trail = api.read_audit(v1::ReadAuditRequest::default()).await.unwrap().into_inner();
+        trail.records.into_iter().find(|record| record.verb == "service exec")
+    })
+    .await;
     assert_eq!(record.target, "none psql");
     solo.stop().await;
 }

@@ -13,7 +13,7 @@ use muster_core::lease::voter::AgentHeard;
 use muster_proto::v1;
 use muster_tls::Subject;
 
-use crate::solo::{Solo, exec_service, meta};
+use crate::solo::{Solo, exec_service, meta, until};
 
 /// A second member of Raft, of which nothing is ever heard.
 async fn with_standby(solo: &Solo) -> NodeId {
@@ -69,12 +69,7 @@ async fn a_leader_that_no_majority_hears_gives_only_old_answers() {
     assert_eq!((own, leads.members[1].matched_index), (Some(leads.last_log_index), None));
     let handle = solo.handles.raft.clone();
     let changing = tokio::spawn(async move { handle.change_voters([1, gone.0].into()).await });
-    let quorum_is_lost = async {
-        while solo.handles.raft.status().leader.is_some() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), quorum_is_lost).await.expect("it is noticed");
+    until("the quorum is lost", async || solo.handles.raft.status().leader.is_none()).await;
     assert_eq!(meta(&raft(false).await.unwrap_err(), "muster-code"), "MU2001");
     let old = raft(true).await.unwrap().into_inner();
     assert_eq!((old.leader.as_str(), old.joint), ("", true));

@@ -38,12 +38,7 @@ async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let (directory, live) = (tempfile::tempdir().unwrap(), Live::new(own).unwrap());
     let (store, stop) = (Store::new(directory.path()), CancellationToken::new());
     let renewing = tokio::spawn(renewal(&solo, NodeId(1), &live, &store).run(stop.clone()));
-    let forgotten = async {
-        while live.credentials().trust().authorities().len() > 1 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), forgotten).await.expect("it is forgotten");
+    solo::until("it is forgotten", async || live.credentials().trust().authorities().len() == 1).await;
     stop.cancel();
     renewing.await.unwrap();
     assert_eq!(live.credentials().identity().certificate.0, 1, "it took no renewal");
@@ -62,12 +57,7 @@ async fn a_node_renews_its_certificate_by_itself() {
         let (store, stop) = (Store::new(directory.path()), CancellationToken::new());
         let old = live.credentials().identity().certificate;
         let renewing = tokio::spawn(renewal(&solo, me, &live, &store).run(stop.clone()));
-        let renewed = async {
-            while live.credentials().identity().certificate == old {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), renewed).await.expect("it is renewed");
+        solo::until("it is renewed", async || live.credentials().identity().certificate != old).await;
         stop.cancel();
         renewing.await.unwrap();
         let kept = store.load().unwrap();

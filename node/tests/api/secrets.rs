@@ -1,7 +1,5 @@
 //! Secrets over the API: who may do what, that values go nowhere, and that a rotation keeps them.
 
-use std::time::Duration;
-
 use muster_core::command::{Role, UserRole};
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
@@ -9,7 +7,7 @@ use muster_proto::v1::node_link_client::NodeLinkClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::solo::{Solo, exec_service, meta};
+use crate::solo::{Solo, exec_service, meta, until};
 
 const VALUE: &[u8] = b"correct horse battery staple";
 
@@ -124,12 +122,7 @@ async fn another_key_takes_over_and_the_old_one_leaves_the_disk() {
     // The keeper forgets the old key in the file once it has seen that it is named no longer.
     let file = solo.data_dir().join("keys/secrets");
     let left = || std::fs::read_to_string(&file).unwrap().lines().count();
-    let forgotten = async {
-        while left() != 1 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), forgotten).await.expect("the old key leaves the disk");
+    until("the old key leaves the disk", async || left() == 1).await;
     // What is sealed with the new key can be opened: it can be taken over once more.
     api.rotate_secret_key(v1::RotateSecretKeyRequest::default()).await.unwrap();
     solo.stop().await;

@@ -258,12 +258,7 @@ mod tests {
     #[test]
     fn a_binary_that_does_not_answer_is_killed_and_not_waited_for() {
         let (_directory, mut guard) = tests::guard();
-        let pid = match kernel::fork(0).unwrap() {
-            Fork::Child => loop {
-                nix::unistd::pause();
-            },
-            Fork::Parent(pid) => pid,
-        };
+        let pid = crate::fixture::idle(0);
         let exe = PathBuf::from("/bin/false");
         guard.reload = Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000 });
         guard.tend_reload(HostInstant::both(999));

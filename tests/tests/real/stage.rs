@@ -12,6 +12,8 @@ use muster_tests::harness::{Cluster, HarnessError, binaries};
 
 /// Lines of each log that a failed case shows.
 const LOG_LINES: usize = 40;
+/// What stands between the logs of a failed case and its reason.
+const REASON: &str = "--- why it failed\n";
 /// Hosts of the shared cluster.
 const HOSTS: usize = 3;
 
@@ -29,18 +31,20 @@ static MACHINE: RwLock<()> = RwLock::new(());
 pub struct Stage {
     shared: Arc<Mutex<Option<Cluster>>>,
     obstacle: Option<String>,
+    /// Of the cases that failed, each with its name.
+    reasons: Arc<Mutex<Vec<String>>>,
 }
 
 impl Stage {
     pub fn new(obstacle: Option<String>) -> Self {
-        Self { shared: Arc::default(), obstacle }
+        Self { shared: Arc::default(), obstacle, reasons: Arc::default() }
     }
 
     /// The same for cases that need these programs of the machine.
     pub fn needing(&self, programs: &[&str]) -> Self {
         let missing = programs.iter().find(|program| !Path::new(program).exists());
         let missing = missing.map(|program| format!("{program} is missing"));
-        Self { shared: Arc::clone(&self.shared), obstacle: self.obstacle.clone().or(missing) }
+        Self { obstacle: self.obstacle.clone().or(missing), ..self.clone() }
     }
 
     /// A case on the shared cluster. It must leave it whole; one that fails takes it along.
@@ -84,20 +88,27 @@ impl Stage {
     }
 
     fn trial(&self, name: &str, case: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
-        let obstacle = self.obstacle.clone();
+        let (obstacle, reasons, called) = (self.obstacle.clone(), Arc::clone(&self.reasons), name.to_owned());
         Trial::ignorable_test(name, move || {
             if let Some(obstacle) = obstacle {
                 binaries::skip(&obstacle)?;
                 return Ok(Completion::ignored_with(obstacle));
             }
-            case()?;
+            case().inspect_err(|failed| {
+                let told = failed.message().unwrap_or_default();
+                let reason = told.rsplit_once(REASON).map_or(told, |(_logs, reason)| reason);
+                reasons.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{called}: {reason}"));
+            })?;
             Ok(Completion::Completed)
         })
     }
 
-    /// Ends the shared cluster.
+    /// Ends the shared cluster, and says once more why cases failed: the logs of one hide the reason of the one before.
     pub fn close(&self) {
         drop(self.shared.lock().unwrap_or_else(PoisonError::into_inner).take());
+        for reason in self.reasons.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            println!("FAILED {reason}\n");
+        }
     }
 }
 
@@ -115,5 +126,5 @@ fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> Played) -> Result<(), F
 
 /// The reason comes last, where it is seen without scrolling.
 fn explain(error: &HarnessError, cluster: &Cluster) -> Failed {
-    format!("{}\n{error}", cluster.logs(LOG_LINES)).into()
+    format!("{}{REASON}{error}", cluster.logs(LOG_LINES)).into()
 }

@@ -116,15 +116,12 @@ impl Installed {
                     "registries.conf",
                     &format!("[[registry]]\nlocation = {REGISTRY:?}\ninsecure = true\n"),
                 )?;
-                let podman = format!(
-                    "podman --root {dir}/root --runroot /run/podman/containers --tmpdir /run/podman/tmp \
-                     --network-config-dir {dir}/networks --storage-driver overlay"
-                );
+                let podman = podman_in(&dir);
                 let import = format!("{podman} image exists {IMAGE} || {podman} import {image} {IMAGE}");
                 let import = if has_image { import } else { "true".to_owned() };
                 format!(
-                    "export CONTAINERS_CONF={} CONTAINERS_REGISTRIES_CONF={registries:?}; {import}; \
-                     exec {podman} system service --time 0 unix://{}",
+                    "export CONTAINERS_CONF={} CONTAINERS_REGISTRIES_CONF={registries:?} XDG_CONFIG_HOME={dir}/config; \
+                     {import}; exec {podman} system service --time 0 unix://{}",
                     host.dir().join("containers.conf").display(),
                     brand.socket()
                 )
@@ -216,6 +213,29 @@ pub fn controllers(host: &Host) -> Result<Vec<&'static str>, HarnessError> {
 pub fn ask(host: &Host, brand: Brand, args: &[&str]) -> Result<String, HarnessError> {
     let line = [&["-sSf", "-m", "10", "--unix-socket", brand.socket()][..], args].concat();
     Ok(host.machine().run(Path::new("curl"), &line)?.success()?.stdout)
+}
+
+/// Tells the podman of a host who it is to [`REGISTRY`], as the manual says it.
+///
+/// # Errors
+/// When the registry refuses.
+pub fn log_in(host: &Host, user: &str, password: &str) -> Result<(), HarnessError> {
+    let dir = host.dir().join(Brand::Podman.name()).display().to_string();
+    let login = format!(
+        "CONTAINERS_CONF={:?} {} login --authfile {dir}/config/containers/auth.json --tls-verify=false \
+         -u {user} -p {password} {REGISTRY}",
+        host.dir().join("containers.conf"),
+        podman_in(&dir),
+    );
+    host.machine().run(Path::new("sh"), &["-c", &login])?.success().map(drop)
+}
+
+/// The command of a podman that keeps its files in this folder.
+fn podman_in(dir: &str) -> String {
+    format!(
+        "podman --root {dir}/root --runroot /run/podman/containers --tmpdir /run/podman/tmp \
+         --network-config-dir {dir}/networks --storage-driver overlay"
+    )
 }
 
 /// The image as a tar, in a folder of its host.

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use muster_tests::harness::engines::{self, Brand, IMAGE, REGISTRY};
-use muster_tests::harness::{Cluster, stamping, wait};
+use muster_tests::harness::machine::Started;
+use muster_tests::harness::{Cluster, HarnessError, Host, stamping, wait};
 
 use crate::expect::comes_to_say;
 use crate::scene::START_TIMEOUT;
@@ -11,32 +12,45 @@ use crate::stage::Played;
 
 pub const PROGRAM: &str = "/usr/bin/docker-registry";
 
-/// Every host fetches the image when it is declared, so a failover needs no registry. One that is not there is named.
+const USER: &str = "test";
+const PASSWORD: &str = "opens";
+/// The two as a registry keeps them (bcrypt), and as an engine is told them (JSON in base64).
+const HTPASSWD: &str = "test:$2b$04$tohpOgrtUrPuQjVDJjtjcu6NGD9EvQoTqEIWaVzobyGwUWQ2qsfZa\n";
+const AUTH_HEADER: &str = "X-Registry-Auth: eyJ1c2VybmFtZSI6InRlc3QiLCJwYXNzd29yZCI6Im9wZW5zIn0=";
+
+fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessError> {
+    let mut config = format!(
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {store:?}}}}}\nhttp: {{addr: {REGISTRY:?}}}\n"
+    );
+    if asks_who {
+        let users = host.write("htpasswd", HTPASSWD)?;
+        config += &format!("auth: {{htpasswd: {{realm: test, path: {users:?}}}}}\n");
+    }
+    let config = host.write("registry.yaml", &config)?.display().to_string();
+    let log = host.dir().join("registry.log");
+    let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
+    let (who, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
+    comes_to_say(START_TIMEOUT, &["{}"], || {
+        host.machine()
+            .run(Path::new("curl"), &["-s", "--retry", "5", "--retry-connrefused", "-u", &who, &url])
+    })?;
+    Ok(registry)
+}
+
+/// Every host fetches the image when it is declared, so a failover needs no registry. One that is not there is named, and so is
+/// a missing login, which only podman can have.
 pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     let service = &format!("fetched-{}", brand.name());
     let (name, store) = (format!("{REGISTRY}/{service}"), cluster.dir().join("registry"));
-    let config = format!(
-        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {store:?}}}}}\nhttp: {{addr: {REGISTRY:?}}}\n"
-    );
-    let mut registries = Vec::new();
-    for host in cluster.hosts() {
-        let config = host.write("registry.yaml", &config)?.display().to_string();
-        let log = host.dir().join("registry.log");
-        registries.push(host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?);
-        comes_to_say(START_TIMEOUT, &["{}"], || {
-            host.machine().run(
-                Path::new("curl"),
-                &["-s", "--retry", "5", "--retry-connrefused", &format!("http://{REGISTRY}/v2/")],
-            )
-        })?;
-    }
+    let asks_who = brand == Brand::Podman;
+    let registries = cluster.hosts().iter().map(|host| start(host, &store, asks_who));
+    let mut registries = registries.collect::<Result<Vec<_>, _>>()?;
     for (method, path) in [
         ("POST", format!("{IMAGE}/tag?repo={name}&tag=1")),
         ("POST", format!("{name}/push?tag=1")),
         ("DELETE", format!("{name}:1")),
     ] {
-        // Docker wants to be told who asks, even if that is nobody: '{}'.
-        let line = ["-X", method, "-H", "X-Registry-Auth: e30=", &format!("http://engine/images/{path}")];
+        let line = ["-X", method, "-H", AUTH_HEADER, &format!("http://engine/images/{path}")];
         engines::ask(&cluster.hosts()[0], brand, &line)?;
     }
     let table = stamping::container(brand, cluster).replace("pull = \"never\"\n", "");
@@ -46,10 +60,17 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
             "[[service]]\nname = {service:?}\n[[service.task]]\nname = \"main\"\n[service.task.container]\n{table}"
         )
     };
-    cluster.api().apply(&file("mistyped"))?;
-    comes_to_say(START_TIMEOUT, &["manifest unknown"], || {
-        cluster.musterctl(&["--output", "json", "service", "explain", service])
-    })?;
+    let is_refused = |tag: &str, why: &str| {
+        cluster.api().apply(&file(tag))?;
+        comes_to_say(START_TIMEOUT, &[why], || {
+            cluster.musterctl(&["--output", "json", "service", "explain", service])
+        })
+    };
+    if asks_who {
+        is_refused("private", "authentication required")?;
+        cluster.hosts().iter().try_for_each(|host| engines::log_in(host, USER, PASSWORD))?;
+    }
+    is_refused("mistyped", "manifest unknown")?;
     cluster.api().apply(&file("1"))?;
     let old = cluster.stamps().running(service, START_TIMEOUT)?;
     for host in cluster.hosts() {

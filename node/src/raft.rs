@@ -20,6 +20,7 @@ mod heartbeats;
 mod log_store;
 pub mod network;
 mod replica;
+mod rivals;
 mod state_machine;
 mod status;
 mod types;
@@ -157,7 +158,7 @@ pub async fn start_on(
     let config = Arc::new(config(&options)?);
     let stores = open_stores(&options, log).await?;
     let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);
-    let confirmations = network.confirmations.clone();
+    let (confirmations, rivals) = (network.confirmations.clone(), network.rivals.clone());
     let unsaved = Unsaved::new(options.snapshot_bytes);
     let state_machine = StateMachine::new(
         options.replica,
@@ -175,6 +176,7 @@ pub async fn start_on(
         options.group,
         raft.clone(),
         Arc::clone(&contact),
+        rivals,
         Arc::clone(&stores.snapshots),
         options.directory,
     );

@@ -28,6 +28,7 @@ use tonic::transport::Channel;
 
 use self::link::{Link, Links, Locate};
 use super::confirmations::Confirmations;
+use super::rivals::{Rank, Rivals};
 use super::state_machine::Snapshot;
 use super::types::{Peer, TypeConfig, Vote};
 use super::wire::{self, WireError};
@@ -67,6 +68,7 @@ pub(crate) struct Network {
     links: Arc<Links>,
     resting: pace::Resting,
     pub(super) confirmations: Confirmations,
+    pub(super) rivals: Rivals,
 }
 
 impl Network {
@@ -85,6 +87,7 @@ impl Network {
             links: Arc::new(Links::new(dialer, locate)),
             resting: Arc::default(),
             confirmations: Confirmations::default(),
+            rivals: Rivals::new(timing),
         }
     }
 }
@@ -107,6 +110,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             reconnect_pause: self.reconnect_pause,
             link: self.links.link(target, node),
             confirmations: self.confirmations.clone(),
+            rivals: self.rivals.clone(),
             resting: Arc::clone(&self.resting),
             beats: false,
             line: None,
@@ -124,6 +128,7 @@ pub(crate) struct Client {
     link: Arc<Link>,
     resting: pace::Resting,
     confirmations: Confirmations,
+    rivals: Rivals,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,
     /// The stream that carries them.
@@ -236,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(request, option, true).await
+        self.rivals.ask(Rank::of(self.id, &request), self.ask_for_vote(request, option, true)).await
     }
 
     async fn full_snapshot(

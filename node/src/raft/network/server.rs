@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Group, MAX_MESSAGE_BYTES, ORIGIN_KEY};
 use crate::raft::contact::Contact;
+use crate::raft::rivals::{Rank, Rivals};
 use crate::raft::state_machine::{StateMachine, snapshot_of};
 use crate::raft::types::TypeConfig;
 use crate::raft::wire::{self, WireError};
@@ -31,6 +32,7 @@ pub struct RaftService {
     group: Group,
     raft: OpenRaft,
     contact: Arc<Contact>,
+    rivals: Rivals,
     snapshots: Arc<Snapshots>,
     directory: PathBuf,
 }
@@ -41,10 +43,11 @@ impl RaftService {
         group: Group,
         raft: OpenRaft,
         contact: Arc<Contact>,
+        rivals: Rivals,
         snapshots: Arc<Snapshots>,
         directory: PathBuf,
     ) -> Self {
-        Self { id, group, raft, contact, snapshots, directory }
+        Self { id, group, raft, contact, rivals, snapshots, directory }
     }
 
     /// The tonic service, with its limits.
@@ -166,9 +169,13 @@ impl RaftRpc for RaftService {
         let message = request.into_inner();
         check_vote(from, message.vote.as_ref())?;
         let decoded = wire::vote_request_from_wire(&message).map_err(|error| bad(&error))?;
+        let rank = Rank::of(from, &decoded);
         let response =
             if message.pre_vote { self.raft.pre_vote(decoded).await } else { self.raft.vote(decoded).await };
-        let response = response.map_err(|error| internal(&error))?;
+        let mut response = response.map_err(|error| internal(&error))?;
+        if message.pre_vote && response.vote_granted {
+            response.vote_granted = self.rivals.may_grant(rank);
+        }
         Ok(Response::new(wire::vote_response_to_wire(&response)))
     }
 

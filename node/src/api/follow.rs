@@ -56,7 +56,8 @@ impl Feed {
             self.tell_up_to(newest).await?;
             if clock::monotonic() >= speaks_at {
                 // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
-                if self.raft.status().leader.is_none() {
+                // An election is no such case: they might go to the very host that it is about.
+                if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
                     let why = Status::unavailable("the agent that is followed hears no leader");
                     return self.out.send(Err(why)).await.map_err(|_| Ended);
                 }

@@ -2,9 +2,12 @@
 
 use muster_core::id::{NodeId, SessionId};
 use muster_proto::v1;
+use muster_proto::v1::raft_client::RaftClient;
+use muster_tls::Subject;
+use prost::Message;
 
 use crate::access::status;
-use crate::solo::{Solo, until};
+use crate::solo::{CLUSTER, Solo, found, until};
 
 async fn state_in_raft(mut api: v1::cluster_client::ClusterClient<tonic::transport::Channel>) -> String {
     api.get_raft(v1::GetRaftRequest { stale: true }).await.unwrap().into_inner().state
@@ -48,5 +51,31 @@ async fn the_leadership_is_handed_over_and_a_voter_that_is_gone_is_missed() {
     until("it is missed", async || status(second.local()).await.unwrap().voters_alive == 1).await;
     let refused = second.cluster().get_raft(v1::GetRaftRequest { stale: false }).await.unwrap_err();
     assert_eq!(refused.message(), "no quorum: 1 of 2 voters reachable from n2");
+    second.stop().await;
+}
+
+/// Sent away, they would try the lost leader's host, and hear late of what they are to take over from it.
+#[tokio::test]
+async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
+    let [first, second] = two_voters().await;
+    let (sender, raft) = (Some(first.sender()), &second.handles.raft);
+    first.stop().await;
+    let vote = Some(v1::RaftVote { term: raft.status().term + 1, node: 1, committed: false });
+    let last_log = Some(v1::RaftLogId { term: raft.status().term, index: 1 << 20 });
+    let mut request =
+        tonic::Request::new(v1::VoteRequest { vote, last_log, pre_vote: false, leader_transfer: true });
+    let cluster_id = CLUSTER.0.to_be_bytes().to_vec().into();
+    let origin = v1::RaftOrigin { cluster_id, incarnation: 1, from: 1, to: raft.id() }.encode_to_vec();
+    let origin = tonic::metadata::BinaryMetadataValue::from_bytes(&origin);
+    request.metadata_mut().insert_bin("muster-origin-bin", origin);
+    let mut candidate = RaftClient::new(second.with(second.credentials(Subject::Node(NodeId(1)), 1)));
+    assert!(candidate.vote(request).await.unwrap().into_inner().granted);
+    until("nobody leads", async || raft.leader().is_none()).await;
+
+    let request = v1::FollowRequest { sender, after_revision: second.revision() };
+    let mut items = second.link().follow(request).await.unwrap().into_inner();
+    let sent_away = found("it is sent away", async || items.message().await.err()).await;
+    assert!(sent_away.message().contains("hears no leader"), "{sent_away:?}");
+    assert!(!raft.hears_a_leader(), "the last leader was heard only just now");
     second.stop().await;
 }

@@ -13,6 +13,7 @@ use crate::clock;
 use crate::config;
 use crate::node::NodeError;
 use crate::peers::MAX_ANSWER_BYTES;
+use crate::security::admission;
 use crate::storage::directory;
 
 /// Between two looks at the status.
@@ -65,7 +66,16 @@ async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> 
     let act = Some(v1::act_on_node_request::Act::Remove(remove));
     // Its guard has ended everything: nothing can run on beside what takes its place.
     let request = v1::ActOnNodeRequest { request: None, node: name.to_owned(), act, host_is_off: true };
-    cluster.act_on_node(request).await.map(|_| ()).map_err(|s| CommandError::from_status(&s))
+    match cluster.act_on_node(request).await {
+        Ok(_) => Ok(()),
+        Err(status) if remove && is_removed(&status) => Ok(()),
+        Err(status) => Err(CommandError::from_status(&status)),
+    }
+}
+
+/// The removal ends this node's connections, at times before its answer has come. The agent asks again then, and hears this.
+fn is_removed(status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::NotFound || status.message().ends_with(admission::REMOVED)
 }
 
 async fn wait_empty(
@@ -129,5 +139,28 @@ async fn wait(
             return Err(CommandError::TimedOut(last));
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::{CertificateId, NodeId};
+    use muster_core::refusal::Refusal;
+    use muster_core::time::Stamp;
+
+    use super::*;
+    use crate::api_error::ApiError;
+    use crate::security::principal::Principal;
+
+    #[test]
+    fn a_node_that_is_shut_out_by_its_own_removal_has_left() {
+        let mut state = crate::fixture::newest();
+        state.nodes.clear();
+        let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Stamp(1) };
+        let removed = admission::admit(&state, &node, Stamp(0)).unwrap_err();
+        let unknown = ApiError::from(Refusal::NoSuchNode("n1".into()));
+        let revoked = ApiError::NotAdmitted { who: "n1".into(), why: "its certificate was revoked".into() };
+        let told = [removed, unknown, revoked, ApiError::Busy];
+        assert_eq!(told.map(|error| is_removed(&error.into())), [true, true, false, false]);
     }
 }

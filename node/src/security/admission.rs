@@ -11,6 +11,9 @@ use muster_core::time::Stamp;
 use super::principal::Principal;
 use crate::api_error::ApiError;
 
+/// Why a node is not let in that the cluster no longer has.
+pub const REMOVED: &str = "it was removed from the cluster";
+
 /// Judges a caller.
 ///
 /// # Errors
@@ -50,7 +53,7 @@ fn admit_node(
     if state.cluster.is_none() || id.0 > state.revision.0 {
         return Ok(());
     }
-    let Some(node) = state.nodes.get(&id) else { return refused("it was removed from the cluster") };
+    let Some(node) = state.nodes.get(&id) else { return refused(REMOVED) };
     if node.certificates.is_revoked(certificate) {
         return refused("its certificate was revoked");
     }

@@ -103,43 +103,6 @@ async fn who_led_before_is_elected_again() {
     leader(&nodes).await;
 }
 
-/// The test is node 2, and asks whenever node 3 calls it to ask the same.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_wants_to_lead_gives_way_only_to_a_better_one() {
-    let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
-    let (third, second) = (nodes.remove(2), nodes.remove(1));
-    until("it votes", || third.published().membership.configs == [BTreeSet::from([1, 2, 3])]).await;
-    let address = second.address;
-    second.vanish().await;
-    nodes.remove(0).vanish().await;
-    until("the leader is no reason to refuse", || !third.raft.hears_a_leader()).await;
-    let called = tokio::net::TcpListener::bind(address).await.unwrap();
-    let mut client = RaftClient::connect(format!("http://{}", third.address)).await.unwrap();
-    let mut ask = async |last_log| {
-        let cluster_id = Bytes::copy_from_slice(&GROUP.cluster_id.to_be_bytes());
-        let origin = v1::RaftOrigin { cluster_id, incarnation: GROUP.incarnation, from: 2, to: 3 };
-        let vote = Some(v1::RaftVote { term: third.raft.status().term + 1, node: 2, committed: false });
-        let mut request =
-            tonic::Request::new(v1::VoteRequest { vote, last_log, pre_vote: true, leader_transfer: false });
-        let origin = tonic::metadata::BinaryMetadataValue::from_bytes(&origin.encode_to_vec());
-        request.metadata_mut().insert_bin("muster-origin-bin", origin);
-        client.vote(request).await.unwrap().into_inner()
-    };
-    // On a busy machine the question may come when the other's round is over: then it is granted.
-    let refusing = async {
-        loop {
-            drop(called.accept().await.unwrap());
-            let same = ask(None).await.last_log.unwrap();
-            if !ask(Some(same)).await.granted {
-                return same;
-            }
-        }
-    };
-    let same = tokio::time::timeout(Duration::from_secs(20), refusing).await.expect("it never refuses");
-    assert!(ask(Some(v1::RaftLogId { index: same.index + 1, ..same })).await.granted);
-}
-
 /// Runs a node in a thread of its own, which stops whenever it is told: to its peers, a process that is stopped.
 struct Apart {
     node: Node,

@@ -1,4 +1,4 @@
-//! Of two voters that ask each other for a pre-vote at the same moment, only one gets it.
+//! Of two voters that ask each other for a pre-vote at the same moment, only one stands for election.
 //!
 //! openraft grants a pre-vote while it asks for one itself. Two whose questions cross both stand, each votes for itself, and
 //! the next election comes too late for a failover. Only pre-votes are held back here, which bind nobody: that can delay an
@@ -38,7 +38,7 @@ enum Stance {
     Asks(Rank),
     /// It has got one, which among more than three voters is not enough.
     Stands(Rank),
-    /// It has given one.
+    /// It has given one, and leaves this round to the other.
     GaveWay,
 }
 
@@ -87,7 +87,8 @@ impl Rivals {
     /// Whether a pre-vote may be given that Raft would give.
     pub(super) fn may_grant(&self, rival: Rank) -> bool {
         self.change(rival.term, |stance| match stance {
-            Some(Stance::Asks(own)) if own > rival => None,
+            // The rival gives way when this node's question arrives. It may never: then the rival has to win.
+            Some(Stance::Asks(own)) if own > rival => stance,
             // A higher id is no reason to step back any more. A longer log is: its holder would refuse this node.
             Some(Stance::Stands(own)) if (own.term, own.last_log) >= (rival.term, rival.last_log) => None,
             Some(_) | None => Some(Stance::GaveWay),
@@ -185,11 +186,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_voter_that_reaches_nobody_holds_up_one_round_of_a_term() {
+    async fn a_question_that_never_arrives_holds_up_nobody() {
+        let [better, other] = [(); 2].map(|()| Rivals::new(&Timing::LAN));
+        let own = rank(2, 5, 1);
+        assert!(better.may_ask(rank(2, 5, 2)));
+        assert!(other.may_ask(own) && better.may_grant(own) && other.may_stand(own));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rival_that_cannot_win_holds_up_one_round_of_a_term() {
         let node = Rivals::new(&Timing::LAN);
-        for (term, is_granted) in [(2, false), (2, true), (2, true), (3, false)] {
-            assert!(node.may_ask(rank(term, 5, 3)));
-            assert_eq!(node.may_grant(rank(term, 5, 2)), is_granted);
+        for (term, may) in [(2, false), (2, true), (2, true), (3, false)] {
+            assert!(node.may_grant(rank(term, 5, 2)));
+            assert_eq!(node.may_ask(rank(term, 5, 3)), may);
             advance(Duration::from_millis(200)).await;
         }
     }

@@ -6,17 +6,18 @@ default:
 # Format, lints and the short forms of the tests.
 verify:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
+    cargo clippy --workspace --all-targets --all-features -- -D warnings
     cargo test --workspace
 
-# The long forms of the tests, as CI runs them: about half an hour on two processors; needs root and what .ci/run installs.
+# Runs the long forms of the tests and the tests of the tools; needs root and the packages that .ci/run installs.
 test-long:
-    MUSTER_REQUIRE_ALL=1 cargo test --workspace
+    .ci/long-forms all
+    cargo test --workspace --all-features --lib --bins
 
 # Formats, and applies what clippy can mend by itself.
 fix:
     cargo fmt --all
-    cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 # The main job on this machine, measured.
 tour:
@@ -29,7 +30,7 @@ deny:
 # Measures the figures of docs/figures.md: a table and JSON.
 bench *ARGS:
     cargo build --profile dist -p muster -p musterctl
-    cargo run --profile dist -p muster-tests --bin bench -- {{ARGS}}
+    cargo run --profile dist -p muster-tests --features tools --bin bench -- {{ARGS}}
 
 # What other cluster managers do on this machine when a host crashes or is cut off: rows of docs/figures.md. Needs root.
 bench-peers *ARGS:
@@ -41,20 +42,20 @@ mutants *ARGS:
 
 # The long forms of the tests for so many minutes, and one table (docs/soak.md); needs root.
 soak MINUTES="60" *ARGS:
-    cargo build --release -p muster -p musterctl -p muster-fullstack
-    cargo run --release -p muster-tests --bin soak -- {{MINUTES}} {{ARGS}}
+    cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
+    cargo run --release -p muster-tests --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 
 # The core simulation for so many minutes, on all processors: counts, and every seed in which something went wrong.
 survey MINUTES="60":
-    cargo run --release -p muster-tests --bin sim -- survey {{MINUTES}}
+    cargo run --release -p muster-tests --features tools --bin sim -- survey {{MINUTES}}
 
 # One seed of the core simulation, line by line: of the sound protocol, or of a mutant of docs/proof.md.
 replay SEED MUTANT="sound":
-    cargo run --quiet --profile test -p muster-tests --bin sim -- replay {{SEED}} {{MUTANT}}
+    cargo run --quiet --profile test -p muster-tests --features tools --bin sim -- replay {{SEED}} {{MUTANT}}
 
 # The models of the lease protocol, the large ones too.
 models:
-    MUSTER_MODEL_LONG=1 cargo test --release -p muster-tests --test lease_model -- --nocapture
+    MUSTER_MODEL_LONG=1 cargo test --release -p muster-sim --test protocol -- lease_model --nocapture
 
 # libFuzzer on one target for so many seconds (docs/decisions/0018); finds go to target/fuzz/found/TARGET.
 fuzz TARGET SECONDS="300":
@@ -70,7 +71,7 @@ fuzz-all SECONDS="300":
 
 # Writes the generated tables of docs/proof.md.
 proof-tables:
-    MUSTER_WRITE_DOCS=1 MUSTER_REQUIRE_ALL=1 cargo test -p muster-tests --test lease_model --test lease_sim -- every_mutant sound_rules
+    MUSTER_WRITE_DOCS=1 MUSTER_LONG=1 cargo test -p muster-sim --test protocol -- every_mutant sound_rules
 
 # Writes the generated tables of docs/json.md and docs/events.md.
 reference:

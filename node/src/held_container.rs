@@ -298,8 +298,7 @@ mod tests {
         let pid = BufReader::new(other.stdout.take().unwrap()).lines().next();
         let Some(pid) = pid.map(|pid| pid.unwrap().parse::<i64>().unwrap()) else {
             other.wait().unwrap();
-            assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "no namespaces");
-            return eprintln!("SKIPPED: no user namespaces here");
+            return muster_test_support::skip_or_panic("user namespaces are not available");
         };
         let (folder, (asked, last)) =
             (tempfile::tempdir().unwrap(), tokio::sync::watch::channel(String::new()));

@@ -279,11 +279,8 @@ fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Says that the test did nothing, or fails where everything must run.
 fn skip(reason: &str) {
-    assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "{reason}");
-    // Past the test harness, which shows the output of failed tests only.
-    writeln!(std::io::stderr(), "SKIPPED power_cut: {reason}").unwrap();
+    muster_test_support::skip_or_panic(&format!("power_cut: {reason}"));
 }
 
 #[test]

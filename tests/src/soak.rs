@@ -45,7 +45,10 @@ pub fn stages(options: &Options) -> Vec<Box<dyn Stage>> {
     ];
     let is_asked_for = options.only.as_ref().is_some_and(|only| mutants::NAME.contains(only.as_str()));
     if is_asked_for || options.minutes >= mutants::TAKES_MINUTES {
-        all.push(Box::new(mutants::Mutants));
+        all.push(Box::new(mutants::Mutants::All));
+    } else {
+        all.push(Box::new(mutants::Mutants::Sample("apply")));
+        all.push(Box::new(mutants::Mutants::Sample("other")));
     }
     all
 }

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use muster_test_support::length;
 use muster_tests::campaign::{self, Options, fault};
 use muster_tests::harness::{Cluster, HarnessError, binaries, processes, tool, wait};
-use muster_tests::length;
 use muster_tests::soak::{Report, campaign::section};
 
 /// The plan of every day.
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
 }
 
 fn skipped(obstacle: String) -> Result<Completion, Failed> {
-    binaries::skip(&obstacle)?;
+    muster_test_support::skip(&obstacle)?;
     Ok(Completion::ignored_with(obstacle))
 }
 

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use muster_sim::rng::Rng;
 use muster_tests::harness::wait::Moment;
 use muster_tests::hostile::{Found, TARGETS, Target, corpus, mutated};
-use muster_tests::sim::rng::Rng;
 
 fn number_from(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))

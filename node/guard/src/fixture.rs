@@ -30,8 +30,8 @@ pub(crate) fn as_root(test: impl FnOnce()) {
         if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).is_ok() {
             return test();
         }
-        assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "this needs root");
-        report!("SKIPPED a test that needs root");
+        // Another thread may have held the lock of the standard error stream at the fork, so this child must not take it.
+        report!("{}", muster_test_support::skip_message("this test needs root").unwrap());
     });
 }
 

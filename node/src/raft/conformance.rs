@@ -1,5 +1,5 @@
 //! openraft's own suite for storage. It never reopens a store, so it proves nothing about durability:
-//! `tests/storage_log.rs` and `tests/power_cut.rs` do.
+//! `tests/storage/log.rs` and `tests/power_cut.rs` do.
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use muster::storage::Position;
 use muster::storage::log::{Completion, EntryLog, LogState, StoredVote};
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 use tokio::sync::Notify;
 
 use self::image::{Image, Record};

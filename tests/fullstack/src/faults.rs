@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 use crate::disk::Manners;
 use crate::network::Weather;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 use tokio_util::sync::CancellationToken;
 
 use crate::disk::Disk;

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster::security::principal::Principal;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 use self::fabric::Fabric;
 pub use self::tcp::{Incoming, SimDial, SimStream, node};

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use muster_tests::length;
+use muster_test_support::length;
 
 use self::child::{RESULT, Told};
 use self::table::Table;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use muster::storage::directory::Identity;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{self, Invitation, Setting};

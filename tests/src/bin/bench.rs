@@ -35,7 +35,7 @@ fn main() -> ExitCode {
     let needs_hosts = options.figures.iter().any(|figure| *figure != Figure::Scale);
     if let Some(obstacle) = binaries::obstacle().filter(|_| needs_hosts) {
         say(&format!("cannot measure here: {obstacle}\n{USAGE}"));
-        return ExitCode::from(if binaries::all_required() { 1 } else { 77 });
+        return ExitCode::from(if muster_test_support::all_required() { 1 } else { 77 });
     }
     match play(&options) {
         Ok(()) => ExitCode::SUCCESS,

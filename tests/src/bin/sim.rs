@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use muster_tests::sim::{mutants, run, survey};
+use muster_sim::{mutants, run, survey};
 
 const USAGE: &str = "usage: sim replay SEED [MUTANT] | sim survey [MINUTES] [FIRST_SEED]";
 

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::harness::binaries;
 use crate::harness::client::{RedisWatch, Repeated, connect};
 use crate::harness::{Cluster, HarnessError, wait};
 
@@ -44,7 +43,8 @@ impl Counter {
     /// When it is refused, or Redis is missing where everything is required.
     pub fn open(cluster: &Cluster) -> Result<Option<Self>, HarnessError> {
         if !Path::new(REDIS).is_file() {
-            binaries::skip(&format!("{REDIS} is missing: nobody counts")).map_err(HarnessError::broken)?;
+            muster_test_support::skip(&format!("{REDIS} is missing: nobody counts"))
+                .map_err(HarnessError::broken)?;
             return Ok(None);
         }
         let shared = cluster.dir().join("shared-storage");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Scene;
 use crate::harness::wait::Moment;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 mod agent;
 mod clock;

@@ -30,7 +30,7 @@ impl Options {
         let fault = self.only.as_ref().map_or(String::new(), |only| format!(" --fault '{only}'"));
         let (seed, pairs) = (self.seed, self.pairs_percent);
         format!(
-            "cargo run --release -p muster-tests --bin soak -- --only campaign --seed {seed} --rounds {rounds} --pairs {pairs}{fault} --story"
+            "cargo run --release -p muster-tests --features tools --bin soak -- --only campaign --seed {seed} --rounds {rounds} --pairs {pairs}{fault} --story"
         )
     }
 }

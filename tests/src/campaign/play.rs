@@ -17,7 +17,7 @@ use super::tally::{Found, Tally};
 use crate::harness::wait::{self, Moment, millis};
 use crate::harness::{Cluster, HarnessError};
 use crate::history::recorder::Judged;
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How long a copy that should be dead gets to show itself after its host is back: several leases.
 const HAUNT: Duration = Duration::from_millis(1500);

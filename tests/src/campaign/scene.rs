@@ -12,7 +12,7 @@ use super::services::SERVICES;
 use crate::harness::wait::{self, Moment};
 use crate::harness::{Cluster, HarnessError, Leases, Metronome};
 use crate::history::Clients;
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How long all services may take to start at first.
 const START_TIMEOUT: Duration = Duration::from_secs(30);

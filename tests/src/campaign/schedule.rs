@@ -2,7 +2,7 @@
 
 use super::fault::{self, Fault};
 use super::options::Options;
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// The plan of a campaign.
 pub struct Schedule {

@@ -59,30 +59,12 @@ fn find_obstacle() -> Option<String> {
     filter.map(drop).and(removed).err().map(|error| format!("no packet filter: {error}"))
 }
 
-/// Whether a missing condition is a failure and not a reason to skip.
-#[must_use]
-pub fn all_required() -> bool {
-    std::env::var("MUSTER_REQUIRE_ALL").is_ok_and(|v| v == "1")
-}
-
-/// Says that something can't be done here: the one way to leave something out.
-///
-/// # Errors
-/// The reason, where everything is required.
-pub fn skip(obstacle: &str) -> Result<(), String> {
-    if all_required() {
-        return Err(format!("cannot run here, and MUSTER_REQUIRE_ALL=1: {obstacle}"));
-    }
-    eprintln!("SKIPPED: {obstacle}");
-    Ok(())
-}
-
 /// The end of a test program. One that ran nothing has shown nothing: where everything is required, that is a failure. A
 /// filter of `cargo test` meets all programs, and elsewhere may leave one of them without a case.
 #[must_use]
 pub fn end(arguments: &Arguments, conclusion: &Conclusion) -> ExitCode {
     let ran = conclusion.num_passed + conclusion.num_failed;
-    if ran == 0 && !arguments.list && all_required() {
+    if ran == 0 && !arguments.list && muster_test_support::all_required() {
         eprintln!("error: no case ran, and MUSTER_REQUIRE_ALL=1");
         return ExitCode::FAILURE;
     }

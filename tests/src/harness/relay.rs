@@ -20,7 +20,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::wait::{self, Moment};
 use super::{HarnessError, Network, tool};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// The largest frame, with the header that the kernel puts before it.
 const FRAME_BYTES: usize = 70_000;

@@ -12,7 +12,7 @@ use super::recorder::{Judged, Recorder};
 use super::registers::{ANNOTATIONS, Answer, Registers, Sight};
 use crate::harness::wait::{self, Moment};
 use crate::harness::{Api, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How many there are: enough that calls overlap, few enough for two processors.
 const CLIENTS: usize = 4;

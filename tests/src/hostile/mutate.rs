@@ -1,6 +1,6 @@
 //! Changes inputs the way fuzzers do, by a seed: the same seed makes the same inputs.
 
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// The longest input that is made.
 const MAX_BYTES: usize = 8 << 10;

@@ -87,7 +87,8 @@ pub fn section(name: &str, tally: &Tally) -> Section {
     section.count("late", tally.count(Severity::Late) as u64);
     // Where everything is required, a kind of fault that can't be inflicted is a failure.
     let skipped = tally.kinds.iter().filter_map(|(kind, counts)| Some((kind, counts.skipped.as_ref()?)));
-    let skipped = skipped.filter_map(|(kind, why)| binaries::skip(&format!("{kind}: {why}")).err());
+    let skipped =
+        skipped.filter_map(|(kind, why)| muster_test_support::skip(&format!("{kind}: {why}")).err());
     section.violations = skipped.collect();
     section.violations.extend(tally.violations.iter().map(|found| {
         format!(

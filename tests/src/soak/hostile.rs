@@ -3,7 +3,7 @@
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 use crate::hostile::{TARGETS, corpus, mutated};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How many inputs a target gets in one turn.
 const TURN: u64 = 500;

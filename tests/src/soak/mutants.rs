@@ -7,18 +7,26 @@ use std::process::{Command, Stdio};
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
 
-/// All of them, behind all others: it takes as long as it takes.
-#[derive(Debug)]
-pub struct Mutants;
+/// Mutation testing. It runs after all other stages and ignores the time limit.
+#[derive(Clone, Copy, Debug)]
+pub enum Mutants {
+    /// Every mutant.
+    All,
+    /// A sample of one area, as named to `.ci/mutants sample`.
+    Sample(&'static str),
+}
 
 /// In the table and on the command line.
 pub const NAME: &str = "changes of the code";
-/// A shorter soak leaves it to who asks for it.
+/// A soak of at least this length runs every mutant instead of samples.
 pub const TAKES_MINUTES: u64 = 24 * 60;
 
 impl Stage for Mutants {
     fn name(&self) -> String {
-        NAME.to_owned()
+        match self {
+            Self::All => NAME.to_owned(),
+            Self::Sample(area) => format!("{NAME}, sample ({area})"),
+        }
     }
 
     fn place(&self) -> Place {
@@ -36,7 +44,11 @@ impl Stage for Mutants {
 
     #[allow(clippy::disallowed_methods, reason = "the changed code is built by a cargo of its own")]
     fn run(&mut self, _limit: &Limit<'_>) -> Section {
-        let started = Command::new(".ci/mutants").current_dir(repository()).stdout(Stdio::piped()).spawn();
+        let mut command = Command::new(".ci/mutants");
+        if let Self::Sample(area) = self {
+            command.args(["sample", area]);
+        }
+        let started = command.current_dir(repository()).stdout(Stdio::piped()).spawn();
         let mut running = match started {
             Ok(running) => running,
             Err(why) => return Section::broken(NAME, &format!("it does not start: {why}")),
@@ -44,6 +56,7 @@ impl Stage for Mutants {
         let output = running.stdout.take().map(BufReader::new);
         let lines = output.into_iter().flat_map(BufRead::lines).map_while(Result::ok);
         let mut section = judged(lines.inspect(|line| eprintln!("{line}")));
+        section.name = self.name();
         match running.wait() {
             Ok(ended) if ended.success() || !section.violations.is_empty() => {}
             ended => section.violations.push(format!("'.ci/mutants' did not end well: {ended:?}")),

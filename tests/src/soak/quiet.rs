@@ -58,7 +58,10 @@ impl Stage for Quiet {
         section.count("services ended for nothing", seen.kills as u64);
         if seen.kills > self.allowed(seen.watched) {
             let text = format!("{} services ended in {node_minutes:.0} minutes of nodes", seen.kills);
-            let again = format!("cargo run --release -p muster-tests --bin soak -- --only '{}'", self.name());
+            let again = format!(
+                "cargo run --release -p muster-tests --features tools --bin soak -- --only '{}'",
+                self.name()
+            );
             section.violations.push(format!("{text}\nplay it again: {again}"));
         }
         section

@@ -2,7 +2,6 @@
 
 use super::report::Section;
 use super::stage::{Limit, Place, Stage};
-use crate::sim;
 
 /// It.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ impl Stage for Simulation {
 
     fn run(&mut self, limit: &Limit<'_>) -> Section {
         let mut section = Section::new(&self.name());
-        let survey = sim::survey(self.seed..u64::MAX, || limit.is_over());
+        let survey = muster_sim::survey(self.seed..u64::MAX, || limit.is_over());
         // The table has a line for violations of its own.
         for (name, count) in survey.tally.counts().into_iter().filter(|(name, _)| *name != "violations") {
             section.count(name, count);

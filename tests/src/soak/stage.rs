@@ -3,7 +3,6 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::report::Section;
-use crate::harness::binaries;
 use crate::harness::wait::Moment;
 
 /// What the processors owe a stage.
@@ -59,7 +58,7 @@ pub trait Stage: Send {
 pub fn play(mut stage: Box<dyn Stage>, limit: &Limit<'_>) -> Section {
     let name = stage.name();
     if let Some(obstacle) = stage.obstacle() {
-        return match binaries::skip(&format!("{name}: {obstacle}")) {
+        return match muster_test_support::skip(&format!("{name}: {obstacle}")) {
             Ok(()) => Section::skipped(&name, &obstacle),
             Err(why) => Section::broken(&name, &why),
         };

@@ -27,7 +27,7 @@ const MOVED: Duration = PLANNED_LIMIT.saturating_add(CLIENT);
 const AWAY: Duration = Duration::from_millis(2500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![stage.shared("servers::redis_and_nginx_through_every_fault", every_fault)]
+    vec![stage.needing(&[REDIS, NGINX]).shared("servers::redis_and_nginx_through_every_fault", every_fault)]
 }
 
 /// Two services and those who watch them.
@@ -41,11 +41,6 @@ struct Servers<'a> {
 }
 
 fn every_fault(cluster: &mut Cluster) -> Played {
-    for server in [REDIS, NGINX] {
-        if !Path::new(server).is_file() {
-            return Err(HarnessError::broken(format!("{server} is missing: install redis-server and nginx")));
-        }
-    }
     let mut servers = Servers::open(cluster)?;
     servers.quiet("leader's agent killed", |cluster, _| {
         let leader = cluster.api().leader()?;

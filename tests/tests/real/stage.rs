@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use libtest_mimic::{Completion, Failed, Trial};
 use muster_tests::harness::wait::{Moment, millis};
-use muster_tests::harness::{Cluster, HarnessError, binaries};
+use muster_tests::harness::{Cluster, HarnessError};
 
 /// Lines of each log that a failed case shows.
 const LOG_LINES: usize = 40;
@@ -91,7 +91,7 @@ impl Stage {
         let (obstacle, reasons, called) = (self.obstacle.clone(), Arc::clone(&self.reasons), name.to_owned());
         Trial::ignorable_test(name, move || {
             if let Some(obstacle) = obstacle {
-                binaries::skip(&obstacle)?;
+                muster_test_support::skip(&obstacle)?;
                 return Ok(Completion::ignored_with(obstacle));
             }
             case().inspect_err(|failed| {

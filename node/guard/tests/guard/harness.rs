@@ -62,11 +62,7 @@ fn run(needs_root: bool, test: fn() -> TestResult) -> TestResult {
 
 /// Says that the rest of a test can't run here; it fails if everything is required.
 pub fn skipped(why: &str) -> TestResult {
-    if std::env::var_os("MUSTER_REQUIRE_ALL").is_some_and(|value| value == "1") {
-        return Err(format!("{why}, and MUSTER_REQUIRE_ALL=1").into());
-    }
-    println!("SKIPPED the rest: {why}");
-    Ok(())
+    Ok(muster_test_support::skip(why)?)
 }
 
 /// What this binary does when a guard runs it as a task: a clock that stamps the monotonic time into a file

@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use muster::security::principal::Principal;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 use super::{MS, Weather};
 

@@ -9,7 +9,7 @@ use muster_core::state::slot::InstanceState;
 use muster_proto::v1;
 use muster_proto::v1::follow_item::Item;
 use muster_proto::v1::node_link_client::NodeLinkClient;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 use muster_wire::StateReader;
 use prost::Message;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 use tonic::Code;
 
 use super::{Agents, Agreement, Setting, now_ns, timed, within};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act as NodeAct;
 use muster_proto::v1::act_on_service_request::Act;
-use muster_tests::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 use super::{Agents, Agreement, Setting, timed, within};
 

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::harness::{HarnessError, processes};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// Any agent is killed and started again.
 pub struct Killed;

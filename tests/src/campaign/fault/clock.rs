@@ -7,7 +7,7 @@ use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
 use crate::harness::machine::STRANGE_UPTIME_S;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// Where libfaketime's form for threads may be.
 const LIBRARIES: [&str; 3] = [

@@ -5,7 +5,7 @@ use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
 use crate::harness::relay::{Relay, Weather};
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// Late, in order.
 pub struct Delayed;

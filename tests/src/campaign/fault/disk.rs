@@ -7,7 +7,7 @@ use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::harness::disk::Disk;
 use crate::harness::{Cluster, HarnessError, wait};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How long the host on its new disk may take to be whole.
 const SETTLED: Duration = Duration::from_secs(1);

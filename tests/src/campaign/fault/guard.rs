@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::harness::{Cluster, HarnessError, processes};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// A guard is killed; its agent starts another one.
 pub struct Killed;

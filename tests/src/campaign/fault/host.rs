@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// Any host with something to lose crashes.
 pub struct Crashed;

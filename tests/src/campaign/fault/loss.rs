@@ -3,7 +3,7 @@
 use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// So many of a hundred packets.
 pub struct Loss(pub u8);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Cost, Fault, Injury, span_ms};
 use crate::campaign::Scene;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// How long its token lives.
 const TOKEN_TTL: Duration = Duration::from_secs(120);

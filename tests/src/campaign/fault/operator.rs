@@ -4,7 +4,7 @@ use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::campaign::services::SERVICES;
 use crate::harness::{Cluster, HarnessError};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// A host is drained, and gets nothing back by itself.
 pub struct Drained;

@@ -7,7 +7,7 @@ use super::{Cost, Fault, Injury, long, span_ms};
 use crate::campaign::Scene;
 use crate::harness::control_group::ControlGroup;
 use crate::harness::{Cluster, HarnessError, wait};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// What is left of one processor for a starved host.
 const STARVED_PERCENT: u64 = 3;

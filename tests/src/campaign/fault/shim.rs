@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use super::{Cost, Fault, Injury, long};
 use crate::campaign::Scene;
 use crate::harness::{Cluster, HarnessError, processes};
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 /// It is killed.
 pub struct Killed;

@@ -4,7 +4,7 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 
 use super::*;
 use crate::history::operation::Call;
-use crate::sim::rng::Rng;
+use muster_sim::rng::Rng;
 
 fn call(client: usize, call: Call, invoked: u64, returned: u64) -> Operation {
     Operation { client, call, invoked: Moment(invoked), returned: Some(Moment(returned)) }

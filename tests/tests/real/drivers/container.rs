@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster::demo_service::Run;
 use muster_tests::harness::engines::{self, Brand, IMAGE, Installed};
 use muster_tests::harness::wait::{Moment, millis};
-use muster_tests::harness::{Cluster, HarnessError, Host, binaries, processes, stamping, wait};
+use muster_tests::harness::{Cluster, HarnessError, Host, processes, stamping, wait};
 use nix::sys::signal::Signal;
 
 use super::{Actor, Sign, exec, play};
@@ -86,7 +86,7 @@ impl Actor for Container {
 
 pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -> Played) -> Played {
     if let Some(obstacle) = brand.obstacle() {
-        return binaries::skip(&obstacle).map_err(HarnessError::broken);
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
     let engines = Container::new(brand);
     cluster.hosts().iter().try_for_each(|host| engines.equip(cluster, host))?;
@@ -96,7 +96,7 @@ pub fn with(brand: Brand, cluster: &mut Cluster, case: fn(&mut Cluster, Brand) -
 
 pub fn lives(cluster: &mut Cluster, brand: Brand) -> Played {
     if let Some(obstacle) = brand.obstacle() {
-        return binaries::skip(&obstacle).map_err(HarnessError::broken);
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
     }
     let container = Container::new(brand);
     play(cluster, &container)?;

@@ -3,18 +3,18 @@
 //! `just replay 325 LeaseOnOneAck` tells one seed, of the sound protocol or of a mutant, line by line.
 //!
 //! `MUSTER_SIM_SEEDS` sets how many seeds the sound protocol has to survive; without it they are few, or many where all is
-//! required (`muster_tests::length`).
+//! required (`muster_test_support::length`).
 
 #![allow(clippy::print_stdout, reason = "the counts are printed")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use muster_tests::length;
-use muster_tests::proof::{self, Section};
-use muster_tests::sim::check::Violation;
-use muster_tests::sim::protocol::Protocol;
-use muster_tests::sim::{first_unsafe, mutants, run, sound, survey};
+use crate::proof::{self, Section};
+use muster_sim::check::Violation;
+use muster_sim::protocol::Protocol;
+use muster_sim::{first_unsafe, mutants, run, sound, survey};
+use muster_test_support::length;
 
 /// How many seeds the sound protocol survives: enough that everything that can happen does, and with each change.
 const FEW_SEEDS: u64 = 3_000;

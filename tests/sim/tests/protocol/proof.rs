@@ -66,7 +66,7 @@ pub fn has_rows(section: Section, rows: &[Vec<String>]) -> Result<(), String> {
 }
 
 fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/proof.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/proof.md")
 }
 
 /// The page, and where the section is.

@@ -1,7 +1,7 @@
 //! What each action changes: the rules themselves.
 
 use super::{Action, Heartbeat, Lease, State, Voter};
-use crate::model::Weakened;
+use crate::Weakened;
 
 impl<const N: usize> Lease<N> {
     /// R2: whether the voter would ack a heartbeat now.

@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::{Guard, Host, Sessions, State};
-use crate::model::Weakened;
+use crate::Weakened;
 
 /// What may happen next. A number without a name is a host's.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]

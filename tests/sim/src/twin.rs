@@ -237,7 +237,7 @@ fn service(slot: Slot) -> ServiceSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::sound;
+    use crate::sound;
 
     const HOSTS: [NodeId; 2] = [NodeId(101), NodeId(102)];
 

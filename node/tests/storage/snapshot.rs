@@ -7,21 +7,17 @@
     reason = "a test that fails should panic where it fails"
 )]
 
-#[path = "support/toy.rs"]
-#[allow(dead_code, reason = "each test file uses a part of the toy")]
-mod toy;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::toy::{Node, until};
 use bytes::Bytes;
 use muster::raft::StartError;
 use muster::seal::SealingKey;
 use muster::storage::Position;
 use muster::storage::snapshot::{KEPT, SNAPSHOT_FORMAT, SnapshotError, SnapshotFile, Snapshots};
 use muster_proto::v1;
-use toy::{Node, until};
 
 fn header(index: u64) -> v1::SnapshotHeader {
     v1::SnapshotHeader {

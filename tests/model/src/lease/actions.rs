@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::{Lease, Network, State, Voter};
-use crate::model::Weakened;
+use crate::Weakened;
 
 /// What may happen next. A number names a voter.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]

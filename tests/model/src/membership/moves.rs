@@ -1,7 +1,7 @@
 //! What each action changes: the rules themselves.
 
 use super::{Action, Adoption, LIE, Membership, Start, State};
-use crate::model::Weakened;
+use crate::Weakened;
 
 impl<const N: usize> Membership<N> {
     /// R2(a) to (c): whether the voter has a say at all.

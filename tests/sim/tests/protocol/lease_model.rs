@@ -1,6 +1,6 @@
 //! The lease protocol explored completely: the sound rules have no way to two holders, every weakened rule has one.
 //!
-//! The long form (`muster_tests::length`) has more of them, and `MUSTER_MODEL_LONG=1` adds the large configurations.
+//! The long form (`muster_test_support::length`) has more of them, and `MUSTER_MODEL_LONG=1` adds the large configurations.
 //! `MUSTER_MODEL=text` keeps the cases whose name or rule has that text, and prints the way to two holders.
 
 #![allow(clippy::print_stdout, reason = "the numbers are printed")]
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use muster_tests::length;
-use muster_tests::model::catalogue::{Expected, Size};
-use muster_tests::model::{Case, Verdict, Weakened, cases};
-use muster_tests::proof::{self, Section};
-use muster_tests::sim::mutants::mutants;
+use crate::proof::{self, Section};
+use muster_model::catalogue::{Expected, Size};
+use muster_model::{Case, Verdict, Weakened, cases};
+use muster_sim::mutants::mutants;
+use muster_test_support::length;
 
 /// The chosen cases with what the checker found, in their order.
 fn judged(chosen: Vec<Case>) -> Vec<(Case, Verdict)> {

@@ -49,9 +49,7 @@ impl Task {
     fn apart(needed: &str, script: &str, file: &str) -> Option<Self> {
         const APART: [&str; 3] = ["unshare", "--mount", "--net"];
         if Self::start(&APART, needed, "").end() != 0 {
-            assert!(std::env::var_os("MUSTER_REQUIRE_ALL").is_none_or(|value| value != "1"), "{needed}");
-            // Past the harness, which shows the output of failed tests only.
-            writeln!(std::io::stderr(), "SKIPPED: needs root, for {needed}").ok();
+            muster_test_support::skip_or_panic(&format!("needs root, for {needed}"));
             return None;
         }
         Some(Self::start(&APART, &format!("{needed}; {script}"), file))

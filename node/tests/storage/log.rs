@@ -283,7 +283,7 @@ fn spawn(mut command: Command, directory: &Path) -> (Child, impl Iterator<Item =
     (child, lines.map_while(Result::ok))
 }
 
-const WRITER_ARGUMENTS: [&str; 4] = ["--exact", "writer_process", "--ignored", "--nocapture"];
+const WRITER_ARGUMENTS: [&str; 4] = ["--exact", "log::writer_process", "--ignored", "--nocapture"];
 
 fn writer() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());

@@ -1,7 +1,7 @@
 //! What each action changes: the rules themselves.
 
 use super::{Action, Guard, Placement, Sessions, State};
-use crate::model::Weakened;
+use crate::Weakened;
 
 impl Sessions {
     pub(super) fn guard_moves(&self, state: &mut State, at: u8, action: Action) {

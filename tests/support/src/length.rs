@@ -1,5 +1,5 @@
-//! How long the tests are: their short forms answer within minutes whoever changes something, their long ones judge a
-//! change. Those run with `MUSTER_REQUIRE_ALL=1`, as in `.ci/run`. Both judge every promise; the short ones try less:
+//! Test lengths. The short forms run by default and the long forms with `MUSTER_LONG=1`. Both check every guarantee;
+//! the long forms try more cases:
 //!
 //! | test | short | long |
 //! |---|---|---|
@@ -9,8 +9,6 @@
 //! | `campaign` | 8 faults | 20 |
 //!
 //! `just soak` goes on for as long as one likes.
-
-use crate::harness::binaries;
 
 /// How many there are of what a test repeats. A variable of its own overrules both forms.
 ///
@@ -24,7 +22,7 @@ pub fn number(variable: &str, short: u64, long: u64) -> u64 {
 /// Whether this is the long form.
 #[must_use]
 pub fn is_long() -> bool {
-    binaries::all_required()
+    crate::is_set("MUSTER_LONG")
 }
 
 /// The number in a variable, if it is set.

@@ -1,0 +1,4 @@
+//! Tests that run the `muster` executable.
+
+mod foreground;
+mod smoke;

@@ -1,0 +1,9 @@
+//! Tests of the data directory, the log, snapshots and the history.
+
+mod directory;
+mod history;
+mod log;
+mod snapshot;
+#[path = "../support/toy.rs"]
+#[allow(dead_code, reason = "each test executable uses a part of the toy state machine")]
+mod toy;

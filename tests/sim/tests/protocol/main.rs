@@ -1,0 +1,5 @@
+//! Checks the lease protocol with the models and the simulation, and compares the results with `docs/proof.md`.
+
+mod lease_model;
+mod lease_sim;
+mod proof;

@@ -1,0 +1,50 @@
+//! Decides for all tests whether they may skip and how long they run.
+//!
+//! The two settings are independent: `MUSTER_REQUIRE_ALL=1` turns every skip into a failure, and `MUSTER_LONG=1`
+//! selects the long forms (see [`length`]).
+
+pub mod length;
+
+use std::io::Write;
+
+fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| value == "1")
+}
+
+/// Returns whether a missing prerequisite is a failure instead of a reason to skip.
+#[must_use]
+pub fn all_required() -> bool {
+    is_set("MUSTER_REQUIRE_ALL")
+}
+
+/// Decides whether a test with a missing prerequisite may skip, and returns the line that reports the skip.
+///
+/// # Errors
+/// Returns the reason if all tests are required.
+pub fn skip_message(reason: &str) -> Result<String, String> {
+    if all_required() {
+        return Err(format!("cannot run here, and MUSTER_REQUIRE_ALL=1: {reason}"));
+    }
+    Ok(format!("SKIPPED: {reason}"))
+}
+
+/// Reports that a test is skipped because a prerequisite is missing.
+///
+/// # Errors
+/// Returns the reason if all tests are required.
+pub fn skip(reason: &str) -> Result<(), String> {
+    let message = skip_message(reason)?;
+    // The test runner captures `eprintln!` and shows it only for failed tests.
+    writeln!(std::io::stderr(), "{message}").ok();
+    Ok(())
+}
+
+/// Calls [`skip`] from a test that does not return a result.
+///
+/// # Panics
+/// If all tests are required.
+pub fn skip_or_panic(reason: &str) {
+    if let Err(error) = skip(reason) {
+        panic!("{error}");
+    }
+}

@@ -96,8 +96,8 @@ fn in_json(kind: &str) -> String {
         "Value" => "any",
         "Map<String, Value>" => "object",
         "BTreeMap<String, String>" => "object of texts",
-        "ServiceEntry" => "service, as in a [service file](operate/services.md#keys)",
-        "ServiceFile" => "[service file](operate/services.md#keys)",
+        "ServiceEntry" => "service, as in a [service file](reference/service-file.md#keys)",
+        "ServiceFile" => "[service file](reference/service-file.md#keys)",
         _ => return format!("[{0}](#{1})", bare(kind), bare(kind).to_lowercase()),
     };
     text.to_owned()

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
 #![allow(clippy::disallowed_methods, reason = "the tests are about the program")]
 
-use std::io::Write;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 

@@ -22,8 +22,8 @@ fn is_there(path: &HostPath, mounts: &str) -> bool {
         HostPath::Exists(path) => Path::new(path).exists(),
         HostPath::Unit(name) => load::find(name).is_ok(),
         HostPath::FreeUnit(name) => !claim::is_claimed(name),
-        // Agents ask the engine, not the guard.
-        HostPath::Image(_) => false,
+        // Agents check these themselves.
+        HostPath::Image(_) | HostPath::Vip(_) => false,
         HostPath::Mounted(path) => {
             let Ok(path) = fs::canonicalize(path) else { return false };
             mounts.lines().filter_map(mount_point).any(|mounted| Path::new(&mounted) == path)

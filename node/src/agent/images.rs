@@ -48,8 +48,11 @@ impl Wish {
     }
 }
 
+/// The images that this host should have.
+pub(super) type Wishes = BTreeMap<String, Wish>;
+
 /// The images of all containers that may be placed on this node.
-pub(super) fn wishes(state: &State, node: NodeId) -> BTreeMap<String, Wish> {
+pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
     let Some(node) = state.nodes.get(&node) else { return BTreeMap::new() };
     let (labels, session) = (node.all_labels(), state.session_of(node.id));
     let mut all = BTreeMap::new();
@@ -106,7 +109,7 @@ impl Images {
     }
 
     /// Those that are not there. What can be fetched is on its way from now on.
-    pub async fn missing(&self, wishes: &BTreeMap<String, Wish>) -> BTreeSet<HostPath> {
+    pub async fn missing(&self, wishes: &Wishes) -> BTreeSet<HostPath> {
         self.with(|known| known.retain(|name, _| wishes.contains_key(name)));
         let (mut missing, mut engines) = (BTreeSet::new(), Engines::default());
         for (name, wish) in wishes {

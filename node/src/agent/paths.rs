@@ -2,7 +2,7 @@
 //! for the cluster, which places nothing where it is missing.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Refusal, Reply, Request};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::images::{self, Images, Wish};
+use super::images::{self, Images, Wishes};
 use crate::clock;
 use crate::driver::LookError;
 use crate::engine::Sockets;
@@ -159,7 +159,7 @@ struct Wanted {
     seen: Option<Revision>,
     needs: BTreeSet<HostPath>,
     /// Images, and by whom and when they are to be fetched.
-    images: BTreeMap<String, Wish>,
+    images: Wishes,
     /// The newest declaration that needs any of it.
     declared: Revision,
     /// The session under which it is told; none while nothing is needed and nothing recorded as missing.

@@ -228,7 +228,8 @@ fn mount_point(need: &spec::HostPath) -> Option<String> {
         spec::HostPath::Exists(_)
         | spec::HostPath::Unit(_)
         | spec::HostPath::FreeUnit(_)
-        | spec::HostPath::Image(_) => None,
+        | spec::HostPath::Image(_)
+        | spec::HostPath::Vip(_) => None,
     }
 }
 

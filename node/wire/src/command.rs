@@ -129,6 +129,7 @@ fn note_to_proto(node: NodeId, session: SessionId, missing: &BTreeSet<HostPath>,
         missing_units: missing.units,
         systemd_units: missing.free_units,
         missing_images: missing.images,
+        unusable_vips: missing.vips,
     })
 }
 
@@ -273,6 +274,7 @@ fn note_from_proto(note: v1::NotePaths) -> Command {
             units: note.missing_units,
             free_units: note.systemd_units,
             images: note.missing_images,
+            vips: note.unusable_vips,
         }
         .into(),
         looked: Revision(note.looked),

@@ -19,6 +19,8 @@ pub enum HostPath {
     /// The container engine must have this image. A host that lacks it says behind its name how much of it is fetched, such as
     /// `40%`, or why it can't be.
     Image(String),
+    /// The host's network must be able to serve this virtual IP. A host that cannot appends a space and the reason.
+    Vip(String),
 }
 
 impl HostPath {
@@ -27,7 +29,7 @@ impl HostPath {
     pub fn path(&self) -> &str {
         match self {
             Self::Exists(path) | Self::Mounted(path) | Self::Unit(path) | Self::FreeUnit(path) => path,
-            Self::Image(image) => image.split(' ').next().unwrap_or_default(),
+            Self::Image(text) | Self::Vip(text) => text.split(' ').next().unwrap_or_default(),
         }
     }
 
@@ -35,7 +37,7 @@ impl HostPath {
     #[must_use]
     pub fn concerns(&self, need: &Self) -> bool {
         match (self, need) {
-            (Self::Image(_), Self::Image(_)) => self.path() == need.path(),
+            (Self::Image(_), Self::Image(_)) | (Self::Vip(_), Self::Vip(_)) => self.path() == need.path(),
             _ => self == need,
         }
     }
@@ -58,6 +60,10 @@ impl fmt::Display for HostPath {
                 }
                 Some((name, why)) => write!(f, "has no image {name}: {why}"),
                 None => write!(f, "has no image {image}"),
+            },
+            Self::Vip(vip) => match vip.split_once(' ') {
+                Some((address, why)) => write!(f, "cannot serve the virtual IP {address}: {why}"),
+                None => write!(f, "cannot serve the virtual IP {vip}"),
             },
         }
     }

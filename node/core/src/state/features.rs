@@ -13,6 +13,7 @@
 //! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LOOKS`] |
 //! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`DRIVERS`] |
 //! | 7 | containers may have mounts: [`CONTAINER_MOUNTS`] |
+//! | 8 | [`VIP_CHECKS`], [`SAFE_ROLLOUTS`], [`NODE_PROBLEMS`], [`CLOCK_CORRECTION`] |
 
 use super::State;
 #[cfg(doc)]
@@ -21,7 +22,7 @@ use crate::command::Command;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 7;
+pub const HIGHEST: u32 = 8;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -37,6 +38,14 @@ pub const LOOKS: u32 = 5;
 pub const DRIVERS: u32 = 6;
 /// Agents hand the mounts of a container to its engine; one that does not would refuse the declaration.
 pub const CONTAINER_MOUNTS: u32 = 7;
+/// Agents report virtual IPs that their host cannot serve, and know the `vip` keys for a prefix length and a gateway.
+pub const VIP_CHECKS: u32 = 8;
+/// A waiting or paused rollout does not spread to other instances, and image digests are pinned per revision.
+pub const SAFE_ROLLOUTS: u32 = 8;
+/// Agents report problems of their host, such as a hung disk, through the log.
+pub const NODE_PROBLEMS: u32 = 8;
+/// The leader may set the cluster time back after a wall clock was ahead.
+pub const CLOCK_CORRECTION: u32 = 8;
 
 impl State {
     /// Whether the rules of this level hold.

@@ -112,6 +112,7 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         looked: session.looked.0,
         agent_deaf: session.agent_deaf,
         missing_images: missing.images,
+        unusable_vips: missing.vips,
     }
 }
 
@@ -132,6 +133,7 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
             units: session.missing_units,
             free_units: session.systemd_units,
             images: session.missing_images,
+            vips: session.unusable_vips,
         }
         .into(),
         looked: Revision(session.looked),

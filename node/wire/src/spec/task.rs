@@ -83,6 +83,8 @@ pub(crate) struct Paths {
     pub free_units: Vec<String>,
     /// With how far they are fetched.
     pub images: Vec<String>,
+    /// Virtual IPs, each with the reason why it would not work.
+    pub vips: Vec<String>,
 }
 
 impl From<&BTreeSet<HostPath>> for Paths {
@@ -92,6 +94,10 @@ impl From<&BTreeSet<HostPath>> for Paths {
             let kind = match path {
                 HostPath::Image(image) => {
                     all.images.push(image.clone());
+                    continue;
+                }
+                HostPath::Vip(vip) => {
+                    all.vips.push(vip.clone());
                     continue;
                 }
                 HostPath::Exists(_) => &mut all.exist,
@@ -106,11 +112,12 @@ impl From<&BTreeSet<HostPath>> for Paths {
 }
 
 impl From<Paths> for BTreeSet<HostPath> {
-    fn from(Paths { exist, mounted, units, free_units, images }: Paths) -> Self {
+    fn from(Paths { exist, mounted, units, free_units, images, vips }: Paths) -> Self {
         let exist = exist.into_iter().map(HostPath::Exists).chain(mounted.into_iter().map(HostPath::Mounted));
         let units = units.into_iter().map(HostPath::Unit);
         let free_units = free_units.into_iter().map(HostPath::FreeUnit);
-        exist.chain(units).chain(free_units).chain(images.into_iter().map(HostPath::Image)).collect()
+        let (images, vips) = (images.into_iter().map(HostPath::Image), vips.into_iter().map(HostPath::Vip));
+        exist.chain(units).chain(free_units).chain(images).chain(vips).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use muster_proto::v1;
 use crate::error::DecodeError;
 
 pub(super) fn vip_to_proto(vip: &VipSpec) -> v1::VipSpec {
-    v1::VipSpec { address: vip.address.to_string(), interface: vip.interface.clone() }
+    v1::VipSpec { address: vip.address.to_string(), interface: vip.interface.clone(), ..Default::default() }
 }
 
 pub(super) fn vip_from_proto(vip: v1::VipSpec) -> Result<VipSpec, DecodeError> {

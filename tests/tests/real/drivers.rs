@@ -1,21 +1,13 @@
 //! What every driver keeps to: the life of a task is played with each, and judged by what somebody outside sees of it. What
 //! follows how quickly is measured with `exec` elsewhere.
 
-#[path = "drivers/container.rs"]
 mod container;
-#[path = "drivers/exec.rs"]
 mod exec;
-#[path = "drivers/groups.rs"]
 mod groups;
-#[path = "drivers/mounts.rs"]
 mod mounts;
-#[path = "drivers/ocf.rs"]
 mod ocf;
-#[path = "drivers/registry.rs"]
 mod registry;
-#[path = "drivers/unit.rs"]
 mod unit;
-#[path = "drivers/vip.rs"]
 mod vip;
 
 use std::path::PathBuf;

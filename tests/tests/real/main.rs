@@ -3,45 +3,25 @@
 //! Cases with hosts of their own run beside each other, those on the shared cluster after them and one by one.
 //! `MUSTER_REQUIRE_ALL=1` makes it a failure when they can't run here, or when a filter leaves none.
 
-#[path = "real/addresses.rs"]
 mod addresses;
-#[path = "real/away.rs"]
 mod away;
-#[path = "real/calls.rs"]
 mod calls;
-#[path = "real/crash.rs"]
 mod crash;
-#[path = "real/dev.rs"]
 mod dev;
-#[path = "real/drivers.rs"]
 mod drivers;
-#[path = "real/expect.rs"]
 mod expect;
-#[path = "real/logs.rs"]
 mod logs;
-#[path = "real/members.rs"]
 mod members;
-#[path = "real/mistakes.rs"]
 mod mistakes;
-#[path = "real/partition.rs"]
 mod partition;
-#[path = "real/planned.rs"]
 mod planned;
-#[path = "real/processes.rs"]
 mod processes;
-#[path = "real/quorum.rs"]
 mod quorum;
-#[path = "real/replicated.rs"]
 mod replicated;
-#[path = "real/scene.rs"]
 mod scene;
-#[path = "real/secrets.rs"]
 mod secrets;
-#[path = "real/servers.rs"]
 mod servers;
-#[path = "real/stage.rs"]
 mod stage;
-#[path = "real/trust.rs"]
 mod trust;
 
 use std::process::ExitCode;

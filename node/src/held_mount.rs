@@ -3,7 +3,7 @@
 //!
 //! When the lease ends, or the guard does, nothing may reach a device any more that another host can mount. The end of all
 //! processes is not enough for that: the kernel goes on writing what they have written. So this one outlives them by a moment and
-//! shuts the file system down (decision 35).
+//! shuts the file system down, then flushes the cache of the block device (decision 35).
 
 mod content;
 mod options;
@@ -88,15 +88,19 @@ pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
     })?;
     // Until here the end of this process ends all of it: nobody has written anything.
     let root = File::open(&order.path);
+    let no_shutdown = |part: &str, error: &io::Error| MountError {
+        obstacle: Obstacle::Refused,
+        what: format!("{} could not be shut down in time: {part} can't be opened: {error}", order.device),
+    };
     if let (true, Err(error)) = (order.shared, &root) {
-        let what =
-            format!("{} could not be shut down in time: its root can't be opened: {error}", order.device);
-        return Err(MountError { obstacle: Obstacle::Refused, what });
+        return Err(no_shutdown("its root", error));
     }
+    let shared_device = order.shared.then(|| File::open(&order.device)).transpose();
+    let shared_device = shared_device.map_err(|error| no_shutdown("the device", &error))?;
     let held = Held { root: Arc::new(Mutex::new(root.ok())) };
     // Other signals that operators send to all tasks of a service are not meant.
     let blocked = SigSet::all().thread_block();
-    if blocked.and_then(|()| held.let_go_when_told(order.shared)).is_err() {
+    if blocked.and_then(|()| held.let_go_when_told(shared_device)).is_err() {
         said("cannot wait for signals");
         return Ok(());
     }
@@ -117,6 +121,10 @@ pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
 
 /// Returns once nobody on this host uses the device: the kernel has written all that it ever will.
 pub fn await_device(device: &Path, said: impl Fn(&str)) {
+    if !is_free_within(device, Duration::ZERO) {
+        // On a slow disk the holder may have been killed between the shutdown and its own flush.
+        let _failed = File::open(device).and_then(|device| device.sync_all());
+    }
     if !is_free_within(device, SAID_AFTER) {
         said(&format!("{} is still in use", device.display()));
         while !is_free_within(device, SAID_AFTER) {}
@@ -172,15 +180,18 @@ struct Held {
 
 impl Held {
     /// Has a thread wait for the end of the time. The other one may wait for the disk then.
-    fn let_go_when_told(&self, shuts_down: bool) -> nix::Result<()> {
+    fn let_go_when_told(&self, shared_device: Option<File>) -> nix::Result<()> {
         let root = Arc::clone(&self.root);
         let waiting = move || {
             priority::raise_this_thread();
             let _told = SigSet::from_iter([disk::LET_GO]).wait();
             let root = root.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(root) = root.as_ref().filter(|_| shuts_down) {
+            if let Some((root, device)) = root.as_ref().zip(shared_device) {
                 // Types that don't know it are written as usual; the device counts as in use until that is done.
                 let _unknown = disk::shut_down(root);
+                // ext4 leaves committed metadata dirty in the cache of the device and releases `mmp`. If something keeps the
+                // mount alive, the kernel would write those blocks later, over the next host's. They cannot be discarded.
+                let _failed = device.sync_all();
             }
             std::process::exit(0);
         };

@@ -19,7 +19,9 @@ const SHUT_DOWN: libc::Ioctl = libc::_IOR::<u32>(0x58, 125);
 /// Not even the journal is written out.
 const AT_ONCE: u32 = 2;
 
-/// Ends a file system: from now on nothing is written to its device, whatever was not written yet. `root`: something in it.
+/// Shuts a file system down: it accepts no more writes and drops unwritten file data. `root`: something in it.
+///
+/// Blocks that are dirty in the cache of the block device are still written, so the caller must flush the device next.
 ///
 /// # Errors
 /// When its type does not know that.

@@ -46,6 +46,10 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
         stage.shared("drivers::groups", groups::hold_together),
         stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
+        stage.own("drivers::mounts_linger_ext4", 1, |c| mounts::lingering_mount_writes_nothing(c, "ext4")),
+        stage
+            .needing(&["/usr/sbin/mkfs.xfs"])
+            .own("drivers::mounts_linger_xfs", 1, |c| mounts::lingering_mount_writes_nothing(c, "xfs")),
         stage.shared("drivers::mounts_go_along", |cluster| mounts::go_along(cluster, None)),
         stage.shared("drivers::mounts_of_podman", |c| {
             container::with(Brand::Podman, c, |c, brand| mounts::go_along(c, Some(brand)))

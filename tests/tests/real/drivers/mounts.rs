@@ -1,11 +1,15 @@
 //! File systems that go with their service, on loop devices.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Child;
 use std::time::Duration;
 
 use muster_tests::harness::engines::{self, Brand};
 use muster_tests::harness::{Cluster, HarnessError, Host, processes, stamping, tool, wait};
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 
 use super::groups::end;
 use crate::expect::comes_to_say;
@@ -31,7 +35,7 @@ impl Disk {
 
     fn format(cluster: &Cluster, name: &str, features: &[&str]) -> Result<PathBuf, HarnessError> {
         let file = cluster.dir().join(name);
-        let made = std::fs::File::create(&file).and_then(|file| file.set_len(4 * UNWRITTEN));
+        let made = File::create(&file).and_then(|file| file.set_len(4 * UNWRITTEN));
         made.map_err(HarnessError::io(format!("{}", file.display())))?;
         let path = file.display().to_string();
         tool::run("mkfs.ext4", &[&["-q", "-F"][..], features, &[path.as_str()]].concat())?.success()?;
@@ -65,7 +69,7 @@ impl Drop for Disk {
 /// One disk at the same path of all hosts, each with a kernel of its own between, as far as that goes.
 fn share(cluster: &Cluster, file: &Path) -> Result<(Vec<Disk>, String), HarnessError> {
     let path = file.with_extension("shared");
-    std::fs::File::create(&path).map_err(HarnessError::io(format!("{}", path.display())))?;
+    File::create(&path).map_err(HarnessError::io(format!("{}", path.display())))?;
     let path = path.display().to_string();
     let mut disks = Vec::new();
     for host in cluster.hosts() {
@@ -250,4 +254,83 @@ pub fn are_refused(cluster: &mut Cluster) -> Played {
         });
     tool::run("umount", &[&elsewhere])?.success()?;
     refused
+}
+
+/// A `muster hold-mount` process for a shared device.
+struct Holder {
+    process: Child,
+    /// The mount, seen from outside its namespace.
+    root: PathBuf,
+}
+
+impl Holder {
+    fn start(cluster: &Cluster, disk: &Disk, kind: &str) -> Result<Self, HarnessError> {
+        let path = directory(cluster, "mounted")?;
+        let log = cluster.dir().join(disk.device.replace('/', "-"));
+        // One kernel refuses to mount the same xfs twice.
+        let options = if kind == "xfs" { "--options=nouuid" } else { "--options=" };
+        let args = ["hold-mount", &disk.device, &path, "--type", kind, options, "--shared", "--fenced"];
+        let process = tool::spawn(&cluster.binaries().muster, &args, &log)?;
+        let holder = Self { root: format!("/proc/{}/root{path}", process.id()).into(), process };
+        wait::until(START_TIMEOUT, "the mount", || {
+            let said = std::fs::read_to_string(&log).unwrap_or_default();
+            if said.contains("is mounted at") { Ok(()) } else { Err(said) }
+        })?;
+        Ok(holder)
+    }
+
+    /// Creates and syncs a file, and returns it open.
+    fn write(&self, name: &str) -> Result<File, HarnessError> {
+        let written = File::create(self.root.join(name)).and_then(|mut file| {
+            file.write_all(name.as_bytes()).and_then(|()| file.sync_all()).map(|()| file)
+        });
+        written.map_err(HarnessError::io(name))
+    }
+
+    fn stop(mut self, signal: Signal) -> Played {
+        processes::signal(Pid::from_raw(self.process.id().cast_signed()), signal);
+        wait::until(START_TIMEOUT, "the holder to exit", || {
+            self.process.try_wait().ok().flatten().map(drop).ok_or_else(|| "it runs".to_owned())
+        })
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        let _exited = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+/// An open file keeps the old host's mount alive beyond its lease. When it is closed, the next host's files must survive.
+pub fn lingering_mount_writes_nothing(cluster: &mut Cluster, kind: &str) -> Played {
+    const NAMES: [&str; 2] = ["old", "new"];
+    let image = cluster.dir().join("shared.img");
+    // The smallest xfs has 300 MB.
+    File::create(&image).and_then(|file| file.set_len(320 * MIB)).map_err(HarnessError::io("the image"))?;
+    tool::run(&format!("mkfs.{kind}"), &["-q", &image.display().to_string()])?.success()?;
+    let (old_disk, new_disk) = (Disk::attach(image.clone())?, Disk::attach(image.clone())?);
+
+    let old = Holder::start(cluster, &old_disk, kind)?;
+    let lingering = old.write(NAMES[0])?;
+    old.stop(Signal::SIGPWR)?;
+    let at_lease_end = old_disk.written()?;
+
+    let new = Holder::start(cluster, &new_disk, kind)?;
+    drop(new.write(NAMES[1])?);
+    new.stop(Signal::SIGTERM)?;
+
+    drop(lingering);
+    let muster = cluster.binaries().muster.display().to_string();
+    tool::run(&muster, &["await-device", &old_disk.device])?.success()?;
+    let late = old_disk.written()? - at_lease_end;
+
+    let third_disk = Disk::attach(image)?;
+    let third = Holder::start(cluster, &third_disk, kind)?;
+    let is_lost = |name: &&str| std::fs::read_to_string(third.root.join(name)).ok().as_deref() != Some(*name);
+    let lost: Vec<&str> = NAMES.into_iter().filter(is_lost).collect();
+    if late > 0 || !lost.is_empty() {
+        let seen = format!("the old host wrote {late} bytes after its lease; lost files: {lost:?}");
+        return Err(HarnessError::broken(seen));
+    }
+    Ok(())
 }

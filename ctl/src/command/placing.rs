@@ -96,7 +96,7 @@ async fn place(
     Ok(Outcome::awaited(reply, &subject, &format!("{instance} runs on {place}")))
 }
 
-/// Shows what a loss would do.
+/// Shows what a loss would do. Exits with status 2 if it would cost the quorum or leave an instance without a node.
 ///
 /// # Errors
 /// As of any call.
@@ -108,8 +108,9 @@ pub async fn simulate(run: &mut Run, args: SimulateArgs) -> Result<Exit, Failure
         stale: run.stale,
     };
     let plan = run.client.simulate(request).await?;
+    let is_outage = plan.quorum_lost || plan.items.iter().any(|item| item.action == "unplaced");
     run.out.show(&Plan::from(plan))?;
-    Ok(Exit::Done)
+    Ok(if is_outage { Exit::Attention } else { Exit::Done })
 }
 
 /// Evens out where instances run.

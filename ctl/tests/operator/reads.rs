@@ -143,6 +143,18 @@ fn check_knows_what_would_not_survive_a_loss() {
 }
 
 #[test]
+fn simulate_exits_with_status_2_when_the_loss_would_be_an_outage() {
+    let fake = Fake::start();
+    let simulate = || fake.ctl(&["simulate", "--lose", "n1", "n2"]);
+    simulate().expect(0);
+    fake.scene().plan.quorum_lost = true;
+    simulate().expect(2);
+    fake.scene().plan.quorum_lost = false;
+    fake.scene().plan.items.push(pb::PlanItem { action: "unplaced".into(), ..Default::default() });
+    simulate().expect(2);
+}
+
+#[test]
 fn check_does_not_say_that_all_is_well_when_the_time_was_up() {
     let fake = Fake::start();
     fake.scene().plan =

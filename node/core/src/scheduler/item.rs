@@ -1,7 +1,7 @@
 //! The one shape in which plan, simulate, explain, drain and rebalance answer.
 
 use super::budget::Budget;
-use super::desk::Desk;
+use super::desk::{Desk, is_brake_on};
 use super::explain::{candidates, why_unplaced};
 use super::place::is_like_others;
 use super::question::Candidate;
@@ -9,7 +9,7 @@ use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
 use crate::spec::Mode;
 use crate::state::State;
-use crate::state::slot::Phase;
+use crate::state::slot::{Phase, Placement};
 use crate::time::Stamp;
 
 /// One line of an answer.
@@ -200,6 +200,20 @@ pub(super) fn of_action(state: &State, action: &Action) -> Item {
     }
 }
 
+/// Whether a replica was lost with its host in a simulation, and no node took its replacement. An instance of an `everywhere`
+/// service is never replaced, and no replica is while mass-failure protection is on.
+pub(super) fn lacks_replacement(
+    after: &State,
+    slot: &SlotId,
+    was: &Placement,
+    is: &Placement,
+    now: Stamp,
+) -> bool {
+    let is_replica =
+        || after.services.get(&slot.service).is_some_and(|s| matches!(s.spec.mode, Mode::Replicated { .. }));
+    is.is_adrift() && !was.is_adrift() && is_replica() && after.wants(slot) && !is_brake_on(after, now)
+}
+
 /// What differs between two states, slot by slot: where each instance was, and where it is in the end.
 pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Budget<'_>) -> Vec<Item> {
     // Both are in the order of their slots.
@@ -225,6 +239,11 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
         };
         match is {
             Some(p) if Some(p.node) == from && matches!(p.phase, Phase::Active) => {}
+            Some(p) if was.is_some_and(|was| lacks_replacement(after, slot, was, p, now)) => {
+                let desk = desk.get_or_insert_with(|| Desk::new(after, now));
+                let item = unplaced(desk, slot.clone(), &mut last, budget);
+                items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
+            }
             Some(p) if p.is_adrift() => {
                 items.push(item(ItemAction::Keep, None, "left alone on its lost node".to_owned()));
             }

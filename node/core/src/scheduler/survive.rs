@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::agenda::Agenda;
 use super::budget::Budget;
 use super::desk::Desk;
-use super::item::{Item, ItemAction};
+use super::item::{Item, ItemAction, lacks_replacement};
 use super::occupancy::Occupancy;
 use super::simulate::{MAX_ROUNDS, keeps_quorum, patience, reports_of, settle, simulate, without_quorum};
 use super::{place, run_agenda};
@@ -187,6 +187,10 @@ impl Rest {
             match after.slots.get(slot).and_then(|entry| entry.current()) {
                 Some(is)
                     if matches!(is.phase, Phase::Active) && was.is_some_and(|was| was.node == is.node) => {}
+                Some(is) if was.is_some_and(|was| lacks_replacement(after, slot, was, is, self.then)) => {
+                    unplaced += weight(after, &slot.service);
+                    changed += 1;
+                }
                 Some(_) => changed += 1,
                 None if after.wants(slot) => {
                     unplaced += weight(after, &slot.service);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
 use tokio::time::Instant;
 
@@ -96,7 +97,8 @@ impl Running {
                 return Verdict::Over(failure);
             }
             missing.extend(self.missing_of(service));
-            if service.state == "unplaced" && !service.reason.is_empty() {
+            let is_pending = service.reason.starts_with(WAITING_FOR_HOSTS);
+            if service.state == "unplaced" && !service.reason.is_empty() && !is_pending {
                 unplaced = Some(service);
             }
         }

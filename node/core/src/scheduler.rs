@@ -22,6 +22,7 @@ mod losses;
 mod misplaced;
 mod moves;
 mod occupancy;
+mod pending;
 mod place;
 mod preempt;
 mod question;
@@ -49,7 +50,9 @@ pub(crate) use group::named_by;
 pub(crate) use occupancy::{Occupancy, carriers};
 
 pub use budget::{Budget, MAX_DETAILS_BYTES};
-pub use explain::{Explanation, best_elsewhere, check_move, drain_blocked, explain, explain_service};
+pub use explain::{
+    Explanation, WAITING_FOR_HOSTS, best_elsewhere, check_move, drain_blocked, explain, explain_service,
+};
 pub use item::{Item, ItemAction, NodeVerdict, items_of_plan};
 pub use losses::Losses;
 pub use misplaced::{Misplaced, misplaced};

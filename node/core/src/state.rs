@@ -5,6 +5,7 @@
 pub mod apply;
 pub mod client;
 pub mod features;
+pub mod image;
 pub mod labels;
 pub mod node;
 pub mod secret;

@@ -1,5 +1,7 @@
 //! The acts of a scenario.
 
+use std::collections::BTreeSet;
+
 use muster_core::command::{Command, DrainWish, NodeChange, RolloutWish, StopCause};
 use muster_core::id::NodeId;
 use muster_core::scheduler::{self, Budget};
@@ -36,7 +38,10 @@ pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
         "settle" => settle(cluster),
         "lose" => rest.iter().flat_map(|name| lose(cluster, name)).collect(),
         "agent-gone" | "agent-deaf" | "agent-back" => note_agent(cluster, words),
-        "missing" => note_paths(cluster, &rest[0], &rest[1..]),
+        "missing" => {
+            note_paths(cluster, &rest[0], rest[1..].iter().cloned().map(HostPath::Mounted).collect())
+        }
+        "images" => note_paths(cluster, &rest[0], rest[1..].iter().map(|text| image_report(text)).collect()),
         "return" => come_back(cluster, &rest[0], rest.get(1).is_some_and(|w| w == "empty")),
         "wait" => {
             cluster.wait(declare::time(&rest[0]));
@@ -61,6 +66,7 @@ fn ask(cluster: &Cluster, words: &[String]) -> Vec<String> {
     let budget = Budget::patient();
     match words[0].as_str() {
         "where" => show::placements(state),
+        "versions" => show::versions(state),
         "explain" => match scheduler::explain_service(state, &service(&words[1]), None, now, &budget) {
             Ok(items) => show::explained(&items),
             Err(refusal) => vec![format!("refused: {refusal}")],
@@ -154,11 +160,16 @@ fn note_agent(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
     )
 }
 
-/// Where all of these should be mounted, nothing is; whatever else is needed is there.
-fn note_paths(cluster: &mut Cluster, name: &str, paths: &[String]) -> Vec<String> {
+/// A host's report on an image. `<a>` stands for a digest that repeats the letter.
+fn image_report(text: &str) -> HostPath {
+    let expand = |text: String, letter| text.replace(&format!("<{letter}>"), &show::digest(letter));
+    HostPath::Image(show::DIGESTS.into_iter().fold(text.to_owned(), expand))
+}
+
+/// The host lacks these, and has whatever else is needed.
+fn note_paths(cluster: &mut Cluster, name: &str, missing: BTreeSet<HostPath>) -> Vec<String> {
     let node = cluster.node(name);
     let session = cluster.state.nodes[&node].session.expect("a session");
-    let missing = paths.iter().cloned().map(HostPath::Mounted).collect();
     let looked = cluster.state.revision;
     answer(cluster, Command::NotePaths { node, session, missing, looked })
 }

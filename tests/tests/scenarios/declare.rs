@@ -3,12 +3,15 @@
 //! `service NAME exclusive|replicated*N|everywhere` and then any of: require="A == b; has c" prefer="zone == a:50"
 //! spread=zone with=db apart=db,web after=db cpu=500 memory=512 priority=80 failback=auto enforcement=user
 //! replace_after=5s window=60s backoff=1s..30s command=/bin/x ports=80,443 max_per_node=1 max_parallel=2 min_healthy=5s
-//! on_failure=revert canary=1
+//! on_failure=revert canary=1 image=app:1
+//!
+//! `latest=app` is an image with `pull = "always"`. A suffix such as `#2` changes the task, but not its image.
 
 use std::time::Duration;
 
 use muster_core::command::Role;
 use muster_core::id::{ServiceName, TaskName};
+use muster_core::spec::driver::container::{ContainerSpec, Pull};
 use muster_core::spec::selector::Requirement;
 use muster_core::spec::{
     Driver, Enforcement, ExecSpec, Failback, HostPath, Mode, OnUpdateFailure, Preference, ServiceSpec,
@@ -68,6 +71,13 @@ fn set(spec: &mut ServiceSpec, key: &str, value: &str) {
         "after" => placement.after = names(value),
         "mount" => {
             spec.tasks[0].needs = value.split(',').map(|path| HostPath::Mounted(path.to_owned())).collect();
+        }
+        "image" | "latest" => {
+            let (image, release) = value.split_once('#').unwrap_or((value, ""));
+            let pull = if key == "latest" { Pull::Always } else { Pull::Missing };
+            let env = [("RELEASE".to_owned(), release.to_owned())].into();
+            let container = ContainerSpec { image: image.to_owned(), env, pull, ..ContainerSpec::default() };
+            spec.tasks[0].driver = Driver::Container(container.into());
         }
         "cpu" => spec.resources.cpu_millis = value.parse().expect("a number"),
         "memory" => spec.resources.memory_mib = value.parse().expect("a number"),

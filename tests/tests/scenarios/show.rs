@@ -3,6 +3,7 @@
 use muster_core::id::SlotId;
 use muster_core::plan::Plan;
 use muster_core::scheduler::{Budget, Item, ItemAction, items_of_plan};
+use muster_core::spec::Driver;
 use muster_core::state::State;
 use muster_core::state::slot::{Phase, Placement};
 
@@ -66,4 +67,27 @@ fn placement(state: &State, p: &Placement) -> String {
         Phase::Revoking { target: Some(t), .. } => format!("{node} (to go to {})", state.name_of(t.node)),
         Phase::Adrift { .. } => format!("{node} (lost)"),
     }
+}
+
+/// The letters that scenarios make digests of.
+pub const DIGESTS: [&str; 3] = ["a", "b", "c"];
+
+pub fn digest(letter: &str) -> String {
+    format!("sha256:{}", letter.repeat(64))
+}
+
+/// The command or image that the current instance of each slot runs.
+pub fn versions(state: &State) -> Vec<String> {
+    let lines = state.slots_with_services().filter_map(|(service, id, slot)| {
+        let placement = slot.current()?;
+        let spec = service?.version_of(placement).resolved();
+        let runs = match &spec.tasks[0].driver {
+            Driver::Container(container) => container.image.clone(),
+            Driver::Exec(exec) => exec.command.join(" "),
+            other => panic!("scenarios have no {other:?}"),
+        };
+        let shorten = |text: String, letter| text.replace(&digest(letter), &format!("<{letter}>"));
+        Some(format!("{id}: {} {}", state.name_of(placement.node), DIGESTS.into_iter().fold(runs, shorten)))
+    });
+    lines.collect()
 }

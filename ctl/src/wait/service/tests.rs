@@ -144,6 +144,17 @@ fn a_service_that_nobody_takes_is_given_up_after_a_while() {
 }
 
 #[test]
+fn a_service_is_waited_for_while_its_image_is_pulled() {
+    let mut running = Running::new(vec!["web".to_owned()]);
+    let mut pulling = status("unplaced", 1, 0, Vec::new());
+    pulling.services[0].reason = format!("{WAITING_FOR_HOSTS}: n1 fetches the image app:1, 40% so far");
+    let now = Instant::now();
+    for at in [now, now + 10 * UNPLACED_FOR] {
+        assert!(matches!(running.judge(&pulling, at), Verdict::Waiting(_)));
+    }
+}
+
+#[test]
 fn a_stopped_service_may_stay_stopped_when_only_its_declaration_changed() {
     let stopped = status("stopped", 0, 0, Vec::new());
     let mut running = Running::new(vec!["web".to_owned()]);

@@ -19,6 +19,10 @@ use crate::state::State;
 use crate::state::slot::Phase;
 use crate::time::Stamp;
 
+/// How the reason begins when an instance has no node only until a host has pulled an image or reported what it has.
+/// `musterctl` keeps waiting while it sees this.
+pub const WAITING_FOR_HOSTS: &str = "waiting for a host to become ready";
+
 /// Everything about one instance's place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
@@ -200,6 +204,10 @@ pub(super) fn why_unplaced(desk: &Desk<'_>, slot: &SlotId) -> String {
         return "it is not wanted".to_owned();
     }
     let candidates = candidates(desk, slot);
+    let is_pending = |c: &Candidate| !c.refusals.is_empty() && c.refusals.iter().all(Refused::is_pending);
+    if candidates.iter().any(is_pending) {
+        return WAITING_FOR_HOSTS.to_owned();
+    }
     let only_failed = |c: &Candidate| c.refusals.iter().all(|r| matches!(r, Refused::Failed { .. }));
     let retry =
         desk.slot(slot).zip(desk.service(&slot.service)).filter(|_| candidates.iter().any(only_failed));

@@ -1,13 +1,13 @@
 //! The filters: each says why a node cannot take an instance, or nothing.
 
-use std::sync::Arc;
-
 use super::backoff::refused_until;
 use super::occupancy::{Counting, Site};
+use super::pending;
 use super::question::{Purpose, Question};
 use super::refused::Refused;
 use crate::id::NodeId;
-use crate::spec::{HostPath, Mode, Resources, ServiceSpec};
+use crate::spec::{HostPath, Mode, Resources};
+use crate::state::image::Version;
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Slot};
 
@@ -19,7 +19,7 @@ const GENERAL: [Filter; 4] = [session, agent, |question, site| question.fit.role
 
 /// What it may have against this one, and whether that is worth asking. In the order in which it is told; failures come
 /// last: they alone pass by themselves.
-const OWN: [(Matters, Filter); 13] = [
+const OWN: [(Matters, Filter); 14] = [
     (has_place, in_place),
     (
         |question| !question.spec().placement.require.is_empty(),
@@ -37,7 +37,8 @@ const OWN: [(Matters, Filter); 13] = [
     (|question| !question.spec().ports.is_empty(), |question, site| question.fit.ports(site, Counting::Near)),
     (|question| question.spec().resources != Resources::default(), |question, site| question.fit.room(site)),
     (|question| question.desk.keeps_any(), kept),
-    (|question| question.spec().needs().next().is_some(), paths),
+    (|question| question.version.spec.needs().next().is_some(), paths),
+    (|question| question.pending.is_some(), pending::filter),
     (|question| question.fit.entry.is_some_and(|entry| !entry.failures.is_empty()), failures),
 ];
 
@@ -124,25 +125,24 @@ fn kept(question: &Question<'_>, site: &Site<'_>) -> Vec<Refused> {
 }
 
 fn paths(question: &Question<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let missing: Vec<_> = missing_paths(site, question.spec()).cloned().map(Refused::Missing).collect();
-    let service = question.desk.service(&question.slot.service);
-    let has_looked =
-        |service: Arc<Service>| site.session.is_none_or(|session| session.has_looked_for(&service));
-    if !missing.is_empty() || service.is_none_or(has_looked) {
+    let (service, version) = (question.fit.service, question.version);
+    let missing: Vec<_> = missing_paths(site, service, version).cloned().map(Refused::Missing).collect();
+    if !missing.is_empty() || site.session.is_none_or(|session| session.has_looked_for(service)) {
         return missing;
     }
-    // A path is there or not. An image has to be fetched first, and nobody has begun.
-    let images = question.spec().containers().map(|container| HostPath::Image(container.image.clone()));
-    images.map(Refused::Missing).collect()
+    // An image has to be pulled first. A path is most likely there, so only a new service waits for the report.
+    let waits = version.spec.containers().next().is_some() || question.awaits_reports();
+    if waits { vec![Refused::NotChecked] } else { Vec::new() }
 }
 
 /// What a service needs of a node and its agent has not found there. It may come at any moment, and what runs may do without:
 /// so no instance leaves for it that has come up.
 pub(super) fn missing_paths<'a>(
     site: &Site<'a>,
-    spec: &'a ServiceSpec,
-) -> impl Iterator<Item = &'a HostPath> {
-    site.session.into_iter().flat_map(|session| session.lacks(spec))
+    service: &'a Service,
+    version: Version<'a>,
+) -> impl Iterator<Item = &'a HostPath> + use<'a> {
+    site.session.into_iter().flat_map(move |session| session.lacks_for(service, version))
 }
 
 fn failures(question: &Question<'_>, site: &Site<'_>) -> Vec<Refused> {

@@ -20,7 +20,7 @@ use crate::state::slot::Slot;
 /// One slot, and what speaks for and against nodes.
 pub(crate) struct Fit<'a> {
     state: &'a State,
-    service: &'a Service,
+    pub(super) service: &'a Service,
     pub(super) entry: Option<&'a Slot>,
     /// The services from which it keeps apart.
     pub(super) enemies: Vec<&'a ServiceName>,
@@ -76,7 +76,11 @@ impl<'a> Fit<'a> {
         let mut guarded = BTreeSet::new();
         if !state.secrets.is_empty() {
             let judged = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
-            guarded.extend(judged.filter(|s| state.guards_secrets(&s.spec)).map(|s| s.spec.name.clone()));
+            let is_guarded = |s: &&Arc<Service>| {
+                state.guards_secrets(&s.spec)
+                    || s.fallback().is_some_and(|old| state.guards_secrets(old.spec))
+            };
+            guarded.extend(judged.filter(is_guarded).map(|s| s.spec.name.clone()));
         }
         Self { state, service, entry, enemies, partners, guarded, led_to }
     }

@@ -188,8 +188,8 @@ pub(super) fn leave_missing(desk: &mut Desk<'_>) {
         };
         let Some(service) = desk.service(&slot.service).filter(may_wait) else { continue };
         let Some(from) = settled(desk, &slot).filter(|from| !is_up(from)) else { continue };
-        let declared = service.declaration_of(&from);
-        let missing = desk.site(from.node).and_then(|site| missing_paths(&site, declared).next());
+        let version = service.version_of(&from);
+        let missing = desk.site(from.node).and_then(|site| missing_paths(&site, &service, version).next());
         let Some(path) = missing else { continue };
         let why = format!("{} {path}", desk.name(from.node));
         if let Some(choice) = ask(desk, &slot, Purpose::Leave(from.node)) {

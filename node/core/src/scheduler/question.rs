@@ -6,11 +6,13 @@ use super::backoff;
 use super::desk::Desk;
 use super::fit::Fit;
 use super::occupancy::Site;
+use super::pending::Pending;
 use super::refused::Refused;
 use super::score::{Part, Wishes};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::spec::{Mode, ServiceSpec};
+use crate::state::image::Version;
 use crate::state::node::Node;
 
 /// What is to happen to the slot.
@@ -40,6 +42,10 @@ pub(super) struct Question<'a> {
     /// Over the values of which label they are spread.
     pub(super) spread: Option<Spread>,
     pub(super) wishes: Wishes,
+    /// The version that the instance would run.
+    pub(super) version: Version<'a>,
+    /// A node that the slot waits for.
+    pub(super) pending: Option<Pending>,
 }
 
 /// How many other instances have each value of a label.
@@ -72,7 +78,10 @@ impl<'a> Question<'a> {
         let label = placement.spread.as_ref().filter(|_| is_replicated);
         let spread = label.map(|label| Spread::of(desk, label, &siblings));
         let wishes = Wishes::of(desk, &placement.prefer);
-        Some(Self { desk, slot, purpose, fit, missing, siblings, spread, wishes })
+        let version = desk.state.fallback_for(fit.service, slot).unwrap_or(fit.service.current());
+        let question =
+            Self { desk, slot, purpose, fit, missing, siblings, spread, wishes, version, pending: None };
+        Some(Self { pending: question.find_pending(), ..question })
     }
 
     pub(super) fn spec(&self) -> &ServiceSpec {
@@ -164,9 +173,14 @@ impl<'a> Question<'a> {
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let candidate = |site: Site<'_>| {
             let parts = self.parts(&site);
+            let mut refusals: Vec<Refused> = self.refusals(&site).collect();
+            if refusals.len() > 1 {
+                // Waiting for another node is worth a mention only where nothing else is in the way.
+                refusals.retain(|refusal| !matches!(refusal, Refused::Awaits(_)));
+            }
             Candidate {
                 node: site.node.id,
-                refusals: self.refusals(&site).collect(),
+                refusals,
                 score: parts.iter().map(|(_, points)| points).sum(),
                 parts: parts.into_iter().map(|(part, points)| (part.to_string(), points)).collect(),
             }

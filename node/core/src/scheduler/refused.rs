@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::id::{NodeName, ServiceName, SlotId};
 use crate::spec::HostPath;
+use crate::state::image::is_pulling;
 use crate::state::node::LostCause;
 
 /// One reason against one node.
@@ -91,6 +92,10 @@ pub enum Refused {
     Kept(SlotId),
     /// A task needs what its host does not have now.
     Missing(HostPath),
+    /// Its agent has not yet reported whether the host has what the service needs.
+    NotChecked,
+    /// The instance waits for this other node, which is pulling an image or has not reported yet.
+    Awaits(NodeName),
     /// The instance failed there lately.
     Failed {
         /// How long ago.
@@ -110,6 +115,12 @@ pub enum Resource {
 }
 
 impl Refused {
+    /// Whether it ends without an operator's help, once a host has finished a check or a pull.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::NotChecked | Self::Awaits(_))
+            || matches!(self, Self::Missing(path) if is_pulling(path))
+    }
+
     /// A word that stays the same, for scripts and metrics.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -135,6 +146,8 @@ impl Refused {
             Self::Room { .. } => "room",
             Self::Kept(_) => "kept",
             Self::Missing(_) => "missing",
+            Self::NotChecked => "not-checked",
+            Self::Awaits(_) => "awaits",
             Self::Failed { .. } => "failed",
         }
     }
@@ -153,6 +166,8 @@ impl fmt::Display for Refused {
             }
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
             Self::Deaf { time } => write!(f, "has not followed the log for {}", span(*time)),
+            Self::NotChecked => write!(f, "has not yet reported whether it has what the service needs"),
+            Self::Awaits(node) => write!(f, "is not chosen before {node} is ready"),
             Self::Witness => write!(f, "is a witness: it votes and runs no services"),
             Self::Maintenance => write!(f, "in maintenance"),
             Self::Draining => write!(f, "being drained"),

@@ -4,7 +4,7 @@
 use super::desk::Desk;
 use super::fit::Fit;
 use super::moves::{ask, has_looked, relocate, settled};
-use super::question::Purpose;
+use super::question::{Choice, Purpose};
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
 use crate::state::State;
@@ -34,7 +34,13 @@ fn roll_out_service(desk: &mut Desk<'_>, service: &Service, slots: &[SlotId]) {
     // What does not run anyway goes first: the change may be its remedy.
     old.sort_by_key(|(_, p)| p.is_running());
     for (slot, from) in &old {
-        let Some(choice) = ask(desk, slot, Purpose::Stay(from.node)) else { continue };
+        // It would come back with the previous version.
+        if desk.state.fallback_for(service, slot).is_some() {
+            continue;
+        }
+        let choice =
+            less_crowded(desk, service, slot, from).or_else(|| ask(desk, slot, Purpose::Stay(from.node)));
+        let Some(choice) = choice else { continue };
         if !has_looked(desk, choice.target.node, service) {
             continue;
         }
@@ -44,13 +50,29 @@ fn roll_out_service(desk: &mut Desk<'_>, service: &Service, slots: &[SlotId]) {
     }
 }
 
+/// A node with fewer instances of the service, for an instance that is down or runs a version that was reverted. A failure may
+/// have moved it next to another instance, where the restored version would find its port taken.
+fn less_crowded(desk: &Desk<'_>, service: &Service, slot: &SlotId, from: &Placement) -> Option<Choice> {
+    let is_reverted = service.former.iter().any(|former| former.left && former.made == from.made);
+    let is_replicated = matches!(service.spec.mode, Mode::Replicated { .. });
+    if !is_replicated || !service.runs_former(from) || (from.is_running() && !is_reverted) {
+        return None;
+    }
+    let siblings = desk.siblings(slot);
+    let on =
+        |node: NodeId| desk.site(node).and_then(|site| siblings.get(site.at)).copied().unwrap_or_default();
+    ask(desk, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
+}
+
 /// Whether another instance may be stopped now.
 fn may_go_on(desk: &Desk<'_>, service: &Service, slots: &[SlotId]) -> bool {
     let under_way = slots.iter().filter(|slot| is_under_way(desk, service, slot)).count();
     let most = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
     let is_new = |slot: &&SlotId| {
         let current = desk.slot(slot).and_then(|s| s.current());
-        current.is_some_and(|p| !service.is_outdated(p))
+        // An instance that is being restarted comes back as a canary.
+        let returns = |p: &Placement| matches!(p.phase, Phase::Revoking { target: Some(_), .. });
+        current.is_some_and(|p| !service.is_outdated(p) || returns(p))
     };
     under_way < most && !service.is_paused() && !service.waits_after(slots.iter().filter(is_new).count())
 }

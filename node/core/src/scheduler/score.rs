@@ -28,7 +28,7 @@ pub(super) enum Part<'a> {
     Sibling,
     Spread(&'a str),
     Prefer(&'a Requirement),
-    Instances,
+    Instances(i64),
     Use,
 }
 
@@ -37,11 +37,12 @@ impl fmt::Display for Part<'_> {
         match self {
             Self::Wished => write!(f, "an operator asked for it"),
             Self::Stays => write!(f, "is there already"),
-            Self::Sibling => write!(f, "other instances of the service there"),
-            Self::Spread(label) => write!(f, "other instances in the same {label}"),
+            Self::Sibling => write!(f, "for other instances of the service on the node"),
+            Self::Spread(label) => write!(f, "for other instances in the same {label}"),
             Self::Prefer(what) => write!(f, "prefers {what}"),
-            Self::Instances => write!(f, "instances there"),
-            Self::Use => write!(f, "capacity in use there"),
+            Self::Instances(1) => write!(f, "for a load of 1 instance"),
+            Self::Instances(count) => write!(f, "for a load of {count} instances"),
+            Self::Use => write!(f, "for capacity in use"),
         }
     }
 }
@@ -86,7 +87,8 @@ impl Question<'_> {
             [Part::Wished, Part::Stays, Part::Sibling, Part::Spread(label)].into_iter().zip(self.own(site));
         let wishes = placement.prefer.iter().filter(|wish| site.suits(wish));
         let wishes = wishes.map(|wish| (Part::Prefer(&wish.label), PREFER * i64::from(wish.weight)));
-        let load = [(Part::Instances, self.instances(site)), (Part::Use, self.in_use(site))];
+        let instances = self.instances(site);
+        let load = [(Part::Instances(-instances / INSTANCE), instances), (Part::Use, self.in_use(site))];
         own.chain(wishes).chain(load).filter(|(_, points)| *points != 0).collect()
     }
 

@@ -3,7 +3,7 @@
 use super::backoff::{REMEMBERED, refused_until, retry_at};
 use super::desk::{BRAKE_HOLDS, brake_losses};
 use super::drain::deadline;
-use super::rollout;
+use super::{pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;
 use crate::state::slot::{Phase, Slot};
@@ -17,7 +17,8 @@ pub(super) fn next(state: &State, now: Stamp) -> Option<Stamp> {
         let service = service.filter(|service| service.wanted)?;
         of_slot(slot, &service.spec, now)
     });
-    drains.chain(brake).chain(slots).chain(rollout::next_steps(state)).filter(|at| *at > now).min()
+    let steps = rollout::next_steps(state).chain(pending::deadlines(state, now));
+    drains.chain(brake).chain(slots).chain(steps).filter(|at| *at > now).min()
 }
 
 fn of_slot(slot: &Slot, spec: &ServiceSpec, now: Stamp) -> Option<Stamp> {

@@ -4,6 +4,8 @@
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
 mod calls;
+mod fallback;
+mod images;
 mod needs;
 mod nodes;
 mod placements;

@@ -54,7 +54,10 @@ impl State {
     /// The services that name a secret, in order.
     pub fn users_of_secret<'a>(&'a self, name: &'a SecretName) -> impl Iterator<Item = &'a ServiceName> {
         let uses = move |spec: &ServiceSpec| spec.secrets().any(|used| used == name);
-        self.services.iter().filter(move |(_, service)| uses(&service.spec)).map(|(name, _)| name)
+        let users = self.services.iter().filter(move |(_, service)| {
+            uses(&service.spec) || service.fallback().is_some_and(|fallback| uses(fallback.spec))
+        });
+        users.map(|(name, _)| name)
     }
 
     /// Whether all secrets that a declaration names are there.
@@ -81,12 +84,11 @@ impl State {
         task: &TaskName,
     ) -> Result<Vec<(&SecretName, &Secret)>, Refusal> {
         let refused = || Refusal::NotForThisNode { node: self.name_of(node), slot: slot.clone() };
-        let placed = self.slots.get(slot).is_some_and(|slot| {
-            let is_it = |p: &super::slot::Placement| p.node == node && p.generation == generation;
-            slot.placements.iter().any(|p| is_it(p) && !p.is_revoking())
-        });
-        let service = self.services.get(&slot.service).filter(|_| placed).ok_or_else(refused)?;
-        let task = service.spec.tasks.iter().find(|t| t.name == *task).ok_or_else(refused)?;
+        let placed = self.slots.get(slot).and_then(|slot| slot.placement(generation));
+        let placed = placed.filter(|p| p.node == node && !p.is_revoking()).ok_or_else(refused)?;
+        let service = self.services.get(&slot.service).ok_or_else(refused)?;
+        let task =
+            service.declaration_of(placed).tasks.iter().find(|t| t.name == *task).ok_or_else(refused)?;
         let mut found = Vec::new();
         for name in task.driver.secrets() {
             let secret = self.secrets.get(name).ok_or_else(|| Refusal::NoSuchSecret(name.clone()))?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::image::{Pins, Version};
 use super::slot::Placement;
 use crate::id::Revision;
 use crate::spec::ServiceSpec;
@@ -21,6 +22,8 @@ pub const MAX_ANNOTATIONS: usize = 64;
 pub struct Service {
     /// As declared now.
     pub spec: Arc<ServiceSpec>,
+    /// The digests that its image tags resolved to.
+    pub pins: Pins,
     /// The revision of that declaration (or of a scale, rollback).
     pub declared: Revision,
     /// Instances placed before this revision are started anew: the last change to what runs, or `restart`.
@@ -51,6 +54,8 @@ pub struct Progress {
     pub halt: Option<Halt>,
     /// An operator has looked at the first instances and lets it go on.
     pub approved: bool,
+    /// The [`Service::made`] of the version that new placements run while the rollout is paused or waits on its canaries.
+    pub fallback: Option<Revision>,
 }
 
 /// What a new instance that failed led to, with its message.
@@ -66,19 +71,52 @@ impl Service {
     /// Whether an instance runs another declaration, or is to be started anew.
     #[must_use]
     pub fn is_outdated(&self, placement: &Placement) -> bool {
-        placement.generation.0 < self.rollout.0 || self.former_of(placement).is_some()
+        placement.generation.0 < self.rollout.0 || self.runs_former(placement)
+    }
+
+    /// Whether an instance runs other tasks than the current spec has.
+    #[must_use]
+    pub fn runs_former(&self, placement: &Placement) -> bool {
+        self.former_of(placement).is_some()
+    }
+
+    /// The current spec with its pins.
+    #[must_use]
+    pub fn current(&self) -> Version<'_> {
+        Version { spec: &self.spec, pins: &self.pins }
+    }
+
+    /// The spec and the pins that an instance runs.
+    #[must_use]
+    pub fn version_of(&self, placement: &Placement) -> Version<'_> {
+        self.former_of(placement).unwrap_or(self.current())
+    }
+
+    /// The previous version, for as long as new placements may have to run it.
+    #[must_use]
+    pub fn fallback(&self) -> Option<Version<'_>> {
+        let made = self.progress.fallback.filter(|_| self.is_paused() || self.waits_after(usize::MAX))?;
+        let is_same_mode = |version: &Version<'_>| version.spec.mode.as_str() == self.spec.mode.as_str();
+        self.former_version(made).filter(is_same_mode)
     }
 
     /// The declaration that an instance runs: its own, until the rollout comes to it.
     #[must_use]
     pub fn declaration_of(&self, placement: &Placement) -> &Arc<ServiceSpec> {
-        self.former_of(placement).unwrap_or(&self.spec)
+        self.version_of(placement).spec
     }
 
     /// The former declaration that an instance runs, if its tasks are others than now.
-    fn former_of(&self, placement: &Placement) -> Option<&Arc<ServiceSpec>> {
-        let made = Some(placement.made).filter(|made| *made != self.made())?;
-        self.kept(made).filter(|spec| spec.needs_rollout(&self.spec))
+    fn former_of(&self, placement: &Placement) -> Option<Version<'_>> {
+        self.former_version(placement.made)
+    }
+
+    fn former_version(&self, made: Revision) -> Option<Version<'_>> {
+        if made.0 == 0 || made == self.made() {
+            return None;
+        }
+        let former = self.former.iter().rfind(|former| former.made == made)?;
+        former.spec.needs_rollout(&self.spec).then_some(Version { spec: &former.spec, pins: &former.pins })
     }
 
     /// The declaration that this revision made, if it is the present one or kept.
@@ -117,6 +155,8 @@ impl Service {
 pub struct Former {
     /// As it was when another one took its place.
     pub spec: Arc<ServiceSpec>,
+    /// As [`Service::pins`].
+    pub pins: Pins,
     /// As [`Service::made`].
     pub made: Revision,
     /// Whether it was left for an older one: `rollback` does not go back to it by itself.

@@ -1,10 +1,12 @@
 //! Open sessions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::command::SessionKey;
 use crate::id::{BootId, NodeId, Reopens, Revision, SessionId};
 use crate::spec::{Enforcement, HostPath, ServiceSpec};
+use crate::state::image::{Version, is_about};
 use crate::state::service::Service;
 use crate::time::{Stamp, Timing, closing_age_ms};
 
@@ -48,6 +50,25 @@ impl Session {
     #[must_use]
     pub fn has_looked_for(&self, service: &Service) -> bool {
         self.looked >= service.declared || service.spec.needs().next().is_none()
+    }
+
+    /// The same as [`Session::lacks`] for one version of a service, whose images may be pinned.
+    pub fn lacks_for<'a>(
+        &'a self,
+        service: &Service,
+        version: Version<'a>,
+    ) -> impl Iterator<Item = &'a HostPath> {
+        // A host reports the current version's image under its tag until it has seen the pin.
+        let is_current = Arc::ptr_eq(version.spec, &service.spec);
+        let paths = self.lacks(version.spec).filter(|path| !matches!(path, HostPath::Image(_)));
+        let containers = version.spec.containers().filter(|_| !self.missing.is_empty());
+        paths.chain(containers.filter_map(move |container| {
+            let (reference, engine) = (version.reference(container), container.engine);
+            self.missing.iter().find(|report| {
+                is_about(report, &reference, engine)
+                    || (is_current && is_about(report, &container.image, engine))
+            })
+        }))
     }
 
     /// What the service needs and the host lacks, as far as that is known.

@@ -153,6 +153,26 @@ fn the_node_that_is_to_run_a_task_gets_its_secrets_and_no_other_node() {
 }
 
 #[test]
+fn an_instance_of_the_previous_version_keeps_its_secrets() {
+    let mut world = world();
+    world.must(put(FIRST, SecretWrite::Create));
+    let mode = Mode::Replicated { count: 2 };
+    world.put(ServiceSpec { mode, ..user_of_it("db") }).reply.unwrap();
+    world.come_to_rest();
+    let mut new = spec("db", mode);
+    new.update.canary = 1;
+    world.put(new).reply.unwrap();
+    world.come_to_rest();
+    let secrets = [0, 1].map(|index| {
+        let (slot, task) = (slot("db", index), TaskName::new("server").unwrap());
+        let placement = world.state.slots[&slot].current().unwrap();
+        world.state.secrets_for(placement.node, &slot, placement.generation, &task).unwrap().len()
+    });
+    assert_eq!(secrets, [0, 1], "the canary names none");
+    assert!(world.apply(remove(false)).reply.is_err(), "replacements still need it");
+}
+
+#[test]
 fn another_key_takes_the_values_over_one_by_one_and_then_the_old_one_is_forgotten() {
     let mut world = world();
     world.must(put(FIRST, SecretWrite::Create));

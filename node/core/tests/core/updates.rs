@@ -10,6 +10,7 @@ use muster_core::plan::ActionKind;
 use muster_core::scheduler;
 use muster_core::spec::{HostPath, Mode, ServiceSpec};
 use muster_core::state::apply::Outcome;
+use muster_core::state::features;
 use muster_core::state::service::Service;
 use muster_core::state::slot::{InstanceState, Placement};
 
@@ -69,6 +70,21 @@ pub fn observe(world: &mut World, index: u64, state: InstanceState) -> Outcome {
 
 fn decide(world: &mut World, wish: RolloutWish) -> bool {
     world.apply(Command::DecideRollout { service: name("web"), wish }).reply.unwrap().changed
+}
+
+#[test]
+fn a_waiting_canary_holds_back_new_instances_from_its_feature_level_on() {
+    for (level, is_held_back) in [(features::SAFE_ROLLOUTS - 1, false), (features::SAFE_ROLLOUTS, true)] {
+        let mut world = world_after([]);
+        world.state.features = level;
+        let mut new = version(2);
+        (new.update.canary, new.placement.max_per_node) = (1, None);
+        world.put(new).reply.unwrap();
+        start_anew(&mut world, 0);
+        start_anew(&mut world, 1);
+        assert_eq!(outdated(&world), [false, is_held_back]);
+        assert_eq!(current(&world, &slot("web", 1)).on_trial, !is_held_back);
+    }
 }
 
 /// As if older agents had made version 1 and placed its instances: they note no revisions.

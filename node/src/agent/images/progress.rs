@@ -1,6 +1,6 @@
 //! How far an image is fetched, as engines tell it: an object a line, most of them about one layer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -15,6 +15,9 @@ pub(super) struct Progress {
     line: Vec<u8>,
     /// How many bytes of each layer have come, and how many there are.
     layers: BTreeMap<String, (u64, u64)>,
+    /// The layers that were announced and are not downloaded yet.
+    pending: BTreeSet<String>,
+    has_layer: bool,
 }
 
 impl Progress {
@@ -35,8 +38,18 @@ impl Progress {
 
     fn understand(&mut self, line: &[u8]) -> Result<(), String> {
         let Ok(told) = serde_json::from_slice::<Value>(line) else { return Ok(()) };
-        if let Some(error) = told["error"].as_str() {
+        if let Some(error) = told["errorDetail"]["message"].as_str().or(told["error"].as_str()) {
             return Err(error.to_owned());
+        }
+        match (told["id"].as_str(), told["status"].as_str()) {
+            (Some(layer), Some("Pulling fs layer" | "Waiting" | "Downloading")) => {
+                self.pending.insert(layer.to_owned());
+            }
+            (Some(layer), Some("Download complete" | "Already exists" | "Pull complete")) => {
+                self.pending.remove(layer);
+                self.has_layer = true;
+            }
+            _ => {}
         }
         let detail = &told["progressDetail"];
         if let (Some(layer), Some(come), Some(all)) =
@@ -45,6 +58,11 @@ impl Progress {
             self.layers.insert(layer.to_owned(), (come.min(all), all));
         }
         Ok(())
+    }
+
+    /// Whether all layers that were announced have arrived, so that the engine is unpacking them.
+    pub fn is_downloaded(&self) -> bool {
+        self.has_layer && self.pending.is_empty()
     }
 
     /// In full steps; all of it is there only when the engine has ended.
@@ -77,6 +95,25 @@ mod tests {
         }
         let refused = Progress::default().take(br#"{"errorDetail":{},"error":"manifest unknown"}"#);
         assert_eq!(refused, Err("manifest unknown".to_owned()));
+    }
+
+    #[test]
+    fn an_error_is_read_from_its_detail() {
+        let refused = Progress::default().take(br#"{"errorDetail":{"message":"no space left on device"}}"#);
+        assert_eq!(refused, Err("no space left on device".to_owned()));
+    }
+
+    #[test]
+    fn the_download_is_over_when_every_layer_is_complete() {
+        let mut progress = Progress::default();
+        assert!(!progress.is_downloaded());
+        progress.take(TOLD.as_bytes()).unwrap();
+        for (layer, is_downloaded) in [("a", false), ("b", true)] {
+            progress
+                .take(format!("{{\"status\":\"Download complete\",\"id\":\"{layer}\"}}\n").as_bytes())
+                .unwrap();
+            assert_eq!(progress.is_downloaded(), is_downloaded);
+        }
     }
 
     proptest! {

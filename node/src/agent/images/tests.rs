@@ -9,8 +9,10 @@ use muster_core::command::Command;
 use muster_core::spec::Driver;
 use muster_core::spec::driver::container::ContainerSpec;
 use muster_core::spec::selector::{Requirement, Test};
+use muster_core::state::image::repository_and_tag;
 use muster_core::time::Stamp;
 
+use super::pull::{LOOK_TIME, WHY_CHARS_MAX, digests_of};
 use super::*;
 use crate::fixture;
 
@@ -63,8 +65,15 @@ impl Docker {
     }
 }
 
-fn wish(engine: Wanted, pull: Pull) -> Wish {
-    Wish { engine, pull, declared: Revision(1), is_told: false }
+fn wish(image: &str, engine: Wanted, pull: Pull) -> Wish {
+    Wish {
+        image: image.to_owned(),
+        engine,
+        pull,
+        declared: Revision(1),
+        resolves: false,
+        names_engine: false,
+    }
 }
 
 fn lacks(told: &[&str]) -> BTreeSet<HostPath> {
@@ -84,7 +93,7 @@ async fn an_image_is_fetched_as_its_service_says() {
     ];
     for (name, pull, missing, fetches) in cases {
         let (docker, images) = Docker::start();
-        let wishes = [(name.to_owned(), wish(Wanted::Auto, pull))].into();
+        let wishes = [(name.to_owned(), wish(name, Wanted::Auto, pull))].into();
         if images.missing(&wishes).await == lacks(&[&format!("{name} 0%")]) {
             tokio::time::timeout(Duration::from_secs(20), images.news.notified()).await.expect("it ends");
         }
@@ -105,7 +114,7 @@ async fn progress_is_told_when_it_has_grown() {
 async fn an_engine_that_hangs_is_waited_for_once_and_says_nothing_of_the_other() {
     let (docker, images) = Docker::start();
     let wishes = [("hangs", Wanted::Docker), ("old", Wanted::Docker), ("older", Wanted::Podman)];
-    let wishes = wishes.map(|(name, engine)| (name.to_owned(), wish(engine, Pull::Missing))).into();
+    let wishes = wishes.map(|(name, engine)| (name.to_owned(), wish(name, engine, Pull::Missing))).into();
     let time_passes = async {
         docker.hangs.notified().await;
         tokio::time::pause();
@@ -118,43 +127,91 @@ async fn an_engine_that_hangs_is_waited_for_once_and_says_nothing_of_the_other()
     assert_eq!(tokio::join!(images.missing(&wishes), time_passes).0, missing);
 }
 
+fn declare(state: &mut State, name: &str, container: ContainerSpec) -> Revision {
+    let mut service = fixture::service(name);
+    service.tasks[0].driver = Driver::Container(container.into());
+    if name == "elsewhere" {
+        service.placement.require.push(Requirement { label: "gpu".into(), test: Test::Has });
+    }
+    fixture::write(state, Stamp(0), Command::PutServices { services: vec![service], if_revision: None })
+}
+
+fn container(image: &str, engine: Wanted, pull: Pull) -> ContainerSpec {
+    ContainerSpec { image: image.into(), engine, pull, ..Default::default() }
+}
+
 #[test]
-fn the_newest_declaration_says_how_an_image_gets_here() {
+fn a_tag_is_pulled_and_resolved_until_the_host_has_reported_it() {
     let mut state = fixture::newest();
     let (node, session) = (NodeId(1), fixture::open_session(&mut state));
-    let [_, declared, _] = [("b", "redis"), ("a", "redis"), ("elsewhere", "nginx")].map(|(name, image)| {
-        let mut service = fixture::service(name);
-        service.tasks[0].driver =
-            Driver::Container(ContainerSpec { image: image.into(), ..Default::default() }.into());
-        if name == "elsewhere" {
-            service.placement.require.push(Requirement { label: "gpu".into(), test: Test::Has });
-        }
-        fixture::write(
-            &mut state,
-            Stamp(0),
-            Command::PutServices { services: vec![service], if_revision: None },
-        )
-    });
-    let cases: [(_, &[&str], _); 3] =
-        [(Revision(1), &[], false), (declared, &["redis 10%"], false), (declared, &["nginx"], true)];
-    for (looked, missing, is_told) in cases {
-        fixture::write(
-            &mut state,
-            Stamp(0),
-            Command::NotePaths { node, session, missing: lacks(missing), looked },
-        );
-        let wish = Wish { declared, is_told, ..wish(Wanted::Auto, Pull::Missing) };
-        assert_eq!(wishes(&state, node), [("redis".to_owned(), wish)].into());
+    declare(&mut state, "b", container("redis", Wanted::Auto, Pull::Always));
+    let declared = declare(&mut state, "a", container("redis", Wanted::Auto, Pull::Never));
+    declare(&mut state, "elsewhere", container("nginx", Wanted::Auto, Pull::Missing));
+    let (resolved, pinned) = (format!("redis {}", digest()), format!("redis@{}", digest()));
+    let cases: [(_, &[&str], &[_]); 4] = [
+        (Revision(1), &[], &[("redis", Pull::Always, true)]),
+        (declared, &["redis 10%"], &[("redis", Pull::Always, true)]),
+        (declared, &["nginx"], &[("redis", Pull::Missing, false)]),
+        (declared, &[&resolved], &[("redis", Pull::Never, false), (&pinned, Pull::Missing, false)]),
+    ];
+    for (looked, missing, expected) in cases {
+        let note = Command::NotePaths { node, session, missing: lacks(missing), looked };
+        fixture::write(&mut state, Stamp(0), note);
+        let wishes = wishes(&state, node);
+        let found: Vec<_> =
+            wishes.values().map(|wish| (wish.image.as_str(), wish.pull, wish.resolves)).collect();
+        assert_eq!(found, expected, "{missing:?}");
     }
+}
+
+#[tokio::test]
+async fn each_engine_gets_its_own_copy_of_an_image() {
+    let mut state = fixture::newest();
+    fixture::open_session(&mut state);
+    declare(&mut state, "a", container("new", Wanted::Docker, Pull::Missing));
+    declare(&mut state, "b", container("new", Wanted::Podman, Pull::Missing));
+    let missing = Docker::start().1.missing(&wishes(&state, NodeId(1))).await;
+    assert_eq!(missing, lacks(&["new(docker) 0%", "new(podman) no container engine listens on this host"]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_image_is_looked_for_again_after_a_minute() {
-    let images = Images::new(Arc::default(), NOWHERE);
-    images.note("a", Image::There, None);
-    for (seconds, known) in [(59, Some(Image::There)), (1, None)] {
+    let mut known = Known::default();
+    known.set(Image::There);
+    for (seconds, is_settled) in [(59, true), (1, false)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
-        assert_eq!(images.settled("a", wish(Wanted::Auto, Pull::Missing)), known);
+        assert_eq!(known.is_settled(&wish("a", Wanted::Auto, Pull::Missing)), is_settled);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pauses_between_failed_pulls_grow_until_the_service_changes() {
+    let (mut known, wish) = (Known::default(), wish("a", Wanted::Auto, Pull::Missing));
+    for pause in [15, 30, 60, 120, 240, 480, 900, 900] {
+        known.fail("denied".to_owned(), wish.declared);
+        tokio::time::advance(Duration::from_secs(pause - 1)).await;
+        assert!(known.backoff(&wish).is_some(), "{pause}");
+        assert!(known.backoff(&Wish { declared: Revision(2), ..wish.clone() }).is_none());
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert!(known.backoff(&wish).is_none(), "{pause}");
+    }
+}
+
+fn digest() -> String {
+    format!("sha256:{}", "a".repeat(64))
+}
+
+#[test]
+fn only_digests_of_the_same_repository_count() {
+    for (listed, repository, counts) in [
+        ("redis", "docker.io/library/redis", true),
+        ("docker.io/library/redis", "redis", true),
+        ("example.org/redis", "example.org/redis", true),
+        ("redis", "example.org/redis", false),
+        ("example.org/myredis", "redis", false),
+    ] {
+        let image = serde_json::json!({ "RepoDigests": [format!("{listed}@{}", digest())] });
+        assert_eq!(digests_of(&image, repository).len(), usize::from(counts), "{listed} {repository}");
     }
 }
 
@@ -167,7 +224,7 @@ fn one_tag_is_fetched() {
         ("10.0.0.1:5000/redis:7", ("10.0.0.1:5000/redis", "7")),
         ("redis@sha256:ab", ("redis@sha256:ab", "")),
     ] {
-        assert_eq!(image_and_tag(name), parts);
+        assert_eq!(repository_and_tag(name), parts);
     }
 }
 
@@ -180,18 +237,16 @@ fn reasons_are_short_and_no_progress() {
 #[tokio::test]
 async fn what_is_known_holds_for_a_while() {
     let images = Images::new(Arc::default(), NOWHERE);
-    let wish = |pull, declared| {
-        let (engine, declared) = (Wanted::Podman, Revision(declared));
-        Wish { engine, pull, declared, is_told: false }
-    };
-    assert_eq!(images.settled("a", wish(Pull::Missing, 1)), None);
-    images.note("a", Image::Fetched(30), None);
-    let fetched: BTreeSet<_> = images.missing(&[("a".to_owned(), wish(Pull::Missing, 1))].into()).await;
-    assert_eq!(fetched, [HostPath::Image("a 30%".to_owned())].into());
-    images.note("a", Image::There, Some(Revision(1)));
-    assert_eq!(images.settled("a", wish(Pull::Always, 1)), Some(Image::There));
-    assert_eq!(images.settled("a", wish(Pull::Always, 2)), None, "each declaration has it fetched anew");
-    assert_eq!(images.settled("a", wish(Pull::Missing, 2)), Some(Image::There));
+    let wish = |pull, declared| Wish { declared: Revision(declared), ..wish("a", Wanted::Podman, pull) };
+    images.edit("a", |known| known.set(Image::Fetched(30)));
+    assert_eq!(images.missing(&[("a".to_owned(), wish(Pull::Missing, 1))].into()).await, lacks(&["a 30%"]));
+    let known = images.edit("a", |known| {
+        known.set(Image::There);
+        known.fetched_for = Some(Revision(1));
+    });
+    assert!(known.is_settled(&wish(Pull::Always, 1)));
+    assert!(!known.is_settled(&wish(Pull::Always, 2)), "each declaration has it fetched anew");
+    assert!(known.is_settled(&wish(Pull::Missing, 2)));
     assert!(images.missing(&BTreeMap::new()).await.is_empty());
-    assert_eq!(images.settled("a", wish(Pull::Missing, 2)), None, "nobody needs it any more");
+    assert!(images.with(|known| known.is_empty()), "nobody needs it any more");
 }

@@ -47,7 +47,7 @@ impl Wanted {
             session: placement.session,
             is_revoked: placement.is_revoking(),
             on_trial: placement.on_trial,
-            spec: mount::with_holders(service.declaration_of(placement)),
+            spec: mount::with_holders(&service.version_of(placement).resolved()),
             recorded: placement.session.map(|_| placement.observed.clone()),
         });
         Self { judged_at: state.revision, placed, declared }

@@ -144,6 +144,7 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
 pub(super) fn service_to_proto(service: &Service, touched: Option<&Revision>) -> v1::StoredService {
     v1::StoredService {
         spec: Some(spec_to_proto(&service.spec)),
+        pins: service.pins.clone().into_iter().collect(),
         declared: service.declared.0,
         rollout: service.rollout.0,
         wanted: service.wanted,
@@ -167,6 +168,7 @@ fn progress_to_proto(progress: &Progress) -> Option<v1::StoredRollout> {
             Halt::Reverted(why) => Wire::Reverted(why.as_ref().to_owned()),
         }),
         approved: progress.approved,
+        fallback: progress.fallback.map(|revision| revision.0),
     })
 }
 
@@ -179,13 +181,18 @@ fn progress_from_proto(rollout: v1::StoredRollout) -> Progress {
             Wire::Reverted(why) => Halt::Reverted(why.into()),
         }),
         approved: rollout.approved,
+        fallback: rollout.fallback.map(Revision),
     }
 }
 
 /// Nothing where nothing is marked: so the snapshot is that of agents that know no marks.
 fn marks_to_proto(former: &[Former]) -> Vec<v1::FormerMark> {
-    let mark = |former: &Former| v1::FormerMark { made: former.made.0, left: former.left };
-    let is_marked = former.iter().any(|former| former.made.0 > 0 || former.left);
+    let mark = |former: &Former| v1::FormerMark {
+        made: former.made.0,
+        left: former.left,
+        pins: former.pins.clone().into_iter().collect(),
+    };
+    let is_marked = former.iter().any(|former| former.made.0 > 0 || former.left || !former.pins.is_empty());
     if is_marked { former.iter().map(mark).collect() } else { Vec::new() }
 }
 
@@ -194,10 +201,11 @@ pub(super) fn service_from_proto(service: v1::StoredService) -> Result<Service, 
     let mut former = |spec| {
         let mark = marks.next().unwrap_or_default();
         let spec = spec_from_proto(spec).map(Arc::new)?;
-        Ok(Former { spec, made: Revision(mark.made), left: mark.left })
+        Ok(Former { spec, pins: mark.pins.into_iter().collect(), made: Revision(mark.made), left: mark.left })
     };
     Ok(Service {
         spec: Arc::new(spec_from_proto(required(service.spec, "service.spec")?)?),
+        pins: service.pins.into_iter().collect(),
         declared: Revision(service.declared),
         rollout: Revision(service.rollout),
         progress: service.rollout_state.map(progress_from_proto).unwrap_or_default(),

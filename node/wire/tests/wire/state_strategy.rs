@@ -132,22 +132,29 @@ fn session() -> impl Strategy<Value = Session> {
 
 fn service() -> impl Strategy<Value = Service> {
     let revision = || number().prop_map(Revision);
-    let former = (spec(), revision(), any::<bool>()).prop_map(|(spec, made, left)| Former {
-        spec: Arc::new(spec),
-        made,
-        left,
+    let former = (spec(), text_map(), revision(), any::<bool>()).prop_map(|(spec, pins, made, left)| {
+        Former { spec: Arc::new(spec), pins: pins.into_iter().collect(), made, left }
     });
-    let made = (revision(), prop::collection::vec(former, 0..2));
+    let made = (revision(), text_map(), prop::collection::vec(former, 0..2));
     let halt = option::of((any::<bool>(), text()).prop_map(|(paused, why)| {
         if paused { Halt::Paused(why.into()) } else { Halt::Reverted(why.into()) }
     }));
-    let progress = (option::of(revision()), halt, any::<bool>())
-        .prop_map(|(leaves, halt, approved)| Progress { leaves, halt, approved });
+    let progress = (option::of(revision()), halt, any::<bool>(), option::of(revision()))
+        .prop_map(|(leaves, halt, approved, fallback)| Progress { leaves, halt, approved, fallback });
     let marks = (any::<(bool, bool)>(), progress);
     (spec(), revision(), revision(), marks, made, text_map(), stamp()).prop_map(
-        |(spec, declared, rollout, ((wanted, removing), progress), (made, former), annotations, created)| {
+        |(
+            spec,
+            declared,
+            rollout,
+            ((wanted, removing), progress),
+            (made, pins, former),
+            annotations,
+            created,
+        )| {
             Service {
                 spec: Arc::new(spec),
+                pins: pins.into_iter().collect(),
                 declared,
                 rollout,
                 progress,

@@ -12,6 +12,7 @@ use crate::stage::Played;
 
 pub const PROGRAM: &str = "/usr/bin/docker-registry";
 
+const DIGEST_CHARS: usize = "sha256:".len() + 64;
 const USER: &str = "test";
 const PASSWORD: &str = "opens";
 /// The two as a registry keeps them (bcrypt), and as an engine is told them (JSON in base64).
@@ -35,6 +36,16 @@ fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessEr
             .run(Path::new("curl"), &["-s", "--retry", "5", "--retry-connrefused", "-u", &who, &url])
     })?;
     Ok(registry)
+}
+
+/// The digest that the service's history names.
+fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessError> {
+    wait::until(START_TIMEOUT, "the image to be pinned", || {
+        let history = cluster.musterctl(&["--output", "json", "service", "history", service]);
+        let history = history.map_err(|error| error.to_string())?.stdout;
+        let digest = history.rfind("sha256:").and_then(|at| history.get(at..at + DIGEST_CHARS));
+        digest.map(str::to_owned).ok_or_else(|| history.clone())
+    })
 }
 
 /// Every host fetches the image when it is declared, so a failover needs no registry. One that is not there is named, and so is
@@ -73,9 +84,16 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     is_refused("mistyped", "manifest unknown")?;
     cluster.api().apply(&file("1"))?;
     let old = cluster.stamps().running(service, START_TIMEOUT)?;
+    let pinned = format!("{name}@{}", pinned_digest(cluster, service)?);
+    let exported = cluster.musterctl(&["service", "export", service])?.success()?.stdout;
+    assert!(exported.contains(&format!("\"{name}:1\"")) && !exported.contains("sha256"), "{exported}");
+    let path = cluster.hosts()[0].write("exported.toml", &exported)?.display().to_string();
+    let applied =
+        cluster.hosts()[0].musterctl(&["service", "apply", "--detach", "-f", &path])?.success()?.stdout;
+    assert!(applied.contains("unchanged"), "{applied}");
     for host in cluster.hosts() {
         wait::until(START_TIMEOUT, &format!("{} to have the image", host.name()), || {
-            engines::ask(host, brand, &[&format!("http://engine/images/{name}:1/json")])
+            engines::ask(host, brand, &[&format!("http://engine/images/{pinned}/json")])
                 .map_err(|error| error.to_string())
         })?;
     }

@@ -166,6 +166,11 @@ impl State {
 
     fn place(&mut self, slot: &SlotId, target: Target, reason: &str, events: &mut Vec<Event>) {
         let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
+        let service = self.services.get(&slot.service);
+        let fallback = service.and_then(|s| self.fallback_for(s, slot).and(s.progress.fallback));
+        if fallback.is_none() {
+            self.drop_exclusive_fallback(&slot.service);
+        }
         let placement = Placement {
             node: target.node,
             session: target.session,
@@ -174,14 +179,17 @@ impl State {
             observed,
             reason: reason.to_owned(),
             since: self.now,
-            on_trial: self.is_trial(&slot.service, self.slots.get(slot).and_then(Slot::current)),
-            made: self.made_now(&slot.service),
+            on_trial: fallback.is_none()
+                && self.is_trial(&slot.service, self.slots.get(slot).and_then(Slot::current)),
+            made: fallback.unwrap_or_else(|| self.made_now(&slot.service)),
         };
         let entry = self.slots.entry(slot.clone()).or_default();
         entry.placements.push(placement);
         entry.wish = None;
         entry.vacant_since = None;
-        let message = format!("instance {slot} was placed on {}: {reason}", self.name_of(target.node));
+        let version = fallback.map(|made| format!(" with the previous version (revision {made})"));
+        let (host, version) = (self.name_of(target.node), version.unwrap_or_default());
+        let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         events.push(self.instance_event(EventKind::InstancePlaced, slot, target.node, message));
         // It may have been the last one that could be started anew.
         self.judge_needs_of(&slot.service, events);

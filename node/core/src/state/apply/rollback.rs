@@ -7,6 +7,7 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, ServiceName};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
+use crate::state::image::Pins;
 use crate::state::{State, features};
 
 impl State {
@@ -46,6 +47,17 @@ impl State {
         self.bring_back(name, place, events)
     }
 
+    /// Gives a restored spec the images that it ran. Instances that run the same tasks with other images are restarted.
+    fn restore_pins(&mut self, name: &ServiceName, pins: Pins) {
+        let at = self.revision;
+        let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
+        for (image, digest) in pins {
+            if service.pins.insert(image, digest.clone()).is_some_and(|other| other != digest) {
+                service.rollout = at;
+            }
+        }
+    }
+
     fn bring_back(&mut self, name: &ServiceName, place: usize, events: &mut Vec<Event>) -> Applied {
         let service = self.existing_service(name)?;
         let Some(target) = service.former.get(place).cloned() else {
@@ -56,6 +68,7 @@ impl State {
         let runs_since = self.runs_since(&target.spec);
         self.existing_service_mut(name)?.former.remove(place);
         self.declare((*target.spec).clone(), runs_since);
+        self.restore_pins(name, target.pins);
         let mut message = format!("service {name} went back to its former declaration");
         if self.has_features(features::PROGRAMS) {
             let service = self.existing_service_mut(name)?;

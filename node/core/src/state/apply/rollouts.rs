@@ -162,9 +162,11 @@ impl State {
         let rollout = self.oldest_of(name, former[at].made).map_or(leaves, |oldest| oldest.max(restart));
         let now = self.revision;
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return Err(nothing()) };
-        let (made, restored_made) = (service.made(), service.former.remove(at).made);
+        let made = service.made();
+        let Former { made: restored_made, pins, .. } = service.former.remove(at);
+        let pins = std::mem::replace(&mut service.pins, pins);
         let bad = std::mem::replace(&mut service.spec, Arc::new(restored));
-        service.former.push(Former { spec: bad, made, left: false });
+        service.former.push(Former { spec: bad, pins, made, left: false });
         service.former.iter_mut().skip(at).for_each(|former| former.left = true);
         service.declared = now;
         service.made = if restored_made.0 > 0 { restored_made } else { now };

@@ -98,9 +98,11 @@ impl State {
         let keeps = |made: Revision| if self.has_features(features::PROGRAMS) { made } else { Revision(0) };
         let (made, made_before) = (keeps(at), self.services.get(&spec.name).map(|s| keeps(s.made())));
         let name = spec.name.clone();
+        let (pins, fallback) = (self.inherited_pins(&spec), self.fallback_before(&spec));
         let Some(service) = self.services.get_mut(&name).map(Arc::make_mut) else {
             let service = Service {
                 spec: Arc::new(spec),
+                pins,
                 declared: at,
                 rollout: at,
                 progress: Progress::default(),
@@ -116,24 +118,33 @@ impl State {
         };
         let rollout = service.spec.needs_rollout(&spec);
         let before = Arc::clone(&service.spec);
-        service.former.push(Former { spec: before, made: made_before.unwrap_or_default(), left: false });
+        let pins = std::mem::replace(&mut service.pins, pins);
+        service.former.push(Former {
+            spec: before,
+            pins,
+            made: made_before.unwrap_or_default(),
+            left: false,
+        });
         service.spec = Arc::new(spec);
         service.declared = at;
         service.made = made;
-        self.forget_former(&name);
+        let fallback = if rollout { fallback } else { service.progress.fallback };
+        self.forget_former(&name, fallback);
         if rollout {
             self.begin_rollout(&name, runs_since, true);
+            self.set_fallback(&name, fallback);
             // What failed was the former declaration: the new one is tried everywhere.
             self.forget_failures(&name);
         }
     }
 
     /// Keeps as many former declarations as there may be. What was left for an older one goes first, and what still runs last:
-    /// it would pass for the present one.
-    fn forget_former(&mut self, name: &ServiceName) {
+    /// it would pass for the present one. The rollout's `fallback` counts as running.
+    fn forget_former(&mut self, name: &ServiceName, fallback: Option<Revision>) {
         let spares = self.has_features(features::LOOKS);
         let placements = self.slots_of(name).filter(|_| spares).flat_map(|(_, slot)| &slot.placements);
-        let running: BTreeSet<Revision> = placements.map(|p| p.made).filter(|made| made.0 > 0).collect();
+        let running: BTreeSet<Revision> =
+            placements.map(|p| p.made).filter(|made| made.0 > 0).chain(fallback).collect();
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         if service.former.len() > KEPT_DECLARATIONS {
             let former = service.former.iter().enumerate();
@@ -219,8 +230,13 @@ impl State {
     }
 
     pub(super) fn restart_service(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
-        self.existing_service(name)?;
+        let service = self.existing_service(name)?;
+        let unfinished = self.unfinished_fallback(service).map(|_| service.progress.clone());
         self.begin_rollout(name, None, false);
+        // A restart in the middle of an update neither approves the canaries nor removes the way back.
+        if let Some(progress) = unfinished {
+            self.existing_service_mut(name)?.progress = Progress { halt: None, ..progress };
+        }
         self.forget_failures(name);
         events.push(self.service_event(
             EventKind::ServiceRestarted,

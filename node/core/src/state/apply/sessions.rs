@@ -10,8 +10,10 @@ use crate::lease::close::{judge_close, judge_reopen, judge_voter_up};
 use crate::lease::rules::Sound;
 use crate::refusal::Refusal;
 use crate::scheduler::plan::Plan;
-use crate::spec::HostPath;
+use crate::spec::{HostPath, Mode};
+use crate::state::image::is_pulling;
 use crate::state::node::{Lost, LostCause};
+use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{InstanceState, Phase};
 use crate::state::{State, features};
@@ -172,14 +174,18 @@ impl State {
     ) -> Applied {
         // Older agents don't read it.
         let looked = if self.has_features(features::LOOKS) { looked } else { Revision(0) };
-        let session = self.sessions.get_mut(&id).filter(|s| s.node == node);
+        let session = self.sessions.get(&id).filter(|s| s.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
         let (lacked, known) = (session.missing.clone(), session.looked);
-        if lacked == *missing && known >= looked {
+        let after_pins = self.pin_reported(node, missing, looked, events);
+        let missing = after_pins.as_ref().unwrap_or(missing);
+        if lacked == *missing && known >= looked && after_pins.is_none() {
             return Ok(Effect::NONE);
         }
-        session.missing.clone_from(missing);
-        session.looked = known.max(looked);
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.missing.clone_from(missing);
+            session.looked = known.max(looked);
+        }
         let name = self.name_of(node);
         // How far an image is fetched is no event.
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
@@ -193,13 +199,31 @@ impl State {
             events.push(self.node_event(EventKind::NodeChanged, node, told.join("; ")));
         }
         // Where an image is needed nothing is placed before the host has looked for it.
+        let waits_for_hosts = self.has_features(features::SAFE_ROLLOUTS);
         let opens_a_host = self.services.values().any(|service| {
             let is_first_word = known < service.declared && service.declared <= looked;
-            is_first_word && service.spec.containers().next().is_some()
+            // The first placement of a slot waits for the report, whatever the service needs.
+            let has_needs = || waits_for_hosts && service.spec.needs().next().is_some();
+            is_first_word
+                && (service.spec.containers().next().is_some()
+                    || (has_needs() && self.has_unplaced_slot(service)))
         });
-        let is_awaited = self.judge_needs(events) || opens_a_host;
+        // Placements that wait for a pull go elsewhere once it has failed.
+        let mut pulled = lacked.iter().filter(|path| waits_for_hosts && is_pulling(path));
+        let ends_a_pull = pulled.any(|path| !missing.iter().any(|now| now.concerns(path) && is_pulling(now)));
+        let is_awaited = self.judge_needs(events) || opens_a_host || ends_a_pull || after_pins.is_some();
         // That a host lacks nothing new matters to nobody but who waits for its word.
         Ok(if told.is_empty() && !is_awaited { Effect::CHANGED } else { Effect::TOPOLOGY })
+    }
+
+    /// Whether a service that should run has a slot that was never placed.
+    fn has_unplaced_slot(&self, service: &Service) -> bool {
+        let wanted = match service.spec.mode {
+            Mode::Exclusive => 1,
+            Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
+            Mode::Everywhere => self.nodes.len(),
+        };
+        service.wanted && self.slots_of(&service.spec.name).count() < wanted
     }
 
     /// Ends a session: frees the exclusive slots of its node and marks the other instances adrift (R13).

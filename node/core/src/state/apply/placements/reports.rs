@@ -30,6 +30,7 @@ impl State {
             StopCause::Failed { message } => {
                 self.remember_failure(stopped, message, events);
                 self.judge_rollout(&stopped.slot, &placement, message, events);
+                self.forget_failure_of_other_version(&stopped.slot, &placement);
                 None
             }
         };
@@ -44,7 +45,9 @@ impl State {
                 events.push(self.service_event(EventKind::PlanRefused, &stopped.slot.service, message));
             } else if on_trial {
                 let placed = Generation(self.revision.0);
-                self.edit_placement(&stopped.slot, placed, |p| p.on_trial = true);
+                let service = self.services.get(&stopped.slot.service);
+                let fallback = service.and_then(|service| service.progress.fallback);
+                self.edit_placement(&stopped.slot, placed, |p| p.on_trial = Some(p.made) != fallback);
             }
         }
         self.finish_removal(&stopped.slot.service, events);

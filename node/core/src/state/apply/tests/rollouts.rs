@@ -211,6 +211,8 @@ fn a_container_is_placed_once_a_host_has_looked_for_its_image() {
     let mut web = running("/bin/one", Mode::Exclusive);
     web.tasks[0].driver = Driver::Container(Box::new(container));
     cluster.put(web);
+    // A new service waits a few seconds for the second host.
+    cluster.wait(5);
     assert_eq!(planned(&cluster), 0, "no host has looked yet");
     let (one, before) = (cluster.nodes[0], cluster.state.topology);
     assert_eq!(look(&mut cluster, one, &[]), [""; 0], "it has the image");

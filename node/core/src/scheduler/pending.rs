@@ -1,0 +1,77 @@
+//! Nodes that will be eligible shortly: they are pulling an image, or have not yet reported whether they have what a service needs.
+//! The first placement of a slot waits for them, so that it does not simply go to the fastest host. A failover never waits.
+
+use std::time::Duration;
+
+use super::occupancy::Site;
+use super::question::{Purpose, Question};
+use super::refused::Refused;
+use crate::id::NodeName;
+use crate::spec::Mode;
+use crate::state::service::Service;
+use crate::state::{State, features};
+use crate::time::Stamp;
+
+/// How long a new service waits for the reports of all hosts. A host needs this long to give up on a hung file system.
+const REPORT_TIME: Duration = Duration::from_secs(5);
+
+/// The pending node with the fewest instances of the service.
+pub(super) struct Pending {
+    node: NodeName,
+    siblings: u32,
+}
+
+/// The time until which a new service waits for reports.
+pub(super) fn deadline(service: &Service) -> Stamp {
+    service.created.plus(REPORT_TIME)
+}
+
+/// The deadlines of the services that still wait.
+pub(super) fn deadlines(state: &State, now: Stamp) -> impl Iterator<Item = Stamp> {
+    let new = state.services.values().filter(move |service| now < deadline(service));
+    new.filter(|service| service.wanted && service.spec.needs().next().is_some()).map(|s| deadline(s))
+}
+
+impl Question<'_> {
+    fn is_first_placement(&self) -> bool {
+        self.purpose == Purpose::Place
+            && self.fit.entry.is_none()
+            && self.desk.state.has_features(features::SAFE_ROLLOUTS)
+    }
+
+    /// Whether the service is so new that hosts may not have reported on it yet.
+    pub(super) fn awaits_reports(&self) -> bool {
+        self.is_first_placement() && self.desk.now < deadline(self.fit.service)
+    }
+
+    pub(super) fn find_pending(&self) -> Option<Pending> {
+        let may_wait = match self.spec().mode {
+            Mode::Exclusive => self.awaits_reports(),
+            Mode::Replicated { .. } => self.is_first_placement(),
+            Mode::Everywhere => false,
+        };
+        if !may_wait || self.version.spec.needs().next().is_none() {
+            return None;
+        }
+        let is_pending = |site: &Site<'_>| {
+            let mut refusals = self.refusals(site).peekable();
+            refusals.peek().is_some() && refusals.all(|refusal| refusal.is_pending())
+        };
+        let open = self.sites().filter(|site| site.is_open && self.fit.suits(site));
+        let site = open.filter(is_pending).min_by_key(|site| self.siblings_on(site))?;
+        Some(Pending { node: site.node.name.clone(), siblings: self.siblings_on(&site) })
+    }
+
+    fn siblings_on(&self, site: &Site<'_>) -> u32 {
+        self.siblings.get(site.at).copied().unwrap_or_default()
+    }
+}
+
+/// Refuses a node in favour of a pending one: any node while the service is new, and later a node with more of its instances.
+pub(super) fn filter(question: &Question<'_>, site: &Site<'_>) -> Vec<Refused> {
+    let pending = question.pending.as_ref().filter(|pending| {
+        pending.node != site.node.name
+            && (question.awaits_reports() || question.siblings_on(site) > pending.siblings)
+    });
+    pending.map(|pending| Refused::Awaits(pending.node.clone())).into_iter().collect()
+}

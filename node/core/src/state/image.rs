@@ -1,0 +1,125 @@
+//! Container images: the digests that a revision is pinned to, and the text in which hosts report on an image.
+//!
+//! A host reports each image that is not ready as a [`HostPath::Image`]: a name, a space and a status.
+//!
+//! | text | meaning |
+//! |---|---|
+//! | `app:1 40%` | the pull is in progress |
+//! | `app:1 sha256:…` | the tag resolves to this digest; `apply` pins it and does not store the entry |
+//! | `app:1 manifest unknown` | the image is unavailable, for this reason |
+//! | `app@sha256:… 40%` | a pinned image is reported under its pinned reference |
+//! | `app:1(podman) 40%` | services need the image in several engines, and this entry applies to one of them |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::node::Node;
+use super::service::Service;
+use super::{State, features, labels};
+use crate::spec::driver::container::{ContainerSpec, Engine, Pull};
+use crate::spec::{Driver, HostPath, ServiceSpec};
+
+/// Digests by image name, as the service spec spells it.
+pub type Pins = BTreeMap<String, String>;
+
+/// One revision of a service: the user's spec, and the digests that its image tags resolved to.
+#[derive(Clone, Copy, Debug)]
+pub struct Version<'a> {
+    /// The spec as it was applied.
+    pub spec: &'a Arc<ServiceSpec>,
+    /// Its pinned images.
+    pub pins: &'a Pins,
+}
+
+impl Version<'_> {
+    /// The reference by which hosts pull and run the image of a container.
+    #[must_use]
+    pub fn reference(&self, container: &ContainerSpec) -> String {
+        match self.pins.get(&container.image).filter(|_| is_pinnable(container)) {
+            Some(digest) => format!("{}@{digest}", repository_and_tag(&container.image).0),
+            None => container.image.clone(),
+        }
+    }
+
+    /// The spec that instances run: the user's, with pinned references in place of tags.
+    #[must_use]
+    pub fn resolved(&self) -> Arc<ServiceSpec> {
+        if self.pins.is_empty() {
+            return Arc::clone(self.spec);
+        }
+        let mut spec = ServiceSpec::clone(self.spec);
+        for task in &mut spec.tasks {
+            if let Driver::Container(container) = &mut task.driver {
+                container.image = self.reference(container);
+            }
+        }
+        Arc::new(spec)
+    }
+}
+
+/// Whether a container names its image by a tag that hosts may pull.
+pub(crate) fn is_pinnable(container: &ContainerSpec) -> bool {
+    container.pull != Pull::Never && !container.image.contains('@')
+}
+
+/// Splits an image name. The tag defaults to `latest`; a name with a digest is returned whole, with an empty tag.
+#[must_use]
+pub fn repository_and_tag(name: &str) -> (&str, &str) {
+    if name.contains('@') {
+        return (name, "");
+    }
+    match name.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => (repository, tag),
+        _ => (name, "latest"),
+    }
+}
+
+/// Whether a text is a SHA-256 digest in the notation of registries.
+#[must_use]
+pub fn is_digest(text: &str) -> bool {
+    let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_hex))
+}
+
+/// The name under which a host reports an image for one engine only.
+#[must_use]
+pub fn in_engine(reference: &str, engine: Engine) -> String {
+    let engine = match engine {
+        Engine::Auto => "auto",
+        Engine::Podman => "podman",
+        Engine::Docker => "docker",
+    };
+    format!("{reference}({engine})")
+}
+
+/// Whether a host's report is about this image in this engine.
+#[must_use]
+pub fn is_about(report: &HostPath, reference: &str, engine: Engine) -> bool {
+    let name = report.path();
+    matches!(report, HostPath::Image(_))
+        && name.starts_with(reference)
+        && (name == reference || name == in_engine(reference, engine))
+}
+
+/// Whether a host's report says that a pull is in progress.
+#[must_use]
+pub fn is_pulling(report: &HostPath) -> bool {
+    matches!(report, HostPath::Image(text) if text.contains(' ') && text.ends_with('%'))
+}
+
+/// The image name and the digest, if a host's report says that it has resolved a tag.
+pub(crate) fn resolution(report: &HostPath) -> Option<(&str, &str)> {
+    let HostPath::Image(text) = report else { return None };
+    text.split_once(' ').filter(|(_, digest)| is_digest(digest))
+}
+
+impl State {
+    /// Whether a node's report would pin the image of this container. Only a node that may run the service chooses its image.
+    #[must_use]
+    pub fn accepts_pin(&self, node: &Node, service: &Service, container: &ContainerSpec) -> bool {
+        self.has_features(features::SAFE_ROLLOUTS)
+            && is_pinnable(container)
+            && !service.pins.contains_key(&container.image)
+            && labels::suits(node, &node.all_labels(), self.guards_secrets(&service.spec), &service.spec)
+    }
+}

@@ -13,6 +13,8 @@ mod toy;
 
 #[path = "raft_cluster/reads.rs"]
 mod reads;
+#[path = "raft_cluster/snapshots.rs"]
+mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -11,6 +11,7 @@ use muster::raft::{
     FatalApply, Frozen, Group, Locate, MembershipView, Options, Peer, Position, RaftHandle, RecordReader,
     RecordWriter, Replica, Reply, SnapshotError, StartError, VoterGate,
 };
+use muster::storage::log::EntryLog;
 use muster_core::time::Timing;
 use tokio::net::TcpListener;
 use tonic::service::interceptor::InterceptedService;
@@ -184,12 +185,29 @@ impl Node {
         address: Option<SocketAddr>,
         snapshot_every: u64,
     ) -> Result<Self, StartError> {
+        Self::launch(None, locate, group, id, directory, address, snapshot_every).await
+    }
+
+    /// Starts a node on a log that the test has opened.
+    pub async fn start_on(log: Arc<dyn EntryLog>, id: u64, directory: &Path) -> Result<Self, StartError> {
+        Self::launch(Some(log), Arc::new(|_| Vec::new()), GROUP, id, directory, None, 10_000).await
+    }
+
+    async fn launch(
+        log: Option<Arc<dyn EntryLog>>,
+        locate: Locate,
+        group: Group,
+        id: u64,
+        directory: &Path,
+        address: Option<SocketAddr>,
+        snapshot_every: u64,
+    ) -> Result<Self, StartError> {
         let address = address.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let published = Arc::new(Mutex::new(Published::default()));
         let gate = Arc::new(Gate::default());
-        let (raft, service) = muster::raft::start(Options {
+        let options = Options {
             id,
             group,
             timing: Timing::LAN,
@@ -201,8 +219,11 @@ impl Node {
             replica: Box::new(Toy { published: Arc::clone(&published), ..Toy::default() }),
             snapshot_every,
             snapshot_bytes: SNAPSHOT_BYTES,
-        })
-        .await?;
+        };
+        let (raft, service) = match log {
+            Some(log) => muster::raft::start_on(options, log).await?,
+            None => muster::raft::start(options).await?,
+        };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = Server::builder()
             .add_service(InterceptedService::new(service.into_server(), believe))

@@ -9,7 +9,7 @@ use muster_core::id::NodeId;
 use muster_proto::v1;
 use muster_proto::v1::raft_server::{Raft as RaftRpc, RaftServer};
 use muster_proto::v1::snapshot_part::Part;
-use openraft::raft::StreamAppendError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -17,7 +17,7 @@ use super::{Group, MAX_MESSAGE_BYTES, ORIGIN_KEY};
 use crate::raft::contact::Contact;
 use crate::raft::rivals::{Rank, Rivals};
 use crate::raft::state_machine::{StateMachine, snapshot_of};
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire::{self, WireError};
 use crate::security::principal::Caller;
 use crate::storage::directory;
@@ -123,6 +123,29 @@ impl RaftService {
         let file = blocking(move || Incoming::finish(incoming)).await?;
         Ok((vote, file))
     }
+
+    /// Installs a snapshot and returns this node's vote once everything that the snapshot covers is on the disk.
+    ///
+    /// The leader takes the response as proof of that. openraft responds at once to a snapshot of entries that this node
+    /// knows to be committed, although their sync may still be running. An empty append after the snapshot's last entry
+    /// is acknowledged only after the sync (decision 4).
+    async fn install(&self, vote: Vote, file: SnapshotFile) -> Result<Vote, Status> {
+        let snapshot = snapshot_of(Arc::new(file)).map_err(|error| internal(&error))?;
+        let prev_log_id = snapshot.meta.last_log_id;
+        let response = self.raft.install_full_snapshot(vote, snapshot).await;
+        let own_vote = response.map_err(|error| internal(&error))?.vote;
+        if own_vote != vote {
+            return Ok(own_vote);
+        }
+        let barrier = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        match self.raft.append_entries(barrier).await.map_err(|error| internal(&error))? {
+            AppendEntriesResponse::Success => Ok(vote),
+            AppendEntriesResponse::HigherVote(higher) => Ok(higher),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
+                Err(Status::internal("the log does not contain the last entry of the installed snapshot"))
+            }
+        }
+    }
 }
 
 type Answers = Pin<Box<dyn Stream<Item = Result<v1::AppendResponse, Status>> + Send>>;
@@ -185,10 +208,8 @@ impl RaftRpc for RaftService {
     ) -> Result<Response<v1::SnapshotResponse>, Status> {
         let from = self.check(&request)?;
         let (vote, file) = self.receive(from, &mut request.into_inner()).await?;
-        let snapshot = snapshot_of(Arc::new(file)).map_err(|error| internal(&error))?;
-        let response = self.raft.install_full_snapshot(wire::vote_from_wire(vote), snapshot).await;
-        let response = response.map_err(|error| internal(&error))?;
-        Ok(Response::new(v1::SnapshotResponse { vote: Some(wire::vote_to_wire(&response.vote)) }))
+        let vote = self.install(wire::vote_from_wire(vote), file).await?;
+        Ok(Response::new(v1::SnapshotResponse { vote: Some(wire::vote_to_wire(&vote)) }))
     }
 
     async fn transfer_leader(

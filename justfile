@@ -12,6 +12,7 @@ verify:
 # Runs the long forms of the tests and the tests of the tools; needs root and the packages that .ci/run installs.
 test-long:
     .ci/long-forms all
+    MUSTER_LONG=1 cargo test --workspace --test real members::upgrade
     cargo test --workspace --all-features --lib --bins
 
 # Formats, and applies what clippy can mend by itself.

@@ -8,7 +8,7 @@ use libtest_mimic::{Arguments, Conclusion};
 
 use super::{HarnessError, sweep, tool};
 
-/// The programs of this build.
+/// The programs of one build.
 #[derive(Clone, Debug)]
 pub struct Binaries {
     /// The agent.
@@ -32,6 +32,16 @@ impl Binaries {
             if path.is_file() { Ok(path) } else { Err(HarnessError::NoBinary(path)) }
         };
         Ok(Self { muster: named("muster")?, musterctl: named("musterctl")? })
+    }
+
+    /// The binaries of a release, in a directory of that name under `MUSTER_RELEASED`. The default is
+    /// `../shared/released`, relative to the repository. They may be absent.
+    #[must_use]
+    pub fn released(release: &str) -> Self {
+        let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released");
+        let dir = std::env::var_os("MUSTER_RELEASED").map_or_else(default, PathBuf::from).join(release);
+        let dir = dir.canonicalize().unwrap_or(dir);
+        Self { muster: dir.join("muster"), musterctl: dir.join("musterctl") }
     }
 }
 

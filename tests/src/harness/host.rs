@@ -51,6 +51,11 @@ impl Host {
         Ok(host)
     }
 
+    /// Uses these binaries for every program that is started from now on. Running processes are not affected.
+    pub fn install(&mut self, binaries: Binaries) {
+        self.binaries = binaries;
+    }
+
     /// What it runs on.
     #[must_use]
     pub fn machine(&self) -> &Machine {

@@ -1,5 +1,7 @@
 //! Hosts come and go: workers, leaving, removal of what is lost, a drain without a way out.
 
+mod upgrade;
+
 use std::time::Duration;
 
 use libtest_mimic::Trial;
@@ -15,10 +17,12 @@ use crate::stage::{Played, Stage};
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![
+    let mut trials = vec![
         stage.own("members::workers_fail_over_leave_and_are_removed", 3, workers),
         stage.own("members::a_replaced_voter_comes_back_as_a_worker_under_another_leader", 3, replaced_voter),
-    ]
+    ];
+    trials.extend(upgrade::trials(stage));
+    trials
 }
 
 /// What it may run, and whom its agent asks, is the business of a leader that it never heard of.

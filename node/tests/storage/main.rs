@@ -6,4 +6,9 @@ mod log;
 mod snapshot;
 #[path = "../support/toy.rs"]
 #[allow(dead_code, reason = "each test executable uses a part of the toy state machine")]
+#[allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "test support code panics on failure and uses the real clock"
+)]
 mod toy;

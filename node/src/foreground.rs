@@ -4,6 +4,8 @@
 mod children;
 mod leftovers;
 mod ocf;
+mod relay;
+mod reloads;
 mod surroundings;
 mod unit;
 

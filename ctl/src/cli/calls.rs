@@ -33,7 +33,7 @@ pub struct ExecArgs {
     /// SERVICE or SERVICE/INSTANCE
     #[arg(add = ArgValueCandidates::new(complete::instances))]
     pub instance: String,
-    /// Which task, if there are several
+    /// Select the task, if the service has several besides virtual IPs and tasks that run once
     #[arg(long)]
     pub task: Option<String>,
     /// In a terminal: for a shell and whatever draws on the screen
@@ -50,6 +50,7 @@ pub struct ExecArgs {
 /// `service reload …`
 #[derive(Debug, Args)]
 #[command(after_help = "Each task does what 'reload' in its service file says; the others are left alone.
+A unit runs its ExecReload and a resource agent its reload action. The exit status is 1 if a reload fails.
 
 Examples:
   musterctl service reload web
@@ -71,7 +72,7 @@ pub struct SignalArgs {
     // One list: the last of two positionals is not found when an option stands before it.
     #[arg(required = true, value_name = "INSTANCE… SIGNAL", add = ArgValueCandidates::new(complete::instances))]
     pub names: Vec<String>,
-    /// Only this task
+    /// Signal only this task [default: all except virtual IPs]
     #[arg(long)]
     pub task: Option<String>,
     /// To all processes of the task, not only the main one

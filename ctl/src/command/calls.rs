@@ -47,7 +47,7 @@ pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
     told(run, tasks, RELOADED)
 }
 
-/// Each instance or service, with the task that is meant; empty: all.
+/// Each instance or service, with the task that is meant; empty: the default ones.
 async fn whom(
     run: &mut Run,
     names: &[String],
@@ -75,6 +75,13 @@ fn told_before(
 
 /// Says what came of a call; a task that could not be called is a failure.
 fn told(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exit, Failure> {
+    for task in tasks.iter().filter(|task| task.unconfirmed) {
+        run.out.warn(&format!(
+            "{} on {}: task {} does not report whether its reload succeeded, usually because an older version started it; \
+             check 'musterctl service logs', and restart the service to get results here",
+            task.instance, task.node, task.task
+        ));
+    }
     let called = Called::new(pb::CallReply { tasks }, done);
     if called.is_done() {
         run.out.show_outcome(&called)?;

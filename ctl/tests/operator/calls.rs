@@ -55,7 +55,7 @@ fn show_names_hosts_that_do_not_answer() {
 
 fn called(instance: &str, problem: &str) -> pb::CalledTask {
     let (node, task) = ("n1".into(), "server".into());
-    pb::CalledTask { node, instance: instance.into(), task, problem: problem.into() }
+    pb::CalledTask { node, instance: instance.into(), task, problem: problem.into(), unconfirmed: false }
 }
 
 #[test]
@@ -98,6 +98,19 @@ fn reload_names_the_tasks_that_were_reloaded() {
     let task = "server".into();
     let asked = pb::ReloadRequest { service: "web".into(), index: Some(1), task, ..Default::default() };
     assert_eq!(fake.scene().reloads, [asked]);
+}
+
+#[test]
+fn reload_warns_when_a_task_does_not_report_its_result() {
+    let fake = Fake::start();
+    fake.scene().called =
+        vec![called("web/0", ""), pb::CalledTask { unconfirmed: true, ..called("web/1", "") }];
+    let warned = fake.ctl(&["service", "reload", "web"]).expect(0).stderr;
+    assert!(
+        warned.contains("web/1 on n1: task server does not report whether its reload succeeded"),
+        "{warned}"
+    );
+    assert!(!warned.contains("web/0"), "{warned}");
 }
 
 #[test]

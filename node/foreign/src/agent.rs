@@ -11,6 +11,9 @@ use crate::unit::values;
 /// Where agents are, below a folder for each of their providers.
 pub const ROOT: &str = "/usr/lib/ocf";
 
+/// Parameters that the agents' shell library reads, and that no agent lists in its meta-data.
+const TRACING: [&str; 2] = ["trace_ra", "trace_dir"];
+
 /// The script of `PROVIDER:AGENT`.
 #[must_use]
 pub fn path_of(agent: &str) -> PathBuf {
@@ -99,8 +102,9 @@ impl MetaData {
     /// The first that it does not know, or needs and has not got.
     pub fn check<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), Misfit> {
         let given: Vec<&str> = given.into_iter().collect();
-        if let Some(name) = given.iter().find(|name| self.parameters.iter().all(|known| known.name != **name))
-        {
+        let is_known =
+            |name: &str| TRACING.contains(&name) || self.parameters.iter().any(|known| known.name == name);
+        if let Some(name) = given.iter().find(|name| !is_known(name)) {
             let known: Vec<&str> = self.parameters.iter().map(|parameter| parameter.name.as_str()).collect();
             return Err(Misfit::Unknown { name: (*name).to_owned(), known: known.join(", ") });
         }
@@ -143,6 +147,7 @@ mod tests {
         assert_eq!((monitor.timeout, monitor.interval), (seconds(30), seconds(10)));
         assert_eq!((web.action("stop").unwrap().timeout, web.action("reload")), (seconds(60), None));
         assert_eq!(web.check(["config", "port"]), Ok(()));
+        assert_eq!(web.check(["config", "trace_ra", "trace_dir"]), Ok(()));
         assert_eq!(web.check(["port"]), Err(Misfit::Missing("config".to_owned())));
         let refused = web.check(["config", "prot"]).unwrap_err().to_string();
         assert_eq!(refused, "it has no parameter 'prot'; it takes: config, port");

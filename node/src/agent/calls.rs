@@ -5,11 +5,13 @@ use std::time::Duration;
 use muster_core::spec::Reload;
 use muster_guard::protocol::{Call, ExitHow, Request, RunOutcome, TaskCall};
 
+use nix::sys::signal::Signal;
+
 use super::AgentHandle;
 use crate::driver::TaskId;
 use crate::driver::beside::Beside;
 use crate::driver::beside::terminal::Terminal;
-use crate::driver::calls::{CallError, ORDER_TIME, signal_number};
+use crate::driver::calls::{CallError, Delivered, ORDER_TIME, reload_socket, signal_number};
 use crate::guard_link::GuardError;
 
 /// How long a command that reloads a task may take.
@@ -44,17 +46,41 @@ impl AgentHandle {
         };
         let beside = self.run_beside(id, argv, None).await?;
         let Ok(ended) = tokio::time::timeout(RELOAD_TIME, beside.finish()).await else {
-            return Err(CallError::ReloadFailed(format!("did not end within {} s", RELOAD_TIME.as_secs())));
+            let limit = RELOAD_TIME.as_secs();
+            return Err(CallError::ReloadFailed(format!("the command did not exit within {limit} s")));
         };
         let (outcome, said) = ended?;
         let failed = match outcome {
             RunOutcome::Ended(ExitHow::Code(0)) => return Ok(()),
-            RunOutcome::Ended(ExitHow::Code(status)) => format!("ended with status {status}"),
-            RunOutcome::Ended(ExitHow::Signal(signal)) => format!("was ended by signal {signal}"),
+            RunOutcome::Ended(ExitHow::Code(status)) => format!("exited with status {status}"),
+            RunOutcome::Ended(ExitHow::Signal(signal)) => format!("was killed by signal {signal}"),
             RunOutcome::Failed { reason, .. } => format!("can't be executed: {reason}"),
         };
-        let said = said.map(|line| format!("; it said: {line}")).unwrap_or_default();
-        Err(CallError::ReloadFailed(failed + &said))
+        let said = said.map(|line| format!(": {line}")).unwrap_or_default();
+        Err(CallError::ReloadFailed(format!("the command {failed}{said}")))
+    }
+
+    /// Reloads a `unit` or `ocf` task through its runner, and waits at most `limit` for the result. `node` is this host.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn reload_by_runner(
+        &self,
+        node: &str,
+        id: TaskId,
+        limit: Duration,
+    ) -> Result<Delivered, CallError> {
+        let instances = self.local_instances();
+        let runner = instances.iter().filter(|instance| instance.slot == id.slot).find_map(|instance| {
+            let (_, pid) = instance.pids.iter().find(|(task, _)| *task == id.task)?;
+            Some((reload_socket::name(node, &id, instance.generation), *pid))
+        });
+        let (socket, pid) = runner.ok_or(CallError::NotRunning)?;
+        let Some(client) = reload_socket::Client::connect(&socket, pid).await? else {
+            return self.signal(id, Signal::SIGHUP as i32, false).await.map(|()| Delivered::Unconfirmed);
+        };
+        let late = |_| CallError::ReloadPending(limit);
+        tokio::time::timeout(limit, client.reload()).await.map_err(late)?.map(|()| Delivered::Done)
     }
 
     /// Runs a command beside a task: in its namespaces, as its user, with its environment. Without a terminal it has pipes.

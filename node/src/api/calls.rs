@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use muster_core::id::{NodeId, ServiceName, SlotId, TaskName};
 use muster_core::refusal::Refusal;
+use muster_core::spec::{Driver, TaskSpec};
 use muster_core::state::State;
 use muster_proto::v1;
 use tonic::{Code, Response, Status};
@@ -26,6 +27,7 @@ use super::route::Client;
 use super::{Api, convert};
 use crate::api_error::{ApiError, is_ours};
 use crate::driver::TaskId;
+use crate::driver::calls::Delivered;
 use crate::peers::PeerError;
 
 /// Whom a call is meant for.
@@ -58,6 +60,17 @@ impl Whom {
     fn declares(&self, state: &State, task: &TaskName) -> bool {
         let service = state.services.get(&self.service);
         service.is_some_and(|service| service.spec.tasks.iter().any(|known| known.name == *task))
+    }
+
+    /// The declared tasks that the call addresses: the named one, or else all that run the user's programs. A virtual IP is
+    /// held by a process of Muster's own, which a signal meant for the user's program would kill.
+    fn targets<'a>(&self, state: &'a State) -> Vec<&'a TaskSpec> {
+        let tasks = state.services.get(&self.service).into_iter().flat_map(|service| &service.spec.tasks);
+        let is_target = |task: &&TaskSpec| match &self.tasks {
+            Some(named) => named.contains(&task.name),
+            None => !matches!(task.driver, Driver::Vip(_) | Driver::Mount(_)),
+        };
+        tasks.filter(is_target).collect()
     }
 
     /// Refuses what was never declared.
@@ -130,14 +143,16 @@ impl Api {
     async fn call_own<F, Fut>(&self, whom: &Whom, call: F) -> v1::CallReply
     where
         F: Fn(TaskId) -> Fut,
-        Fut: Future<Output = Result<(), String>>,
+        Fut: Future<Output = Result<Delivered, String>>,
     {
         let calls = self.own_tasks(whom).into_iter().map(|id| {
             let (instance, task) = (id.slot.to_string(), id.task.to_string());
             let called = call(id);
             async move {
-                let problem = called.await.err().unwrap_or_default();
-                v1::CalledTask { node: self.handles.name.to_string(), instance, task, problem }
+                let result = called.await;
+                let unconfirmed = result == Ok(Delivered::Unconfirmed);
+                let (node, problem) = (self.handles.name.to_string(), result.err().unwrap_or_default());
+                v1::CalledTask { node, instance, task, problem, unconfirmed }
             }
         });
         v1::CallReply { tasks: join_all(calls).await }
@@ -218,6 +233,7 @@ fn unanswered(state: &State, node: NodeId, whom: &Whom, why: &str) -> Vec<v1::Ca
         instance: slot.to_string(),
         task: String::new(),
         problem: why.to_owned(),
+        unconfirmed: false,
     };
     slots.filter(|slot| is_there(slot)).map(problem).collect()
 }

@@ -1,5 +1,7 @@
 //! Calls to tasks that run: why one fails, and which signal is meant.
 
+pub mod reload_socket;
+
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,6 +12,15 @@ use crate::guard_link::GuardError;
 
 /// A guard answers at once.
 pub(crate) const ORDER_TIME: Duration = Duration::from_secs(5);
+
+/// The result of a signal or reload that did not fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivered {
+    /// The signal was sent, or the reload succeeded.
+    Done,
+    /// A reload was requested with `SIGHUP` from a runner that does not report results.
+    Unconfirmed,
+}
 
 /// Why a task could not be called, in words for its operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,9 +40,12 @@ pub enum CallError {
          (systemctl reload muster-guard) and restart the service, or leave -t out"
     )]
     NoTerminals,
-    /// The command that reloads it did not succeed.
-    #[error("its reload command {0}")]
+    /// The reload did not succeed.
+    #[error("reload failed: {0}")]
     ReloadFailed(String),
+    /// The reload has no result yet.
+    #[error("no result after {0:.1?}: the task is still starting or reloading; wait longer with --timeout")]
+    ReloadPending(Duration),
     /// This host lacks what it takes.
     #[error("{0}")]
     System(String),

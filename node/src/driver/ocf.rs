@@ -6,6 +6,7 @@ use muster_core::spec::OcfSpec;
 use muster_guard::protocol as guard;
 
 use super::StartOrder;
+use super::calls::reload_socket;
 use super::under_guard::environment;
 
 /// What the guard is told to run; `muster`: this host's program. Parameters reach an agent as variables.
@@ -19,7 +20,7 @@ pub(super) fn work(ocf: &OcfSpec, order: &StartOrder, muster: &Path) -> guard::T
     let instance = ("OCF_RESOURCE_INSTANCE".to_owned(), instance.into());
     guard::TaskSpec {
         argv: argv.into_iter().chain(interval).chain([stop]).collect(),
-        env: environment(order, parameters.chain([instance])),
+        env: environment(order, parameters.chain([instance, reload_socket::variable(order)])),
         // It has the agent stop the others.
         kill_mode: guard::KillMode::Main,
         ..guard::TaskSpec::default()

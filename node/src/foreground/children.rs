@@ -1,7 +1,7 @@
 //! What happens to the processes below this one, and what is asked of it meanwhile.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use muster_guard::protocol::ExitHow;
@@ -14,6 +14,7 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
+use super::relay::Relay;
 use crate::clock;
 
 /// What this process may be told.
@@ -39,6 +40,8 @@ pub(super) enum News {
     Asked(Signal),
     /// One of the others said this of itself.
     Said(String),
+    /// The socket given to [`Children::next_or_readable`] is readable.
+    Readable,
     /// Nothing, until the time was over.
     Nothing,
 }
@@ -47,6 +50,7 @@ pub(super) enum News {
 pub(super) struct Children {
     signals: SignalFd,
     pub ear: Ear,
+    pub relay: Relay,
 }
 
 impl Children {
@@ -62,19 +66,34 @@ impl Children {
         HEARD.into_iter().for_each(|signal| mask.add(signal));
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { signals, ear: Ear::open()? })
+        Ok(Self { signals, ear: Ear::open()?, relay: Relay::open()? })
     }
 
     /// Waits for the next thing to happen; `until` when at most.
     pub fn next(&self, until: Option<Instant>) -> io::Result<News> {
-        self.next_by(until, || !matches!(look(), Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)))
+        self.next_or_readable(until, None)
+    }
+
+    /// The same, but also returns when `socket` is readable.
+    pub fn next_or_readable(
+        &self,
+        until: Option<Instant>,
+        socket: Option<BorrowedFd<'_>>,
+    ) -> io::Result<News> {
+        self.next_by(until, socket, || !matches!(look(), Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)))
     }
 
     /// The same; `one_has_ended` looks for a child that waits to be reaped.
-    fn next_by(&self, until: Option<Instant>, mut one_has_ended: impl FnMut() -> bool) -> io::Result<News> {
+    fn next_by(
+        &self,
+        until: Option<Instant>,
+        socket: Option<BorrowedFd<'_>>,
+        mut one_has_ended: impl FnMut() -> bool,
+    ) -> io::Result<News> {
         loop {
             // What was said before an end comes before it, so it is heard after the look.
             let has_ended = one_has_ended();
+            self.relay.copy();
             if let Some(said) = self.ear.hear() {
                 return Ok(News::Said(said));
             }
@@ -92,9 +111,13 @@ impl Children {
             if left.is_some_and(|left| left.is_zero()) {
                 return Ok(News::Nothing);
             }
-            let ends = [self.signals.as_fd(), self.ear.as_fd()];
-            let mut ends = ends.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let ends = [self.signals.as_fd(), self.ear.as_fd(), self.relay.as_fd()];
+            let ends = socket.into_iter().chain(ends);
+            let mut ends: Vec<_> = ends.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             match poll(&mut ends, left.map_or(PollTimeout::NONE, timeout)) {
+                Ok(_) if socket.is_some() && ends.first().and_then(PollFd::any) == Some(true) => {
+                    return Ok(News::Readable);
+                }
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -140,7 +163,7 @@ mod tests {
     #[test]
     fn a_child_that_ends_just_after_the_look_is_looked_for_again() {
         let (children, mut looks) = (Children::listen().unwrap(), 0);
-        let news = children.next_by(Some(clock::monotonic()), || {
+        let news = children.next_by(Some(clock::monotonic()), None, || {
             looks += 1;
             if looks == 1 {
                 raise(Signal::SIGCHLD).unwrap();
@@ -156,7 +179,7 @@ mod tests {
         let children = Children::listen().unwrap();
         let ear = SocketAddr::from_abstract_name(children.ear.name.trim_start_matches('@')).unwrap();
         let says_and_ends = || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &ear).is_ok();
-        let news = children.next_by(Some(clock::monotonic()), says_and_ends);
+        let news = children.next_by(Some(clock::monotonic()), None, says_and_ends);
         assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
     }
 }

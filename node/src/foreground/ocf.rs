@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use self::surroundings::Surroundings;
 use super::children::{Children, News};
+use super::reloads::Reloads;
 use super::{ForegroundError, after, failed, told};
 use crate::{clock, notify};
 
@@ -26,10 +27,13 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// When a process of it ends it is looked at once, but not more often than this.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-// What agents end with (OCF resource agent API 1.0).
+// What agents end with (OCF resource agent API 1.1).
 const SUCCESS: i32 = 0;
 const NOT_RUNNING: i32 = 7;
 const RUNNING_PROMOTED: i32 = 8;
+/// The resource runs, but is more likely to fail.
+const DEGRADED: i32 = 190;
+const DEGRADED_PROMOTED: i32 = 191;
 /// Wrong arguments, not implemented, no permission, not installed, not configured: it will not be better next time.
 const UNFIT: [i32; 5] = [2, 3, 4, 5, 6];
 
@@ -50,6 +54,7 @@ pub fn run(
         path: path_of(name),
         surroundings,
         children,
+        reloads: Reloads::listen(said),
         meta: MetaData::default(),
         interval: Duration::ZERO,
         stop_time,
@@ -93,6 +98,7 @@ struct Agent {
     path: PathBuf,
     surroundings: Surroundings,
     children: Children,
+    reloads: Reloads,
     meta: MetaData,
     interval: Duration,
     stop_time: Duration,
@@ -118,12 +124,12 @@ impl Agent {
     fn live(&mut self) -> Result<(), Halt> {
         match self.act("monitor")? {
             Some(ExitHow::Code(NOT_RUNNING)) => {}
-            Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED)) => {
+            Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED | DEGRADED | DEGRADED_PROMOTED)) => {
                 let why = "it runs on this host already, and no process of this task does that: end it first";
                 return Err(Halt::NotUp(why.to_owned()));
             }
-            Some(ExitHow::Code(status)) if UNFIT.contains(&status) => {
-                return Err(Halt::Unfit(format!("its monitor ended with status {status}")));
+            how @ Some(ExitHow::Code(status)) if UNFIT.contains(&status) => {
+                return Err(Halt::Unfit(failure("its monitor", how)));
             }
             // An earlier life left something half done.
             Some(_) | None => {
@@ -134,7 +140,7 @@ impl Agent {
         self.stops = true;
         match self.act("stop")? {
             Some(ExitHow::Code(SUCCESS)) => {}
-            how => (self.said)(&format!("stop {}", how.map_or("took too long".to_owned(), told))),
+            how => (self.said)(&failure("stop", how)),
         }
         outcome
     }
@@ -144,9 +150,7 @@ impl Agent {
         let pid = self.begin("start", &io::stdout())?;
         match self.until_ended(pid, None)? {
             Some(ExitHow::Code(SUCCESS)) => {}
-            how => {
-                return Err(Halt::NotUp(format!("start {}", how.map_or("took too long".to_owned(), told))));
-            }
+            how => return Err(Halt::NotUp(failure("start", how))),
         }
         self.surroundings.look_every(self.interval);
         notify::ready();
@@ -158,18 +162,24 @@ impl Agent {
     fn watch(&mut self) -> Result<(), Halt> {
         let mut looked = clock::monotonic();
         let mut look_at = looked + self.interval;
+        let mut was_degraded = false;
         loop {
-            match self.children.next(Some(look_at))? {
+            while let Some(reload) = self.reloads.take() {
+                reload.finish(&self.reload()?);
+            }
+            match self.children.next_or_readable(Some(look_at), self.reloads.socket())? {
                 News::Nothing => {
                     match self.act("monitor")? {
-                        Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED)) => {}
+                        Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED)) => was_degraded = false,
+                        how @ Some(ExitHow::Code(DEGRADED | DEGRADED_PROMOTED)) => {
+                            if !std::mem::replace(&mut was_degraded, true) {
+                                (self.said)(&format!("running, but degraded: {}", failure("monitor", how)));
+                            }
+                        }
                         Some(ExitHow::Code(NOT_RUNNING)) => {
                             return Err(Halt::Ended("it does not run any more".to_owned()));
                         }
-                        how => {
-                            let how = how.map_or("took too long".to_owned(), told);
-                            return Err(Halt::Ended(format!("monitor {how}")));
-                        }
+                        how => return Err(Halt::Ended(failure("monitor", how))),
                     }
                     looked = clock::monotonic();
                     look_at = looked + self.interval;
@@ -185,20 +195,25 @@ impl Agent {
     fn take(&mut self, news: &News) -> Result<(), Halt> {
         match news {
             News::Asked(Signal::SIGTERM) if !self.stops => Err(Halt::Stop),
-            News::Asked(Signal::SIGHUP) if !self.stops => self.reload(),
-            News::Asked(_) | News::Ended(..) | News::Said(_) | News::Nothing => Ok(()),
+            News::Asked(Signal::SIGHUP) if !self.stops => {
+                self.reloads.signal();
+                Ok(())
+            }
+            News::Asked(_) | News::Ended(..) | News::Said(_) | News::Readable | News::Nothing => Ok(()),
         }
     }
 
-    fn reload(&mut self) -> Result<(), Halt> {
+    /// The inner result is that of the reload; the resource keeps running either way.
+    fn reload(&mut self) -> Result<Result<(), String>, Halt> {
         let action = ["reload-agent", "reload"].into_iter().find(|name| self.meta.action(name).is_some());
         let Some(action) = action else {
-            (self.said)("the agent has no action 'reload': nothing was reloaded");
-            return Ok(());
+            return Ok(Err("the resource agent has no reload action: restart the service".to_owned()));
         };
-        let how = self.act(action)?.map_or("took too long".to_owned(), told);
-        (self.said)(&format!("{action} {how}"));
-        Ok(())
+        let pid = self.begin(action, &self.children.relay.begin())?;
+        Ok(match self.until_ended(pid, after(Some(self.time_of(action))))? {
+            Some(ExitHow::Code(SUCCESS)) => Ok(()),
+            how => Err(self.children.relay.explain(failure(action, how))),
+        })
     }
 
     /// Has it do something, within its time. None: it took longer, and was killed.
@@ -235,4 +250,9 @@ impl Agent {
             }
         }
     }
+}
+
+/// Describes how an action ended.
+fn failure(action: &str, how: Option<ExitHow>) -> String {
+    format!("{action} {}", how.map_or("took too long".to_owned(), told))
 }

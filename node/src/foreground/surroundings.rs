@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 use muster_foreign::unit::Work;
@@ -13,6 +14,7 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
 
 use super::leftovers;
+use crate::driver::calls::reload_socket;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 /// What this process itself has from its guard and hands on: PATH, LANG, and what begins so.
@@ -34,6 +36,7 @@ impl Surroundings {
             |(name, _): &(String, String)| HANDED_ON.contains(&name.as_str()) || name.starts_with(MUSTERS);
         let mut env: BTreeMap<String, EnvText> =
             std::env::vars().filter(is_handed_on).map(|(name, value)| (name, value.into())).collect();
+        env.remove(reload_socket::VARIABLE);
         env.insert(SOCKET.to_owned(), socket.into());
         env.extend(work.env.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
         let mut of_program = TaskSpec {
@@ -74,7 +77,7 @@ impl Surroundings {
     }
 
     /// Starts a command. Files with variables are read anew each time: one command may write them for the next.
-    pub fn start(&self, line: &Line, main: Option<Pid>) -> Result<Pid, Refusal> {
+    pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
         let mut spec = self.of_program.clone();
         spec.env = within::environment(&spec)?;
         spec.env_files = Vec::new();
@@ -86,7 +89,7 @@ impl Surroundings {
             (spec.user, spec.group, spec.low_ports) = (None, None, false);
         }
         let program = line.program.clone();
-        Step { program, spec, nice: self.nice, oom_score_adj: self.oom_score_adj }.start()
+        Step { program, spec, nice: self.nice, oom_score_adj: self.oom_score_adj }.start_into(output)
     }
 }
 

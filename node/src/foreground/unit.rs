@@ -4,6 +4,7 @@ mod ending;
 
 use std::fs;
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use muster_core::spec::delegate;
@@ -16,6 +17,7 @@ use nix::unistd::Pid;
 use tokio::time::Instant;
 
 use super::children::{Children, News};
+use super::reloads::Reloads;
 use super::surroundings::Surroundings;
 use super::{ForegroundError, after, failed, status_of, told};
 use crate::driver::calls::signal_number;
@@ -40,9 +42,19 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         said(&format!("{} runs here without its {}", work.name, work.left_out_in_short()));
     }
     let children = Children::begin().map_err(failed("hear of processes"))?;
+    let reloads = Reloads::listen(said);
     let surroundings = Surroundings::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
-    let mut life =
-        Life { work, children, surroundings, said, main: None, end: None, stops: false, more_time: None };
+    let mut life = Life {
+        work,
+        children,
+        reloads,
+        surroundings,
+        said,
+        main: None,
+        end: None,
+        stops: false,
+        more_time: None,
+    };
     let outcome = life.live().map_err(failed("hear of processes"))?;
     match outcome {
         Outcome::Stopped => Ok(()),
@@ -81,6 +93,7 @@ impl From<io::Error> for Halt {
 struct Life {
     work: Work,
     children: Children,
+    reloads: Reloads,
     surroundings: Surroundings,
     said: fn(&str),
     main: Option<Pid>,
@@ -125,7 +138,7 @@ impl Life {
         let deadline = after(time);
         for line in self.work.start.clone() {
             match self.work.kind {
-                Kind::Simple | Kind::Notify => self.main = Some(self.start(&line)?),
+                Kind::Simple | Kind::Notify => self.main = Some(self.start(&line, io::stdout().as_fd())?),
                 Kind::Forking | Kind::Oneshot => self.complete(&line, time)?,
             }
         }
@@ -151,7 +164,16 @@ impl Life {
             if !stays && !self.children.are_left() {
                 return Ok(ExitHow::Code(0));
             }
-            let news = self.next(None)?;
+            if let Some(reload) = self.reloads.take() {
+                match self.reload() {
+                    Ok(()) => reload.finish(&Ok(())),
+                    Err(Halt::Failed(why)) => reload.finish(&Err(why)),
+                    Err(halt) => return Err(halt),
+                }
+                // The main process may have exited meanwhile.
+                continue;
+            }
+            let news = self.children.next_or_readable(None, self.reloads.socket())?;
             self.take(news)?;
         }
     }
@@ -166,14 +188,25 @@ impl Life {
         deadline.map(|deadline| self.more_time.map_or(deadline, |until| until.max(deadline)))
     }
 
-    fn start(&self, line: &Line) -> Result<Pid, Halt> {
-        let started = self.surroundings.start(line, self.main);
+    fn start(&self, line: &Line, output: BorrowedFd<'_>) -> Result<Pid, Halt> {
+        let started = self.surroundings.start(line, self.main, output);
         started.map_err(|refusal| Halt::Failed(format!("{}: {refusal}", line.key)))
     }
 
     /// Runs a command to its end, which has to be a good one.
     fn complete(&mut self, line: &Line, time: Option<Duration>) -> Result<(), Halt> {
-        let why = match self.start(line) {
+        let started = self.start(line, io::stdout().as_fd());
+        self.await_success(line, started, time)
+    }
+
+    /// Waits for a command that was started, or could not be.
+    fn await_success(
+        &mut self,
+        line: &Line,
+        started: Result<Pid, Halt>,
+        time: Option<Duration>,
+    ) -> Result<(), Halt> {
+        let why = match started {
             Ok(pid) => match self.until_ended(pid, after(time))? {
                 Some(ExitHow::Code(0)) => return Ok(()),
                 Some(how) => format!("{}: {} {}", line.key, line.program, told(how)),
@@ -213,7 +246,7 @@ impl Life {
                 self.main = successor;
             }
             News::Asked(Signal::SIGTERM) if !self.stops => return Err(Halt::Stop),
-            News::Asked(Signal::SIGHUP) if !self.stops => self.reload()?,
+            News::Asked(Signal::SIGHUP) if !self.stops => self.reloads.signal(),
             News::Asked(signal) if !self.stops => {
                 // It may have ended just now.
                 let _ended = self.main.map(|main| kill(main, signal));
@@ -224,7 +257,7 @@ impl Life {
                 self.main = named.map(Pid::from_raw).filter(|pid| kill(*pid, None).is_ok()).or(self.main);
                 self.more_time = more_time(&text).or(self.more_time);
             }
-            News::Ended(..) | News::Asked(_) | News::Nothing => {}
+            News::Ended(..) | News::Asked(_) | News::Readable | News::Nothing => {}
         }
         Ok(())
     }
@@ -267,35 +300,37 @@ impl Life {
         }
     }
 
+    /// Fails with [`Halt::Failed`] if the reload does; the unit keeps running.
     fn reload(&mut self) -> Result<(), Halt> {
         let signal = self.work.reload_signal.as_deref().and_then(signal_of);
         if let (Some(signal), Some(main)) = (signal, self.main) {
             // As above.
             let _ended = kill(main, signal);
-            return Ok(());
+            // With Type=notify-reload the program sends READY=1 again when it has reloaded.
+            return self.until_ready(after(self.work.start_timeout));
         }
         if self.work.reload.is_empty() {
-            (self.said)("the unit has no ExecReload: nothing was reloaded");
-            return Ok(());
+            return Err(Halt::Failed(
+                "the unit had no ExecReload when it started: restart the service".to_owned(),
+            ));
         }
         for line in self.work.reload.clone() {
-            match self.complete(&line, self.work.start_timeout) {
-                Ok(()) => {}
-                Err(Halt::Failed(why)) => {
-                    (self.said)(&format!("the reload failed: {why}"));
-                    return Ok(());
-                }
-                Err(halt) => return Err(halt),
-            }
+            let started = self.start(&line, self.children.relay.begin());
+            self.await_success(&line, started, self.work.start_timeout).map_err(|halt| match halt {
+                Halt::Failed(why) => Halt::Failed(self.children.relay.explain(why)),
+                halt => halt,
+            })?;
         }
-        (self.said)("reloaded");
-        Ok(())
+        match self.end {
+            Some(how) => Err(Halt::Failed(format!("the main process {}", told(how)))),
+            None => Ok(()),
+        }
     }
 }
 
-/// The process that a file names, if it is there.
+/// The process that the first line of a PID file names, if it exists. `PostgreSQL` writes further lines.
 fn named_in(path: &str) -> Option<Pid> {
-    let pid = fs::read_to_string(path).ok()?.trim().parse().ok()?;
+    let pid = fs::read_to_string(path).ok()?.lines().next()?.trim().parse().ok()?;
     Some(Pid::from_raw(pid)).filter(|pid| pid.as_raw() > 1 && kill(*pid, None).is_ok())
 }
 

@@ -6,10 +6,11 @@
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use muster::driver::calls::reload_socket::{self, Client};
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use nix::sys::signal::{Signal, kill};
 
-/// A script with a file, `$FILE`, which executes `$MUSTER` in the end.
+/// A script with a file, `$FILE`, which executes `$MUSTER` in the end. In the file, `@FILE@` stands for its own path.
 struct Task {
     process: Child,
     folder: tempfile::TempDir,
@@ -30,12 +31,13 @@ impl Task {
         let folder = tempfile::tempdir().unwrap();
         let (path, log) =
             (folder.path().join("it.service"), std::fs::File::create(folder.path().join("log")).unwrap());
-        std::fs::write(&path, file).unwrap();
+        std::fs::write(&path, file.replace("@FILE@", path.to_str().unwrap())).unwrap();
         let mut command = Command::new("env");
         command
             .args(wrapper)
             .args(["sh", "-ec", script])
             .env("MUSTER", env!("CARGO_BIN_EXE_muster"))
+            .env(reload_socket::VARIABLE, folder.path())
             .env("FILE", path);
         Self { process: command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap(), folder }
     }
@@ -44,23 +46,23 @@ impl Task {
         Self::start(&[], r#"exec "$MUSTER" run-unit "$FILE""#, &format!("[Service]\n{lines}\n"))
     }
 
-    /// With mounts and a network of its own; `None` where `needed` fails there.
-    fn apart(needed: &str, script: &str, file: &str) -> Option<Self> {
-        const APART: [&str; 3] = ["unshare", "--mount", "--net"];
-        if Self::start(&APART, needed, "").end() != 0 {
+    /// In a namespace of its own, given as an option of `unshare`; `None` where `needed` fails there.
+    fn apart(namespace: &str, needed: &str, script: &str, file: &str) -> Option<Self> {
+        let wrapper = ["unshare", namespace];
+        if Self::start(&wrapper, needed, "").end() != 0 {
             muster_test_support::skip_or_panic(&format!("needs root, for {needed}"));
             return None;
         }
-        Some(Self::start(&APART, &format!("{needed}; {script}"), file))
+        Some(Self::start(&wrapper, &format!("{needed}; {script}"), file))
     }
 
     fn agent(verbs: &str) -> Option<Self> {
-        let meta = r#"<resource-agent name="it"><actions><action name="stop" timeout="100ms"/></actions></resource-agent>"#;
+        let meta = r#"<resource-agent name="it"><actions><action name="stop" timeout="100ms"/><action name="reload"/></actions></resource-agent>"#;
         let script = r#"install -D "$FILE" /usr/lib/ocf/resource.d/test/it
             exec "$MUSTER" run-resource-agent test:it --interval-ms=3600000 --stop-ms=60000"#;
         let file =
             format!("#!/bin/sh\ncd $HA_RSCTMP\ncase $1 in\nmeta-data) echo '{meta}' ;;\n{verbs}\nesac\n");
-        Self::apart("mount -t tmpfs test /usr/lib/ocf; mount -t tmpfs test /run", script, &file)
+        Self::apart("--mount", "mount -t tmpfs test /usr/lib/ocf; mount -t tmpfs test /run", script, &file)
     }
 
     fn log(&self) -> String {
@@ -69,6 +71,20 @@ impl Task {
 
     fn says(&self, words: &str) {
         assert!(until(|| self.log().find(words)).is_some(), "no '{words}' in: {}", self.log());
+    }
+
+    /// Requests a reload as the agent does; `None` if the process with that ID does not listen.
+    fn reload_as(&self, pid: i32) -> Option<Result<(), String>> {
+        let reload = async {
+            let client = Client::connect(self.folder.path().to_str().unwrap(), pid).await.unwrap()?;
+            Some(client.reload().await.map_err(|error| error.to_string()))
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async { tokio::time::timeout(Duration::from_secs(20), reload).await }).unwrap()
+    }
+
+    fn reload(&self) -> Result<(), String> {
+        until(|| self.reload_as(self.process.id().cast_signed())).expect("it listens")
     }
 
     fn signal(&self, signal: Signal) {
@@ -102,6 +118,85 @@ fn a_unit_hears_signals_and_is_stopped_as_it_says() {
         unit.says(words);
     }
     assert!(unit.end() == 0 && unit.log().starts_with("before\n"), "{}", unit.log());
+}
+
+#[test]
+fn a_unit_reports_the_result_of_each_reload() {
+    // The first request arrives during the start, and waits for its end.
+    let mut unit = Task::unit(
+        "ExecStartPre=/bin/sleep 0.3\nExecStart=/bin/sleep 1000\n\
+         ExecReload=/bin/sh -c 'test -e @FILE@.good || { echo line 3 is wrong >&2; exit 2; }'",
+    );
+    let failed = "reload failed: ExecReload: /bin/sh ended with status 2: line 3 is wrong";
+    assert_eq!(unit.reload(), Err(failed.to_owned()));
+    unit.says("line 3 is wrong\n");
+    std::fs::write(unit.folder.path().join("it.service.good"), "").unwrap();
+    assert_eq!(unit.reload(), Ok(()));
+    assert_eq!(unit.reload_as(1), None, "a socket that another process holds is not used");
+    unit.signal(Signal::SIGTERM);
+    assert_eq!((unit.end(), unit.log().matches("reloaded").count()), (0, 1), "{}", unit.log());
+    assert_eq!(unit.reload_as(unit.process.id().cast_signed()), None);
+}
+
+#[test]
+fn a_reload_that_ends_the_main_process_fails() {
+    let unit = Task::unit(
+        "ExecStart=/bin/sleep 1000\n\
+         ExecReload=/bin/sh -c 'kill $$MAINPID; while kill -0 $$MAINPID; do sleep 0.01; done'",
+    );
+    assert_eq!(unit.reload(), Err("reload failed: the main process was ended by signal 15".to_owned()));
+}
+
+#[test]
+fn a_notify_reload_unit_has_reloaded_when_it_is_ready_again() {
+    let script = r#"
+import os, signal, socket, sys
+def ready(*_):
+    if os.path.exists(sys.argv[0] + ".broken"):
+        sys.exit(3)
+    socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1", "\0" + os.environ["NOTIFY_SOCKET"][1:])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+while True:
+    ready()
+    signal.sigwait([signal.SIGHUP])
+"#;
+    if !std::path::Path::new("/usr/bin/python3").exists() {
+        return muster_test_support::skip_or_panic("needs /usr/bin/python3");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("daemon");
+    std::fs::write(&path, script).unwrap();
+    let unit = Task::unit(&format!("Type=notify-reload\nExecStart=/usr/bin/python3 {}", path.display()));
+    assert_eq!(unit.reload(), Ok(()));
+    std::fs::write(path.with_extension("broken"), "").unwrap();
+    assert_eq!(unit.reload(), Err("reload failed: it ended with status 3 before it was ready".to_owned()));
+}
+
+#[test]
+fn only_the_first_line_of_a_pid_file_counts() {
+    let mut unit = Task::unit(
+        "Type=forking\nPIDFile=@FILE@.pid\nExecStartPost=/bin/echo is up\n\
+         ExecStart=/bin/sh -c 'sleep 1000 & (echo $$!; echo /srv/pg; echo 5432) > @FILE@.pid'",
+    );
+    unit.says("is up");
+    unit.signal(Signal::SIGTERM);
+    assert_eq!(unit.end(), 0);
+}
+
+#[test]
+fn a_degraded_resource_keeps_running_and_a_failed_reload_gives_the_reason() {
+    // The process that exits after the start triggers a monitor.
+    let verbs = "monitor) test -e up || exit 7; exit 190 ;;\n\
+        start) touch up; (while kill -0 $$; do sleep 0.01; done) 2>/dev/null & ;;\n\
+        reload) echo ocf-exit-reason:bad configuration >&2; exit 1 ;;";
+    let Some(mut agent) = Task::agent(verbs) else { return };
+    agent.says("running, but degraded: monitor ended with status 190");
+    assert_eq!(
+        agent.reload(),
+        Err("reload failed: reload ended with status 1: bad configuration".to_owned())
+    );
+    agent.signal(Signal::SIGTERM);
+    assert_eq!(agent.end(), 0);
 }
 
 #[test]
@@ -148,7 +243,8 @@ fn a_resource_agent_learns_nothing_from_pacemaker_and_looks_when_a_process_ends(
 fn an_address_of_the_host_itself_is_not_held() {
     let network =
         "ip link add one up type veth peer two; ip link set two up; ip address add 192.0.2.1/24 dev one";
-    let Some(mut holder) = Task::apart(network, r#"exec "$MUSTER" hold-address 192.0.2.1"#, "") else {
+    let Some(mut holder) = Task::apart("--net", network, r#"exec "$MUSTER" hold-address 192.0.2.1"#, "")
+    else {
         return;
     };
     assert_ne!(holder.end(), 0);

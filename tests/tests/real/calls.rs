@@ -1,9 +1,9 @@
 //! What operators ask of instances that run, through whichever agent.
 
 use libtest_mimic::Trial;
-use muster_tests::harness::{Cluster, HarnessError, wait};
+use muster_tests::harness::{Cluster, HarnessError, Host, wait};
 
-use crate::expect::says;
+use crate::expect::{comes_to_say, says};
 use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
@@ -13,7 +13,10 @@ const REACHED: &str = "[[service]]\nname = \"reached\"\nmode = \"replicated\"\nc
                        command = [\"/bin/sh\", \"-c\", \"trap 'echo heard it' HUP; echo is up; while :; do sleep 0.05; done\"]\n";
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![stage.shared("calls::an_operator_reaches_what_runs", reached)]
+    vec![
+        stage.shared("calls::an_operator_reaches_what_runs", reached),
+        stage.shared("calls::default_to_the_users_task_and_report_failed_reloads", with_virtual_ip),
+    ]
 }
 
 fn reached(cluster: &mut Cluster) -> Played {
@@ -62,12 +65,58 @@ fn reached(cluster: &mut Cluster) -> Played {
     Ok(())
 }
 
+/// A unit behind a virtual IP, called through every agent.
+fn with_virtual_ip(cluster: &mut Cluster) -> Played {
+    let (unit, broken) = (cluster.dir().join("front.service"), cluster.dir().join("front.broken"));
+    let write = |path, text: &str| std::fs::write(path, text).map_err(HarnessError::io("writing a file"));
+    let text = format!(
+        "[Service]\nExecStart=/bin/sh -c \"trap 'echo rotated' USR1; echo is up; while :; do sleep 0.05; done\"\n\
+         ExecReload=/bin/sh -c '! cat {} 2>/dev/null'\n",
+        broken.display()
+    );
+    write(&unit, &text)?;
+    cluster.api().apply(&format!(
+        "[[service]]\nname = 'front'\n\
+         [[service.task]]\nname = 'prepare'\nonce = true\nexec = {{ command = ['/bin/true'] }}\n\
+         [[service.task]]\nname = 'server'\nunit = {{ name = {unit:?} }}\n\
+         [[service.task]]\nname = 'address'\nvip = {{ address = '10.77.0.61' }}\n"
+    ))?;
+    written(cluster, "front", "is up", 1)?;
+    comes_to_say(START_TIMEOUT, &["1 healthy"], || cluster.musterctl(&["service", "show", "front"]))?;
+    let call = |host: &Host, words: &[&str], status| {
+        let said = host.musterctl(&[&["-o", "json", "service"], words].concat())?;
+        says(&said, status, &[])?;
+        let reply: serde_json::Value =
+            serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+        let tasks = reply["tasks"].as_array().into_iter().flatten();
+        let tasks: Vec<_> = tasks.map(|task| format!("{} {}", task["task"], task["problem"])).collect();
+        Ok::<_, HarnessError>(tasks.join(", ") + &said.stderr)
+    };
+    let expect = |got: String, wanted: &str| {
+        if got == wanted { Ok(()) } else { Err(HarnessError::broken(format!("{got} instead of {wanted}"))) }
+    };
+    for (earlier, host) in cluster.hosts().iter().enumerate() {
+        expect(call(host, &["signal", "front", "USR1"], 0)?, r#""server" null"#)?;
+        written(cluster, "front", "rotated", earlier + 1)?;
+        expect(call(host, &["reload", "front"], 0)?, r#""server" null"#)?;
+        says(&host.musterctl(&["service", "exec", "front", "--", "/bin/echo", "inside"])?, 0, &["inside"])?;
+    }
+    write(&broken, "line 3 is wrong\n")?;
+    for host in cluster.hosts() {
+        let failed = r#""server" "reload failed: ExecReload: /bin/sh ended with status 1: line 3 is wrong""#;
+        expect(call(host, &["reload", "front"], 1)?, failed)?;
+        expect(call(host, &["signal", "front", "CONT", "--task", "address"], 0)?, r#""address" null"#)?;
+    }
+    cluster.api().remove_service("front")
+}
+
 /// What the command said helps whoever has to mend it.
 fn failing_reload(cluster: &Cluster) -> Played {
     let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
     cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
     written(cluster, "faulty", "is up", 2)?;
-    says(&cluster.musterctl(&["service", "reload", "faulty"])?, 1, &["status 1", "it said: line 3 is"])?;
+    let failed = cluster.musterctl(&["service", "reload", "faulty", "-o", "json"])?;
+    says(&failed, 1, &["reload failed: the command exited with status 1: line 3 is wrong"])?;
     cluster.api().remove_service("faulty")
 }
 

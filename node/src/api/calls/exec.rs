@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use muster_core::id::{NodeId, SlotId, TaskName};
+use muster_core::spec::Restart;
 use muster_core::state::State;
 use muster_guard::protocol::{ExitHow, RunOutcome};
 use muster_proto::v1;
@@ -142,15 +143,22 @@ fn check_command(command: &[String]) -> Result<(), ApiError> {
     }
 }
 
-/// The task that is named, or the only one.
+/// The named task, or else the only one that runs the user's program. Tasks that run once, and then virtual IP tasks, count
+/// only if the service has no others.
 fn only_task(state: &State, whom: &Whom) -> Result<TaskName, ApiError> {
-    let tasks = state.services.get(&whom.service).into_iter().flat_map(|service| &service.spec.tasks);
-    let tasks: Vec<&TaskName> = tasks.map(|task| &task.name).filter(|task| whom.means_task(task)).collect();
-    if let [only] = tasks.as_slice() {
-        return Ok((*only).clone());
+    let mut tasks = whom.targets(state);
+    if tasks.iter().any(|task| task.restart != Restart::Once) {
+        tasks.retain(|task| task.restart != Restart::Once);
     }
-    let names: Vec<&str> = tasks.iter().map(|name| name.as_str()).collect();
-    Err(ApiError::Invalid(format!("service {} has the tasks {}: name one", whom.service, names.join(", "))))
+    if tasks.is_empty() {
+        tasks.extend(state.services.get(&whom.service).into_iter().flat_map(|service| &service.spec.tasks));
+    }
+    if let [only] = tasks.as_slice() {
+        return Ok(only.name.clone());
+    }
+    let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
+    let (service, names) = (&whom.service, names.join(", "));
+    Err(ApiError::Invalid(format!("service {service} has the tasks {names}: name one with --task")))
 }
 
 fn terminal(wanted: &v1::Terminal) -> Result<Terminal, ApiError> {

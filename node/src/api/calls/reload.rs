@@ -14,6 +14,7 @@ use crate::api::Api;
 use crate::api::caller::Caller;
 use crate::api::route::Client;
 use crate::api_error::ApiError;
+use crate::driver::calls::Delivered;
 
 const NO_RELOAD: &str = "its unit has no ExecReload: restart it, or write one in a drop-in";
 
@@ -37,17 +38,25 @@ impl Api {
         }
         whom.tasks = Some(tasks);
         let agent = &self.handles.agent;
+        // A task that is slow to reload is reported before the caller gives up.
+        let limit = caller.timeout / 10 * 9;
         let here = || {
             let reload = |id: crate::driver::TaskId| {
                 let driver = declared.get(&id.task).cloned();
                 async move {
-                    let Some(driver) = driver else { return Ok(()) };
-                    let Some(how) = driver.reload().cloned() else { return Ok(()) };
+                    let Some(driver) = driver else { return Ok(Delivered::Done) };
+                    let Some(how) = driver.reload().cloned() else { return Ok(Delivered::Done) };
+                    let has_runner = matches!(driver, Driver::Unit(_) | Driver::Ocf(_));
                     let is_in_vain = tokio::task::spawn_blocking(move || has_nothing_to_do(&driver)).await;
                     if is_in_vain.unwrap_or_default() {
                         return Err(NO_RELOAD.to_owned());
                     }
-                    agent.reload(id, how).await.map_err(|error| error.to_string())
+                    let result = if has_runner {
+                        agent.reload_by_runner(&self.handles.name, id, limit).await
+                    } else {
+                        agent.reload(id, how).await.map(|()| Delivered::Done)
+                    };
+                    result.map_err(|error| error.to_string())
                 }
             };
             self.call_own(&whom, reload)

@@ -11,6 +11,8 @@ use std::time::Duration;
 use muster_foreign::agent::ROOT;
 use muster_guard::protocol::EnvText;
 
+use crate::driver::calls::reload_socket;
+
 /// The folders are below it.
 const FOLDERS: &str = "/run/resource-agents";
 /// What begins so is a parameter.
@@ -45,7 +47,8 @@ impl Surroundings {
     /// `name`: `PROVIDER:AGENT`.
     pub fn make(name: &str) -> io::Result<Self> {
         // Who is ready is said by this process.
-        let given = std::env::vars().filter(|(name, _)| name != "NOTIFY_SOCKET");
+        let given =
+            std::env::vars().filter(|(name, _)| name != "NOTIFY_SOCKET" && name != reload_socket::VARIABLE);
         let given: BTreeMap<String, String> = given.collect();
         let parameters =
             given.keys().filter_map(|name| name.strip_prefix(PARAMETER)).map(str::to_owned).collect();

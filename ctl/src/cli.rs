@@ -27,7 +27,6 @@ use service::{FailoverArgs, MoveArgs, ServiceVerb};
     about = "Operates a Muster cluster",
     subcommand_required = true,
     arg_required_else_help = true,
-    disable_help_subcommand = true,
     after_help = "Examples:
   musterctl status                              one screen: what is, and what is not as wished
   musterctl service init exec > orders.toml     a service file to begin with
@@ -188,6 +187,8 @@ Example:\n  musterctl completion bash > /etc/bash_completion.d/musterctl")]
         #[arg(value_enum)]
         shell: Shell,
     },
+    /// Print the version
+    Version,
     /// Write the man pages into a directory (for packages)
     #[command(hide = true, after_help = "Example:\n  musterctl man /usr/share/man/man1")]
     Man {

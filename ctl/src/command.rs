@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
 
+use clap::CommandFactory;
 use muster_tls::Live;
 
 use crate::cli::{Cli, Verb};
@@ -84,6 +85,9 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if let Verb::Completion { shell } = cli.verb {
         return completion::print(shell, out);
     }
+    if let Verb::Version = cli.verb {
+        return out.put(&Cli::command().render_long_version()).map(|()| Exit::Done);
+    }
     if let Verb::Man { directory } = &cli.verb {
         return man::write(directory);
     }
@@ -123,7 +127,7 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         Verb::User { verb } => user::user(run, verb).await,
         Verb::Raft { verb } => raft::raft(run, verb).await,
         Verb::Check => check::check(run).await,
-        Verb::Completion { .. } | Verb::Man { .. } => Ok(Exit::Done),
+        Verb::Completion { .. } | Verb::Man { .. } | Verb::Version => Ok(Exit::Done),
     }
 }
 

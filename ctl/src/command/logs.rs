@@ -55,7 +55,7 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
         each_once(&wanted.instances).iter().map(request).collect::<Result<_, Failure>>()?;
     let printed = match requests.as_slice() {
         all if wanted.follow => follow_all(run, all).await?,
-        [only] => {
+        [only] if !wanted.all_hosts => {
             let mut stream = run.client.logs(only.clone()).await?;
             let mut printed = 0;
             while let Some(line) = next(&mut stream, &mut run.client).await? {

@@ -39,6 +39,20 @@ fn output_of_several_services_is_in_order_and_says_whose_it_is() {
 }
 
 #[test]
+fn output_of_all_hosts_is_sorted_by_time() {
+    let fake = Fake::start();
+    let on_n2 = |time_ms, text| pb::LogLine { node: "n2".into(), ..line("web/0", time_ms, text) };
+    fake.scene().lines = vec![
+        line("web/0", 1000, "one\n"),
+        line("web/0", 4000, "four\n"),
+        on_n2(2000, "two\n"),
+        on_n2(3000, "three\n"),
+    ];
+    let shown = fake.ctl(&["service", "logs", "web", "--all-hosts", "-o", "name"]).expect(0).stdout;
+    assert_eq!(shown, "one\ntwo\nthree\nfour\n");
+}
+
+#[test]
 fn output_of_one_is_printed_as_it_comes() {
     let fake = Fake::start();
     let (write, written) = tokio::sync::mpsc::channel(1);

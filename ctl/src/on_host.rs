@@ -3,8 +3,10 @@
 
 mod agent;
 
+use muster_core::spec::driver::unit::OUTLIVES_REMEDY;
 use muster_core::spec::validate::SpecError;
 use muster_core::spec::{Driver, ServiceSpec, TaskSpec, delegate};
+use muster_foreign::unit::work::Kind;
 use muster_foreign::unit::{Unfit, Work, load, values};
 
 /// What of it could not run here.
@@ -21,6 +23,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
             Some(Err(unfit)) => unfit.to_string(),
             Some(Ok(work)) => match work.commands().find_map(|command| delegate::handed_work(&command)) {
                 Some((call, to)) => format!("'{call}' has {to} do the work"),
+                None if delegate::applies_to(spec) => return check_kernel_work(task, &work),
                 None => return Ok(()),
             },
         };
@@ -32,9 +35,37 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     })
 }
 
-/// What is lost of it, a line for each task.
+/// Refuses a unit that starts a server in the kernel.
+fn check_kernel_work(task: &TaskSpec, work: &Work) -> Result<(), SpecError> {
+    let Some(call) = work.commands().find_map(|command| delegate::kernel_work(&command)) else {
+        return Ok(());
+    };
+    let cause = format!("'{call}' in this host's {} has the kernel", work.name);
+    Err(delegate::refusal(format!("task.{}.unit.name", task.name), &cause, OUTLIVES_REMEDY))
+}
+
+/// Warnings about units of an exclusive service whose work outlives the task, judging by this host's unit files.
+pub fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
+    let of_task = |task: &TaskSpec| {
+        let work = unit_of(task)?.ok()?;
+        if let Err(error) = check_kernel_work(task, &work) {
+            return Some(format!("service {}: {error}", spec.name));
+        }
+        (work.kind == Kind::Oneshot && work.remain_after_exit).then(|| {
+            format!(
+                "service {}: task {}: {} stays active without a process (Type=oneshot, RemainAfterExit=yes), and its ExecStop \
+                 does not run when this host loses its lease: whatever it sets up could be active on two hosts; \
+                 {OUTLIVES_REMEDY}",
+                spec.name, task.name, work.name
+            )
+        })
+    };
+    spec.tasks.iter().filter(|_| delegate::applies_to(spec)).filter_map(of_task).collect()
+}
+
+/// What is lost of it, a line for each task, and [`outliving_work`].
 pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
-    lines(spec, |work| work.left_out.join(", "))
+    [lines(spec, |work| work.left_out.join(", ")), outliving_work(spec)].concat()
 }
 
 /// The same for whoever wants to know something else: of many settings the first ones.

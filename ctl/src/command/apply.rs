@@ -20,7 +20,7 @@ use crate::view::plan::{Item, Plan};
 use crate::view::service::Service;
 use crate::wait::Verdict;
 use crate::wait::service::{Running, gone};
-use crate::{editor, file, wait};
+use crate::{editor, file, on_host, wait};
 
 /// What agents answer to a declaration that can't be.
 const INVALID_SERVICE: &str = "MU1031";
@@ -66,7 +66,8 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
     let services = file::load(files)?;
     let others = if prune { others(run, &services).await? } else { Vec::new() };
     let reply = run.client.apply(pb::ApplyRequest { dry_run: true, ..request(&services, None) }).await;
-    let reply = reply.map_err(|failure| with_place(failure, &services))?;
+    let mut reply = reply.map_err(|failure| with_place(failure, &services))?;
+    reply.warnings.extend(services.iter().flat_map(|declared| on_host::outliving_work(&declared.spec)));
     reply.warnings.iter().for_each(|warning| run.out.warn(warning));
     let mut plan = Plan { warnings: reply.warnings, ..Plan::from(reply.plan.unwrap_or_default()) };
     if plan.revision == 0 {
@@ -162,6 +163,7 @@ async fn declare(
         acts::prune(run, others).await?;
         applied.services.extend(others.iter().map(|name| AppliedService::removed(name)));
     }
+    applied.warnings.extend(services.iter().flat_map(|declared| on_host::outliving_work(&declared.spec)));
     applied.warnings.iter().for_each(|warning| run.out.warn(warning));
     let structured = run.out.is_structured();
     if !structured {

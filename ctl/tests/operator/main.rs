@@ -9,6 +9,7 @@ mod calls;
 mod declared;
 mod errors;
 mod fake;
+mod offline;
 mod reads;
 mod rollout;
 mod run;

@@ -2,10 +2,14 @@
 //! does; what they started belongs to a daemon or to another host, and goes on. For an exclusive service that is a second
 //! copy, so such a command is refused unless the service says that its operator fences what it starts.
 //!
+//! The same holds for programs that configure the kernel, such as `rpc.nfsd`, and for containers that get an engine's socket.
+//!
 //! It is a net for honest mistakes: a script that hides the call behind a file of its own passes.
 
-use super::ServiceSpec;
+mod sockets;
+
 use super::validate::SpecError;
+use super::{ServiceSpec, TaskSpec};
 
 /// How many shells and wrappers within each other are looked into.
 const MAX_DEPTH: usize = 8;
@@ -32,6 +36,7 @@ const CONTAINER: &[&str] = &["run", "start", "restart", "exec", "up", "deploy", 
 const NOW: &str = "--now";
 const ENGINE: &str = "the container engine's daemon";
 const ELSEWHERE: &str = "another host";
+pub(super) const KERNEL: &str = "the kernel";
 
 const DELEGATES: &[Delegate] = &[
     of("docker", CONTAINER, ENGINE),
@@ -61,6 +66,22 @@ const DELEGATES: &[Delegate] = &[
     of("ansible-playbook", &[], ELSEWHERE),
 ];
 
+/// Programs that start a server in the kernel, or make it write to shared storage or answer at an address.
+const KERNEL_SERVERS: &[Delegate] = &[
+    of("rpc.nfsd", &[], KERNEL),
+    of("nfsdctl", &["autostart", "threads"], KERNEL),
+    of("exportfs", &[], KERNEL),
+    of("ksmbd.mountd", &[], KERNEL),
+    of("targetctl", &["restore"], KERNEL),
+    of("targetcli", &["restoreconfig", "create"], KERNEL),
+    of("nvmetcli", &["restore"], KERNEL),
+    of("drbdadm", &["primary"], KERNEL),
+    of("drbdsetup", &["primary"], KERNEL),
+    of("wg-quick", &["up"], KERNEL),
+    of("keepalived", &[], KERNEL),
+    of("ldirectord", &[], KERNEL),
+];
+
 /// Where those programs are. One of that name elsewhere is another one.
 const SYSTEM_DIRECTORIES: &[&str] =
     &["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/usr/local/bin/", "/usr/local/sbin/", "/snap/bin/"];
@@ -77,41 +98,83 @@ pub(super) const SHELLS: &[&str] = &["sh", "bash", "dash", "ash", "ksh", "zsh", 
 /// # Errors
 /// Names the task whose command doesn't.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
-    if !spec.mode.is_exclusive() || spec.fenced_by_operator {
+    if !applies_to(spec) {
         return Ok(());
     }
     spec.tasks.iter().try_for_each(|task| {
-        let driver = &task.driver;
-        driver.check_own_work(&format!("task.{}.{}", task.name, driver.name()))
+        let at = table_of(task);
+        task.driver.check_own_work(&at)?;
+        task.driver.as_container().map_or(Ok(()), |container| sockets::check(container, &at))
     })
+}
+
+/// Warnings about tasks that [`check`] accepts, but whose work is not known to stop with the lease.
+pub(super) fn doubts(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    spec.tasks.iter().filter(|_| applies_to(spec)).filter_map(|task| {
+        let at = table_of(task);
+        task.driver.doubt_own_work(&at).or_else(|| sockets::doubt(task.driver.as_container()?, &at))
+    })
+}
+
+/// Whether all work of the service must stop with its tasks.
+#[must_use]
+pub fn applies_to(spec: &ServiceSpec) -> bool {
+    spec.mode.is_exclusive() && !spec.fenced_by_operator
+}
+
+fn table_of(task: &TaskSpec) -> String {
+    format!("task.{}.{}", task.name, task.driver.name())
 }
 
 /// The call in a command that has somebody else do the work, and who that is.
 #[must_use]
 pub fn handed_work(command: &[String]) -> Option<(String, &'static str)> {
-    let words: Vec<&str> = command.iter().map(String::as_str).collect();
-    delegated(&words, MAX_DEPTH)
+    find(DELEGATES, command)
 }
 
-/// Refuses such a command.
-pub(super) fn check_command(command: &[String], at: &str) -> Result<(), SpecError> {
-    let Some((call, to)) = handed_work(command) else { return Ok(()) };
-    Err(SpecError {
-        path: at.to_owned(),
-        problem: format!(
-            "'{call}' has {to} do the work, which goes on there when this host loses its lease: an exclusive service \
-             could run twice"
-        ),
-        remedy: "have the task run the program itself, in the foreground; or, if you fence what it starts yourself, say \
-                 so with fenced_by_operator = true",
-    })
+/// The call in a command that has the kernel do the work. Unlike other delegated work, a clean-up command can undo it.
+#[must_use]
+pub fn kernel_work(command: &[String]) -> Option<String> {
+    find(KERNEL_SERVERS, command).map(|(call, _)| call)
+}
+
+fn find(known: &[Delegate], command: &[String]) -> Option<(String, &'static str)> {
+    let words: Vec<&str> = command.iter().map(String::as_str).collect();
+    delegated(known, &words, MAX_DEPTH)
+}
+
+/// Refuses a command with [`handed_work`], or with [`kernel_work`] that no clean-up command undoes.
+pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) -> Result<(), SpecError> {
+    if let Some((call, to)) = handed_work(command) {
+        return Err(refusal(
+            at.to_owned(),
+            &format!("'{call}' has {to}"),
+            "have the task run the program itself, in the foreground; or, if you fence what it starts yourself, say \
+             so with fenced_by_operator = true",
+        ));
+    }
+    let Some(call) = kernel_work(command).filter(|_| !has_clean_up) else { return Ok(()) };
+    Err(refusal(
+        at.to_owned(),
+        &format!("'{call}' has {KERNEL}"),
+        "add a clean_up command that undoes it; or, if you fence the host yourself, set fenced_by_operator = true",
+    ))
+}
+
+/// The error for work that outlives its task. `cause` reads like "'docker run' has the daemon".
+#[must_use]
+pub fn refusal(path: String, cause: &str, remedy: &'static str) -> SpecError {
+    let problem = format!(
+        "{cause} do the work, which goes on there when this host loses its lease: an exclusive service could run twice"
+    );
+    SpecError { path, problem, remedy }
 }
 
 /// The call that hands work over, and to whom. `depth`: how many shells and wrappers may still be looked into.
-fn delegated(words: &[&str], depth: usize) -> Option<(String, &'static str)> {
+fn delegated(known: &[Delegate], words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     let (program, arguments) = words.split_first()?;
     if !WRAPPERS.contains(&base_name(program)) {
-        return handed_over(words, depth);
+        return handed_over(known, words, depth);
     }
     let depth = depth.checked_sub(1)?;
     // Options and settings come first. What stands behind an option may be its value or the program.
@@ -122,7 +185,7 @@ fn delegated(words: &[&str], depth: usize) -> Option<(String, &'static str)> {
         } else if is_assignment(word) || word.starts_with(|first: char| first.is_ascii_digit()) {
             may_be_value = false;
         } else {
-            let found = delegated(&arguments[at..], depth);
+            let found = delegated(known, &arguments[at..], depth);
             if found.is_some() || !may_be_value {
                 return found;
             }
@@ -132,16 +195,18 @@ fn delegated(words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     None
 }
 
-fn handed_over(words: &[&str], depth: usize) -> Option<(String, &'static str)> {
+fn handed_over(known: &[Delegate], words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     let (program, arguments) = words.split_first()?;
     let name = base_name(program);
     let told = || arguments.iter().filter(|word| !word.starts_with('-') || **word == NOW).take(MAX_VERB);
+    // An init script is `service NAME` by another path.
     if program.starts_with("/etc/init.d/") && told().any(|word| START.contains(word)) {
-        return Some(((*program).to_owned(), "the init system"));
+        let service = known.iter().find(|delegate| delegate.program == "service")?;
+        return Some(((*program).to_owned(), service.to));
     }
     let is_the_systems =
         name == *program || SYSTEM_DIRECTORIES.iter().any(|d| program.strip_prefix(d) == Some(name));
-    if let Some(known) = DELEGATES.iter().find(|delegate| is_the_systems && delegate.program == name) {
+    if let Some(known) = known.iter().find(|delegate| is_the_systems && delegate.program == name) {
         if known.verbs.is_empty() {
             return Some((name.to_owned(), known.to));
         }
@@ -153,7 +218,7 @@ fn handed_over(words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     }
     // The script of `sh -c`, or `busybox sh -c`.
     let at = arguments.iter().position(|word| word.starts_with('-') && word.ends_with('c'))?;
-    in_script(arguments.get(at + 1)?, depth.checked_sub(1)?)
+    in_script(known, arguments.get(at + 1)?, depth.checked_sub(1)?)
 }
 
 pub(super) fn base_name(program: &str) -> &str {
@@ -161,7 +226,7 @@ pub(super) fn base_name(program: &str) -> &str {
 }
 
 /// The same for each simple command of a shell script.
-fn in_script(script: &str, depth: usize) -> Option<(String, &'static str)> {
+fn in_script(known: &[Delegate], script: &str, depth: usize) -> Option<(String, &'static str)> {
     let commands = script.split([';', '&', '|', '\n', '(', ')', '`']);
     commands.into_iter().find_map(|command| {
         let words: Vec<&str> = command
@@ -170,7 +235,7 @@ fn in_script(script: &str, depth: usize) -> Option<(String, &'static str)> {
             .skip_while(|word| is_assignment(word))
             .take_while(|word| !word.starts_with('#'))
             .collect();
-        delegated(&words, depth)
+        delegated(known, &words, depth)
     })
 }
 
@@ -185,7 +250,7 @@ mod tests {
     use super::*;
 
     fn call(words: &[&str]) -> Option<String> {
-        delegated(words, MAX_DEPTH).map(|(call, _)| call)
+        delegated(DELEGATES, words, MAX_DEPTH).map(|(call, _)| call)
     }
 
     #[test]

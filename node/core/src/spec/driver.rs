@@ -107,6 +107,11 @@ pub trait DriverTable {
         Ok(())
     }
 
+    /// A warning if [`Self::check_own_work`] accepts it, but its work is not known to stop with the task.
+    fn doubt_own_work(&self, _at: &str) -> Option<String> {
+        None
+    }
+
     /// The program that the task begins with, where its operator names one.
     fn program(&self) -> Option<&str> {
         None

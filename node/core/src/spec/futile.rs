@@ -1,10 +1,10 @@
 //! Declarations that are well formed and can never work: a health check that no answer satisfies, a command that names no
 //! program. They are refused when somebody declares them; what a cluster has already got stays as it is.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::validate::{SpecError, wrong};
-use super::{Check, ServiceSpec, TaskSpec};
+use super::{Check, Mode, ServiceSpec, TaskSpec, delegate};
 
 /// Checks that all tasks of a service can work.
 ///
@@ -15,14 +15,44 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::mount::check_volumes(spec)
 }
 
-/// What is probably no mistake of others, but of most: words in which a shell would replace a variable.
+/// Warnings about settings that are valid but probably mistakes.
 #[must_use]
 pub fn doubts(spec: &ServiceSpec) -> Vec<String> {
-    let in_task = |task: &TaskSpec| {
-        let doubt = task.driver.doubt(&format!("task.{}.{}", task.name, task.driver.name()))?;
-        Some(format!("service {}: {doubt}", spec.name))
+    let of_drivers = spec
+        .tasks
+        .iter()
+        .filter_map(|task| task.driver.doubt(&format!("task.{}.{}", task.name, task.driver.name())));
+    let all = of_drivers.chain(delegate::doubts(spec)).chain(undeclared_port(spec));
+    all.map(|doubt| format!("service {}: {doubt}", spec.name)).collect()
+}
+
+/// Instances that listen on a fixed port cannot share a host, and the scheduler knows that only if it is declared.
+fn undeclared_port(spec: &ServiceSpec) -> Option<String> {
+    let may_share_a_host = matches!(spec.mode, Mode::Replicated { .. })
+        && spec.ports.is_empty()
+        && spec.placement.max_per_node.is_none();
+    let checked = |task| Some((task, local_port(task)?));
+    let (task, port): (&TaskSpec, _) = spec.tasks.iter().find_map(checked).filter(|_| may_share_a_host)?;
+    Some(format!(
+        "task.{}.health: checks local port {port}, but two instances may be placed on one host, where the second cannot bind \
+         it; add ports = [{port}] to [service.resources], or max_per_node = 1 to [service.placement]",
+        task.name
+    ))
+}
+
+/// The port on the task's own host that its health check connects to.
+fn local_port(task: &TaskSpec) -> Option<u16> {
+    let address = match &task.health.as_ref()?.check {
+        Check::Tcp(address) => address.clone(),
+        Check::Http(url) => address_of(url),
+        Check::Exec(_) | Check::Notify => return None,
     };
-    spec.tasks.iter().filter_map(in_task).collect()
+    let (host, port) = address.rsplit_once(':')?;
+    let is_local = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || address.is_unspecified(),
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
+    };
+    port.parse().ok().filter(|_| is_local)
 }
 
 fn check_task(task: &TaskSpec) -> Result<(), SpecError> {
@@ -69,13 +99,17 @@ fn check_tcp(address: &str, at: String) -> Result<(), SpecError> {
     Err(wrong(at, format!("nothing can be reached at '{address}'"), remedy))
 }
 
-fn check_http(url: &str, at: String) -> Result<(), SpecError> {
+/// The `HOST:PORT` of an HTTP URL.
+fn address_of(url: &str) -> String {
     let place = url.strip_prefix("http://").unwrap_or_default();
     let authority = place.split(['/', '?', '#']).next().unwrap_or_default();
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     let has_port = host.rfind(':') > host.rfind(']');
-    let is_place = if has_port { can_be_reached(host) } else { can_be_reached(&format!("{host}:80")) };
-    if is_place && !url.contains(|c: char| c.is_whitespace() || c.is_control()) {
+    if has_port { host.to_owned() } else { format!("{host}:80") }
+}
+
+fn check_http(url: &str, at: String) -> Result<(), SpecError> {
+    if can_be_reached(&address_of(url)) && !url.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Ok(());
     }
     Err(wrong(at, format!("nothing can be reached at '{url}'"), "write it as \"http://127.0.0.1:80/\""))

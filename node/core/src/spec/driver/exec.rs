@@ -99,7 +99,7 @@ impl DriverTable for ExecSpec {
     }
 
     fn check_own_work(&self, at: &str) -> Result<(), SpecError> {
-        delegate::check_command(&self.command, &format!("{at}.command"))
+        delegate::check_command(&self.command, self.clean_up.is_some(), &format!("{at}.command"))
     }
 
     fn program(&self) -> Option<&str> {

@@ -16,7 +16,7 @@ use crate::spec::file::read::{
 };
 use crate::spec::file::table::table;
 use crate::spec::validate::{MAX_DURATION, SpecError, wrong};
-use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Mode, Reload, Restart, TaskSpec};
+use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Mode, Reload, Restart, TaskSpec, delegate};
 use crate::state::features;
 
 /// Below it are the agents, in a folder for each provider.
@@ -166,15 +166,23 @@ impl DriverTable for OcfSpec {
 
     fn check_own_work(&self, at: &str) -> Result<(), SpecError> {
         let Some(to) = unsuited::delegate(self.kind()) else { return Ok(()) };
-        Err(wrong(
+        Err(delegate::refusal(
             format!("{at}.agent"),
-            format!(
-                "{} has {to} do the work, which goes on there when this host loses its lease: an exclusive service could run \
-                 twice",
-                self.agent
-            ),
+            &format!("{} has {to}", self.agent),
             "have a task run the program itself; or, if you fence what the agent starts, say so with fenced_by_operator = true",
         ))
+    }
+
+    fn doubt_own_work(&self, at: &str) -> Option<String> {
+        let is_known = unsuited::is_contained(&self.agent) || unsuited::delegate(self.kind()).is_some();
+        (!is_known).then(|| {
+            format!(
+                "{at}.agent: {} is not known to be safe for an exclusive service: its processes stop with the lease, but anything \
+                 it sets up in the kernel, in a daemon or on another machine does not; check what it does, and if you fence \
+                 such work yourself, set fenced_by_operator = true",
+                self.agent
+            )
+        })
     }
 
     fn needs(&self) -> &[HostPath] {

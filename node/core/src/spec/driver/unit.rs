@@ -9,7 +9,7 @@ use crate::spec::file::read::{
 };
 use crate::spec::file::table::table;
 use crate::spec::validate::{MAX_DURATION, SpecError, wrong};
-use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Reload};
+use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Reload, delegate};
 use crate::state::features;
 
 const ENDING: &str = ".service";
@@ -25,6 +25,39 @@ static IS_UP: HealthSpec = HealthSpec {
 };
 /// Its task does then what `ExecReload` says.
 static RELOAD: LazyLock<Reload> = LazyLock::new(|| Reload::Signal("HUP".to_owned()));
+
+/// The remedy for a unit whose work outlives its task.
+pub const OUTLIVES_REMEDY: &str = "use a server that runs in user space, or an exec task with a clean_up command; or, if you \
+                                   fence the host yourself, set fenced_by_operator = true";
+
+/// Who does the work of a distribution's unit that does not do it in its own processes. Only the name is known here: the unit's
+/// file is on the hosts.
+fn delegate_of(name: &str) -> Option<&'static str> {
+    let name = delegate::base_name(name).strip_suffix(ENDING)?;
+    Some(match name.split_once('@').map_or(name, |(template, _)| template) {
+        "nfs"
+        | "nfs-server"
+        | "nfs-kernel-server"
+        | "nfsserver"
+        | "nfsv4-server"
+        | "ksmbd"
+        | "target"
+        | "rtslib-fb-targetctl"
+        | "nvmet"
+        | "scst"
+        | "iscsi"
+        | "open-iscsi"
+        | "drbd"
+        | "drbd-promote"
+        | "drbd-lvchange"
+        | "wg-quick"
+        | "ipvsadm"
+        | "keepalived"
+        | "ldirectord" => delegate::KERNEL,
+        "libvirt-guests" | "xendomains" => "a hypervisor",
+        _ => return None,
+    })
+}
 
 /// A unit that is on each host where it may run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +136,11 @@ impl DriverTable for UnitSpec {
             ));
         }
         Ok(())
+    }
+
+    fn check_own_work(&self, at: &str) -> Result<(), SpecError> {
+        let Some(to) = delegate_of(&self.name) else { return Ok(()) };
+        Err(delegate::refusal(format!("{at}.name"), &format!("{} has {to}", self.name), OUTLIVES_REMEDY))
     }
 
     fn needs(&self) -> &[HostPath] {

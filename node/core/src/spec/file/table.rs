@@ -141,17 +141,22 @@ impl<'de, T: Named> Deserialize<'de> for Choice<T> {
 }
 
 /// What is part of the file format but not of this version.
-const LATER: &[(&str, &[&str], &str)] = &[
-    ("task", &["systemd", "docker"], "driver"),
-    ("health", &["grpc"], "check"),
-    ("mode", &["promotable"], "mode"),
-];
+const LATER: &[(&str, &[&str], &str)] = &[("health", &["grpc"], "check"), ("mode", &["promotable"], "mode")];
+
+/// Names that users expect a driver to have, and its real name.
+const DRIVER_ALIASES: [(&str, &str); 3] =
+    [("docker", "container"), ("podman", "container"), ("systemd", "unit")];
 
 fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
+    if let Some((_, driver)) = DRIVER_ALIASES.iter().find(|(alias, _)| of == "task" && *alias == found) {
+        let drivers = Driver::NAMES.join(", ");
+        return format!(
+            "there is no driver '{found}': use [service.task.{driver}]; the drivers are: {drivers}"
+        );
+    }
     if let Some((_, _, what)) = LATER.iter().find(|(table, later, _)| *table == of && later.contains(&found))
     {
         let available = match *what {
-            "driver" => Driver::NAMES.join(", "),
             "check" => "tcp, http, exec, notify".to_owned(),
             _ => known.join(", "),
         };

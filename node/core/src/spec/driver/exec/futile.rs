@@ -21,6 +21,13 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
             "have a shell replace it: [\"/bin/sh\", \"-c\", \"exec /path/program \\\"$NAME\\\"\"]",
         ));
     }
+    if let Some(user) = exec.user.as_ref().filter(|user| user.contains(':')) {
+        return Err(wrong(
+            format!("{at}.user"),
+            format!("'{user}' is not a user name; only containers take USER:GROUP"),
+            "set the group separately: user = \"NAME\" and group = \"GROUP\"",
+        ));
+    }
     let mut names = exec.env.keys().chain(exec.secrets.keys());
     if let Some(name) = names.find(|name| name.contains(|c: char| c.is_whitespace() || c.is_control())) {
         return Err(wrong(

@@ -30,17 +30,42 @@ pub(super) fn in_vain(kind: &str) -> Option<(&'static str, &'static str)> {
 
 /// Who does the work of an agent that does not run it below itself.
 pub(super) fn delegate(kind: &str) -> Option<&'static str> {
-    const ELSEWHERE: [&str; 7] = ["aliyun-", "aws", "azure-", "dnsupdate", "gcp-", "ocivip", "openstack-"];
+    const ELSEWHERE: [&str; 11] = [
+        "aliyun-",
+        "aws",
+        "azure-",
+        "dnsupdate",
+        "gcp-",
+        "ibm-cloud-",
+        "ibmcloud-",
+        "ocivip",
+        "openstack-",
+        "osceip",
+        "powervs-",
+    ];
     Some(match kind {
-        "docker" | "docker-compose" | "podman" | "rkt" => "a container engine",
-        "SAPDatabase" | "SAPInstance" | "oraasm" => "a daemon outside of the task",
+        "docker" | "docker-compose" | "podman" | "podman-etcd" | "rkt" => "a container engine",
+        "SAPDatabase" | "SAPInstance" | "Xinetd" | "oraasm" => "a daemon outside of the task",
         "ManageVE" | "VirtualDomain" | "Xen" | "lxc" | "vmware" => "a hypervisor",
-        "AoEtarget" | "IPsrcaddr" | "LVM" | "LVM-activate" | "LinuxSCSI" | "ManageRAID" | "Raid1"
-        | "Route" | "ZFS" | "clvm" | "crypt" | "exportfs" | "iSCSILogicalUnit" | "iSCSITarget"
-        | "iface-bridge" | "iface-macvlan" | "iface-vlan" | "ipsec" | "iscsi" | "mdraid" | "nfsserver"
-        | "nvmet-namespace" | "nvmet-port" | "nvmet-subsystem" | "portblock" | "scsi2reservation"
-        | "smb-share" | "vdo-vol" => "the kernel",
+        "AoEtarget" | "EvmsSCC" | "IPsrcaddr" | "LVM" | "LVM-activate" | "LinuxSCSI" | "ManageRAID"
+        | "Raid1" | "Route" | "ZFS" | "clvm" | "crypt" | "exportfs" | "iSCSILogicalUnit" | "iSCSITarget"
+        | "iface-bridge" | "iface-macvlan" | "iface-vlan" | "ipsec" | "iscsi" | "ldirectord" | "mdraid"
+        | "nfsserver" | "nvmet-namespace" | "nvmet-port" | "nvmet-subsystem" | "portblock"
+        | "scsi2reservation" | "smb-share" | "vdo-vol" => "the kernel",
+        "ICP" | "ServeRAID" => "a RAID controller",
+        "symlink" => "a link in the host's file system",
         _ if ELSEWHERE.iter().any(|begin| kind.starts_with(begin)) => "another machine",
         _ => return None,
     })
+}
+
+/// Whether `PROVIDER:AGENT` is known to start nothing but its own child processes, which stop with the task.
+pub(super) fn is_contained(agent: &str) -> bool {
+    const HEARTBEAT: &str = "Delay Dummy Pure-FTPd SphinxSearchDaemon Squid apache asterisk corosync-qnetd dhcpd dovecot garbd \
+                             kamailio minio mysql mysql-proxy nagios named nginx pgagent pgsql postfix pound proftpd redis \
+                             rsyncd rsyslog slapd syslog-ng varnish vsftpd zabbixserver";
+    agent == "rabbitmq:rabbitmq-server"
+        || agent
+            .strip_prefix("heartbeat:")
+            .is_some_and(|kind| HEARTBEAT.split(' ').any(|known| known == kind))
 }

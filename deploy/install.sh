@@ -55,6 +55,7 @@ put 755 "$here/systemd/handoff" /usr/lib/muster/handoff
 for unit in muster-guard.service muster.service muster-handoff.service; do
     put 644 "$here/systemd/$unit" "/usr/lib/systemd/system/$unit"
 done
+put 644 "$here/systemd/libpod-scope.conf" /usr/lib/systemd/system/libpod-.scope.d/50-muster.conf
 # Without it needrestart restarts the guard, and so ends all tasks, when a library of one of them was updated.
 put 644 "$here/needrestart.conf" /etc/needrestart/conf.d/muster.conf
 put 644 "$here/agent.toml" /usr/share/doc/muster/agent.toml

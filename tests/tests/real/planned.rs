@@ -1,13 +1,15 @@
 //! What an operator does on purpose.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_tests::harness::{Cluster, HarnessError, wait};
 
-use crate::expect::says;
-use crate::scene::Scene;
+use crate::expect::{comes_to_say, says};
+use crate::scene::{START_TIMEOUT, Scene};
 use crate::stage::{Played, Stage};
 
 /// How long a drain may take.
@@ -18,6 +20,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("planned::drain_of_the_leader", drain_of_the_leader),
         stage.shared("planned::move_there_and_failover_back", move_and_failover),
         stage.shared("planned::a_reboot_hands_over_first", reboot),
+        stage.own("planned::a_site_keeps_its_quorum_until_its_tasks_have_stopped", 3, site_shuts_down),
     ]
 }
 
@@ -99,6 +102,56 @@ fn reboot(cluster: &mut Cluster) -> Played {
     scene.close()
 }
 
+/// Three hosts shut down, and the task on one of them needs several leases to stop. The other two have nothing to wait for of their
+/// own; each agent is stopped as soon as its hand-over has finished, as systemd does it.
+fn site_shuts_down(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let unit = Unit::read()?;
+    let [first, second, busy] = [0, 1, 2].map(|index| cluster.hosts()[index].name().to_owned());
+    let stopped = cluster.dir().join("stopped-cleanly");
+    let script = format!(
+        "trap 'sleep 3; : > {}; exit' TERM; echo ready; while :; do sleep 1 & wait; done",
+        stopped.display()
+    );
+    cluster.api().apply(&format!(
+        "[[service]]\nname = \"slow\"\nstop_timeout = \"60s\"\n[service.placement]\nrequire = [\"node == {busy}\"]\n\
+         [[service.task]]\nname = \"main\"\n[service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n"
+    ))?;
+    comes_to_say(START_TIMEOUT, &["ready"], || cluster.musterctl(&["service", "logs", "slow"]))?;
+    for host in cluster.hosts() {
+        // These hosts have no systemd to queue the guard's stop.
+        let path = host.write(
+            "systemctl",
+            "#!/bin/sh\n[ $1 = list-jobs ] && echo 1 muster-guard.service stop waiting\n",
+        )?;
+        std::fs::set_permissions(path, Permissions::from_mode(0o755))
+            .map_err(HarnessError::io("systemctl"))?;
+    }
+    let leave = |cluster: &mut Cluster, host: &str| {
+        let line = unit.command(cluster, host, "ExecStop")?;
+        let host = cluster.host(host)?;
+        let done =
+            host.machine().run(Path::new("env"), &line.iter().map(String::as_str).collect::<Vec<_>>())?;
+        host.stop_agent().map(|_| done)
+    };
+
+    let done = leave(cluster, &first)?.success()?.text();
+    if done.contains("quorum") {
+        return Err(HarnessError::broken(format!("two voters stay, but: {done}")));
+    }
+    cluster.api().until(DRAIN_TIMEOUT, "the first agent to be missed", |status| {
+        let is_down = status.nodes.iter().any(|node| node.name == first && node.agent == "down");
+        if is_down { Ok(()) } else { Err("it is not down".into()) }
+    })?;
+    let line = unit.command(cluster, &busy, "ExecStop")?;
+    let line: Vec<_> = line.iter().map(String::as_str).collect();
+    let host = cluster.host(&busy)?;
+    let _leaving = host.machine().spawn(Path::new("env"), &line, &host.dir().join("handoff.log"))?;
+    let warning = format!("warning: the cluster loses its quorum without {second} (1 of 3 voters remain)");
+    says(&leave(cluster, &second)?, 0, &[&warning, "stays up for the quorum"])?;
+    if stopped.exists() { Ok(()) } else { Err(HarnessError::broken("the quorum ended before the task")) }
+}
+
 fn is_drained(cluster: &Cluster, host: &str, expected: bool) -> Played {
     let status = cluster.api().status()?;
     let drained = status.nodes.iter().any(|node| node.name == host && node.drain.is_some());
@@ -130,9 +183,9 @@ impl Unit {
         found.ok_or_else(|| HarnessError::broken(format!("the unit has no {key}")))
     }
 
-    /// Runs one of its commands on a host: the script lies where the repository has it, and finds this build's `musterctl` and
-    /// the host's own agent.
-    fn run(&self, cluster: &mut Cluster, host: &str, key: &str) -> Played {
+    /// The arguments of `env` for one of its commands on a host: the script lies where the repository has it, and finds this build's
+    /// `musterctl`, the host's own agent, and the programs in the host's directory.
+    fn command(&self, cluster: &mut Cluster, host: &str, key: &str) -> Result<Vec<String>, HarnessError> {
         let installed = self.value(key)?.strip_prefix("/usr/lib/muster/");
         let words = installed.map(|line| line.split_whitespace().collect::<Vec<_>>()).unwrap_or_default();
         let Some((script, arguments)) = words.split_first() else {
@@ -143,15 +196,20 @@ impl Unit {
         let socket = host.run_dir().join("api.sock").display().to_string();
         let context = host.write("handoff.toml", &format!("endpoints = [\"unix:{socket}\"]\n"))?;
         let path = std::env::var("PATH").unwrap_or_default();
-        let (path, context, data) = (
-            format!("PATH={}:{path}", tools.unwrap_or_default()),
+        let line = [
+            format!("PATH={}:{}:{path}", host.dir().display(), tools.unwrap_or_default()),
             format!("MUSTER_CONTEXT={}", context.display()),
             format!("MUSTER_NODE__DATA_DIR={}", host.data_dir().display()),
-        );
-        let script = directory().join(script).display().to_string();
-        let mut line = vec![path.as_str(), &context, &data, &script];
-        line.extend_from_slice(arguments);
-        let done = host.machine().run(Path::new("env"), &line)?;
+            directory().join(script).display().to_string(),
+        ];
+        Ok(line.into_iter().chain(arguments.iter().map(|word| (*word).to_owned())).collect())
+    }
+
+    /// Runs one of its commands on a host.
+    fn run(&self, cluster: &mut Cluster, host: &str, key: &str) -> Played {
+        let line = self.command(cluster, host, key)?;
+        let line: Vec<_> = line.iter().map(String::as_str).collect();
+        let done = cluster.host(host)?.machine().run(Path::new("env"), &line)?;
         // It lets the host go down whatever happens, and says so.
         for excuse in ["nothing to do", "can't be asked", "not everything could be moved"] {
             if done.text().contains(excuse) {

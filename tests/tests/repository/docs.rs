@@ -105,8 +105,9 @@ fn every_link_of_an_installed_page_leads_somewhere() {
     let (dead, followed) = dead_links(&root);
     assert_eq!(dead, Vec::<String>::new());
     assert!(followed > 150, "{followed} links were found");
-    for unit in fs::read_dir(root.join("usr/lib/systemd/system")).expect("the units") {
-        let unit = fs::read_to_string(unit.expect("a unit").path()).expect("a unit");
+    let units = fs::read_dir(root.join("usr/lib/systemd/system")).expect("the units");
+    for unit in units.map(|entry| entry.expect("a unit").path()).filter(|path| path.is_file()) {
+        let unit = fs::read_to_string(unit).expect("a unit");
         for page in unit.lines().filter_map(|line| line.strip_prefix("Documentation=file://")) {
             assert!(root.join(page.trim_start_matches('/')).is_file(), "{page} is not installed");
         }

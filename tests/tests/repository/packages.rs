@@ -138,6 +138,7 @@ fn both_packages_bring_whatever_is_installed() {
         "usr/bin/musterctl",
         "usr/lib/muster/handoff",
         "usr/lib/systemd/system/muster-guard.service",
+        "usr/lib/systemd/system/libpod-.scope.d/50-muster.conf",
         "usr/share/bash-completion/completions/musterctl",
         "usr/share/fish/vendor_completions.d/musterctl.fish",
         "usr/share/zsh/vendor-completions/_musterctl",
@@ -192,4 +193,19 @@ fn the_agent_runs_without_privileges() {
             "{key}"
         );
     }
+}
+
+/// systemd stops units in the reverse of their start order.
+#[test]
+fn containers_and_their_engines_stop_after_the_guard() {
+    let listed = |file: &str, key: &str| -> Vec<String> {
+        let unit = fs::read_to_string(repository().join("deploy/systemd").join(file)).expect(file);
+        let values = unit.lines().filter_map(|line| line.strip_prefix(key));
+        values.flat_map(str::split_whitespace).map(str::to_owned).collect()
+    };
+    let after = listed("muster-guard.service", "After=");
+    for engine in ["docker.service", "containerd.service", "podman.service", "podman.socket"] {
+        assert!(after.iter().any(|unit| unit == engine), "{engine} is not in {after:?}");
+    }
+    assert_eq!(listed("libpod-scope.conf", "Before="), ["muster-guard.service"]);
 }

@@ -92,6 +92,10 @@ pub trait Driver: Send + Sync {
     fn health(&self, task: &TaskSpec) -> Option<HealthSpec> {
         task.check().cloned()
     }
+    /// The description of a failed task's exit status, completed by the cause from its log; `None`: no cause is known.
+    fn explain(&self, _id: TaskId, _description: String) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async { None })
+    }
     /// Whether the task has said that it is ready.
     fn is_ready(&self, id: TaskId) -> BoxFuture<'_, Result<bool, DriverError>>;
 }

@@ -1,6 +1,8 @@
 //! What all drivers have in common: their tasks run under this host's guard, which starts, stops, kills and checks them. A
 //! driver only says what the guard is to run.
 
+pub mod reason;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -206,6 +208,10 @@ impl Driver for UnderGuard {
 
     fn health(&self, task: &spec::TaskSpec) -> Option<spec::HealthSpec> {
         container::health(task, &self.muster)
+    }
+
+    fn explain(&self, id: TaskId, description: String) -> BoxFuture<'_, Option<String>> {
+        async move { reason::explain(&self.logs.data_dir, id, &description).await }.boxed()
     }
 
     fn is_ready(&self, id: TaskId) -> BoxFuture<'_, Result<bool, DriverError>> {

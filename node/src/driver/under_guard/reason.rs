@@ -1,0 +1,142 @@
+//! The reason why a task could not start, taken from its log.
+//!
+//! Muster's own programs that hold a container, a mount, a unit, a resource agent or an address report the class of a failure by
+//! their exit status, and its cause in their last line. The cause becomes part of the replicated state, so it is short, has no control
+//! characters, and is never the output of the user's program.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::StreamExt;
+
+use crate::driver::TaskId;
+use crate::task_logs::{LogQuery, Past, read_logs};
+
+/// How the description of an exit status refers to the log. All from here on is replaced by the cause.
+const POINTER: &str = "'musterctl service logs'";
+/// How the last line of a `muster` that failed begins.
+const ERROR: &str = "error: ";
+/// Contexts that only repeat that the start failed.
+const CONTEXTS: [&str; 6] = [
+    "it did not come up: ",
+    "failed to create task for container: ",
+    "failed to create shim task: ",
+    "OCI runtime create failed: ",
+    "runc create failed: ",
+    "unable to start container process: ",
+];
+/// The OCF standard's way for an agent to give the cluster manager a reason.
+const OCF_REASON: &str = "ocf-exit-reason:";
+/// An error can span several lines, and a resource agent's stop may write some after its reason.
+const LINES: usize = 12;
+/// The next step of the instance waits for the log, and its disk may hang.
+const READ_TIME: Duration = Duration::from_secs(1);
+/// Engines put the cause at the end of a chain of contexts, so a longer text loses its middle.
+const HEAD_CHARS: usize = 100;
+const TAIL_CHARS: usize = 250;
+/// The value of `NAME=VALUE` is hidden if the name contains one of these.
+const CREDENTIALS: [&str; 5] = ["pass", "pwd", "secret", "token", "key"];
+
+/// Whether this description of an exit status leaves the cause to the log.
+#[must_use]
+pub fn is_in_log(description: &str) -> bool {
+    description.contains(POINTER)
+}
+
+/// The description with the cause in place of its reference to the log; `None` if the log has no cause.
+pub(super) async fn explain(data_dir: &Path, id: TaskId, description: &str) -> Option<String> {
+    let query = LogQuery {
+        service: id.slot.service,
+        index: Some(id.slot.index),
+        task: Some(id.task),
+        after: BTreeMap::new(),
+        tail: Some(LINES),
+        since_ms: 0,
+        follow: None,
+    };
+    let lines = read_logs(data_dir, query, || Past::All).filter_map(|line| async { Some(line.ok()?.line) });
+    let lines: Vec<String> = tokio::time::timeout(READ_TIME, lines.collect()).await.ok()?;
+    explained(description, &lines)
+}
+
+fn explained(description: &str, lines: &[String]) -> Option<String> {
+    let summary = description.split_once(POINTER)?.0.trim_end_matches([':', ';', ' ']);
+    let (before, error) = lines.split_at(lines.iter().rposition(|line| line.starts_with(ERROR))?);
+    let error = error.join(" ");
+    let error = error.strip_prefix(ERROR)?;
+    let error = error.strip_prefix(description).map_or(error, |rest| rest.trim_start_matches([':', ' ']));
+    let mut cause = CONTEXTS.iter().fold(error.to_owned(), |text, context| text.replace(context, ""));
+    let mut this_run = before.iter().rev().take_while(|line| !line.starts_with(ERROR));
+    if let Some(reason) = this_run.find_map(|line| line.strip_prefix(OCF_REASON)) {
+        cause = format!("{cause}: {reason}");
+    }
+    let cause = shortened(&cleaned(&cause));
+    Some(if cause.contains(summary) { cause } else { format!("{summary}: {cause}") })
+}
+
+/// One line without credentials, and without characters that a terminal obeys or that reorder text.
+fn cleaned(text: &str) -> String {
+    let is_gap = |c: char| {
+        c.is_whitespace() || c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let hidden = |option: &str| match option.split_once('=') {
+        Some((name, _)) if CREDENTIALS.iter().any(|word| name.to_lowercase().contains(word)) => {
+            format!("{name}=***")
+        }
+        _ => option.to_owned(),
+    };
+    let words = text.split(is_gap).filter(|word| !word.is_empty());
+    words.map(|word| word.split(',').map(hidden).collect::<Vec<_>>().join(",")).collect::<Vec<_>>().join(" ")
+}
+
+fn shortened(text: &str) -> String {
+    let count = text.chars().count();
+    if count <= HEAD_CHARS + TAIL_CHARS {
+        return text.to_owned();
+    }
+    let (head, tail) = (text.chars().take(HEAD_CHARS), text.chars().skip(count - TAIL_CHARS));
+    head.chain(" ... ".chars()).chain(tail).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(summary: &str, log: &str) -> Option<String> {
+        let lines: Vec<String> = log.lines().map(str::to_owned).collect();
+        explained(&format!("{summary}: {POINTER} tells why"), &lines)
+    }
+
+    #[test]
+    fn the_last_error_replaces_the_reference_to_the_log() {
+        let log = "error: earlier\noutput of the program\nerror: podman: bind:\n  address in use";
+        assert_eq!(told("refused", log).unwrap(), "refused: podman: bind: address in use");
+        assert_eq!(
+            told("a can't be run", "error: a can't be run: Type=dbus").unwrap(),
+            "a can't be run: Type=dbus"
+        );
+        let repeated = format!("error: no mount: {POINTER} tells why: Invalid argument");
+        assert_eq!(told("no mount", &repeated).unwrap(), "no mount: Invalid argument");
+        assert_eq!(told("refused", "output of the program"), None);
+    }
+
+    #[test]
+    fn a_resource_agent_gives_its_own_reason() {
+        let failed = "error: it did not come up: start ended with status 1";
+        let log = format!("ocf-exit-reason:no such pool\nstopping\n{failed}");
+        assert_eq!(told("no start", &log).unwrap(), "no start: start ended with status 1: no such pool");
+        assert_eq!(
+            told("no start", &format!("{log}\n{failed}")).unwrap(),
+            "no start: start ended with status 1"
+        );
+    }
+
+    #[test]
+    fn a_cause_is_short_and_has_no_credentials_or_control_characters() {
+        let log = "error: -o user=me,Password=s3cret,ro\u{1b}[2J\u{202e}\u{9b}x";
+        assert_eq!(told("refused", log).unwrap(), "refused: -o user=me,Password=***,ro [2J x");
+        let long = told("refused", &format!("error: {} the cause", "ü".repeat(9000))).unwrap();
+        assert!(long.chars().count() < 400 && long.ends_with(" the cause"), "{long}");
+    }
+}

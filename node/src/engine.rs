@@ -98,6 +98,8 @@ pub struct Engine {
     pub kind: Kind,
     /// Podman may listen on Docker's.
     socket: &'static str,
+    /// The version of the API that it announced, major and minor. Docker has deprecated paths without one.
+    version: Option<(u16, u16)>,
 }
 
 /// What is asked of an engine.
@@ -125,8 +127,8 @@ impl Engine {
     }
 
     pub(crate) async fn find_at(sockets: Sockets, wanted: container::Engine) -> Result<Self, EngineError> {
-        let podman = Self { kind: Kind::Podman, socket: sockets.podman };
-        let docker = Self { kind: Kind::Docker, socket: sockets.docker };
+        let podman = Self { kind: Kind::Podman, socket: sockets.podman, version: None };
+        let docker = Self { kind: Kind::Docker, socket: sockets.docker, version: None };
         let engines: &[Self] = match wanted {
             container::Engine::Auto => &[podman, docker],
             container::Engine::Podman => &[podman],
@@ -144,7 +146,7 @@ impl Engine {
                 Err(EngineError::Absent) => {}
                 Ok(answer) => {
                     let kind = if answer.is_of_podman { Kind::Podman } else { Kind::Docker };
-                    return Ok(Self { kind, ..engine });
+                    return Ok(Self { kind, version: answer.version, ..engine });
                 }
                 Err(error) => return Err(error),
             }
@@ -174,7 +176,18 @@ impl Engine {
     pub async fn open(&self, question: Question<'_>) -> Result<Stream, EngineError> {
         let (step, limit) = (question.step, question.limit);
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
-        tokio::time::timeout(limit, http::ask(*self, question)).await.map_err(silent)?
+        let asking = async {
+            match http::ask(*self, &question).await {
+                // The engine was upgraded since its ping, under a container that kept running.
+                Err(EngineError::Refused { status: 400, message, .. })
+                    if message.contains("client version") =>
+                {
+                    http::ask(Self { version: None, ..*self }, &question).await
+                }
+                answer => answer,
+            }
+        };
+        tokio::time::timeout(limit, asking).await.map_err(silent)?
     }
 
     fn broken(&self, problem: &dyn std::fmt::Display) -> EngineError {
@@ -191,9 +204,37 @@ pub fn escaped(text: &str) -> String {
         .collect()
 }
 
+/// An engine with these routes, for answers that no installed engine gives. It listens in the directory.
+#[cfg(test)]
+pub(crate) async fn stand_in(routes: axum::Router) -> (Engine, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = &*folder.path().join("socket").display().to_string().leak();
+    tokio::spawn(axum::serve(tokio::net::UnixListener::bind(socket).unwrap(), routes).into_future());
+    let sockets = Sockets { podman: socket, docker: socket };
+    (Engine::find_at(sockets, container::Engine::Auto).await.unwrap(), folder)
+}
+
 #[cfg(test)]
 mod tests {
+    use hyper::{StatusCode, Uri};
+
     use super::*;
+
+    #[tokio::test]
+    async fn paths_have_the_announced_version_while_the_engine_accepts_it() {
+        let (engine, _folder) = stand_in(axum::Router::new().fallback(|uri: Uri| async move {
+            let (status, text) = match uri.path() {
+                "/v1.41/upgraded" => (StatusCode::BAD_REQUEST, "client version 1.41 is too old"),
+                path => (StatusCode::OK, path),
+            };
+            (status, [("api-version", "1.41")], Value::from(text).to_string())
+        }))
+        .await;
+        for (path, asked) in [("/info", "/v1.41/info"), ("/upgraded", "/upgraded")] {
+            let question = Question { step: "it", method: Method::GET, path, body: None, limit: PING_TIME };
+            assert_eq!(engine.ask(question).await.unwrap(), asked);
+        }
+    }
 
     #[test]
     fn queries_are_escaped() {

@@ -2,6 +2,8 @@
 //! the kernel ends it with the lease, whatever becomes of the engine, the guard or this process (decision 32).
 
 mod inside;
+mod leftovers;
+mod limits;
 pub mod loan;
 mod main_process;
 mod namespace;
@@ -10,20 +12,23 @@ mod output;
 pub mod runtime;
 mod secret_files;
 mod signals;
+mod udp_flows;
+mod volumes;
 
 use std::io;
 use std::time::Duration;
 
 use hyper::Method;
 use muster_core::spec::driver::container::{
-    DOCKER_SILENT, NO_ENGINE, NO_IMAGE, NO_RUNTIME, PODMAN_SILENT, REFUSED,
+    DOCKER_SILENT, NO_ENGINE, NO_IMAGE, NO_RUNTIME, NOT_PREPARED, PODMAN_SILENT, REFUSED,
 };
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::engine::{Engine, EngineError, Kind, Question, escaped};
-use crate::{clock, notify};
+use crate::engine::{Engine, EngineError, Kind, Question};
+use crate::notify;
 pub use inside::{Inside, run as run_inside};
+use leftovers::remove;
 use loan::{Lent, Loan, Taken};
 use main_process::{Found, MainProcess};
 use namespace::Namespace;
@@ -34,9 +39,8 @@ use signals::Signals;
 
 /// How long each step may take: an engine that has much to do needs seconds.
 const STEP_TIME: Duration = Duration::from_secs(60);
-/// How long what is left of a former life may take to go.
-const REMOVAL_TIME: Duration = Duration::from_secs(60);
-const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
+/// Between attempts to reach an engine that is being restarted.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long after the end the engine may take to say how it was, and to hand over the last output.
 const STATUS_TIME: Duration = Duration::from_secs(5);
 /// No container runs for longer.
@@ -45,6 +49,8 @@ const FOR_EVER: Duration = Duration::from_secs(1 << 32);
 const UNKNOWN: i32 = 1;
 /// As shells say it: the signal's number is added.
 const KILLED: i32 = 128;
+/// Shorter values of secrets occur in any text, and hiding them there would reveal them.
+const HIDDEN_BYTES_MIN: usize = 4;
 
 /// Why a container can't be held.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +58,9 @@ pub enum HoldError {
     /// The engine.
     #[error(transparent)]
     Engine(#[from] EngineError),
+    /// The engine does not have the image.
+    #[error(transparent)]
+    NoImage(EngineError),
     /// A step failed in the system.
     #[error("cannot {step}: {source}")]
     System {
@@ -78,6 +87,7 @@ impl HoldError {
             {
                 NO_RUNTIME
             }
+            Self::NoImage(_) => NO_IMAGE,
             // A network that it names may be missing as well.
             Self::Engine(EngineError::Refused { status: 404, message, .. })
                 if message.to_lowercase().contains("no such image") =>
@@ -87,8 +97,20 @@ impl HoldError {
             Self::Engine(EngineError::Refused { .. } | EngineError::Broken { .. }) | Self::Astray(_) => {
                 REFUSED
             }
-            Self::System { .. } => UNKNOWN,
+            Self::System { .. } => NOT_PREPARED,
         }
+    }
+
+    /// The engine's words are shown to everybody who may read the cluster's status.
+    fn without(mut self, secrets: &[String]) -> Self {
+        if let Self::Engine(EngineError::Refused { message, .. }) = &mut self {
+            for value in
+                secrets.iter().map(|value| value.trim()).filter(|value| value.len() >= HIDDEN_BYTES_MIN)
+            {
+                *message = message.replace(value, "***");
+            }
+        }
+        self
     }
 }
 
@@ -124,14 +146,15 @@ async fn hold(order: Order, namespace: &Namespace, lent: Option<Lent>) -> Result
     // Heard from here on, so that one that comes while secrets lie on the host does not leave them there.
     let mut signals = Signals::listen().map_err(failed("hear signals"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
+    let secrets: Vec<String> = order.secrets.values().cloned().collect();
     let begun = tokio::select! {
-        begun = begin(order, namespace) => begun?,
+        begun = begin(order, namespace) => begun.map_err(|error| error.without(&secrets))?,
         signal = signals.next_that_ends() => {
             remove(&Engine::find(wanted).await?, &name).await?;
             return Ok(KILLED + signal as i32);
         }
     };
-    drop(lent);
+    drop((lent, secrets));
     begun.until_its_end(&mut signals).await
 }
 
@@ -148,19 +171,54 @@ struct Begun {
 
 async fn begin(mut order: Order, namespace: &Namespace) -> Result<Begun, HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
-    remove_leftovers(&engine, &order).await?;
+    leftovers::remove_earlier(&engine, &order).await?;
+    volumes::provide(&engine, &mut order).await?;
     let files = SecretFiles::write(&order.name, &order.secrets).map_err(failed("write its secrets"))?;
-    namespace.put_into(&mut order.container, engine.kind);
-    files.put_into(&mut order.container);
-    let path = format!("/containers/create?name={}", order.name);
-    let made = ask(&engine, "making the container", Method::POST, &path, Some(&order.container)).await?;
-    let id = made["Id"].as_str().unwrap_or(&order.name).to_owned();
-    let output = Output::attach(engine, &id).await?;
-    let status = tokio::spawn(status(engine, id.clone()));
-    ask(&engine, "starting the container", Method::POST, &format!("/containers/{id}/start"), None).await?;
+    let Order { name, mut container, .. } = order;
+    namespace.put_into(&mut container, engine.kind);
+    files.put_into(&mut container);
+    let host = &mut container["HostConfig"];
+    if engine.kind == Kind::Docker {
+        // A Docker that is restarted with live-restore kills the containers that it is to remove.
+        host["AutoRemove"] = json!(false);
+    }
+    if let Some(shared) = host["NetworkMode"].as_str().and_then(|mode| mode.strip_prefix("container:"))
+        && let Some(id) = leftovers::renamed(&engine, shared).await?
+    {
+        host["NetworkMode"] = json!(format!("container:{id}"));
+    }
+    let begun = loop {
+        match start(engine, &name, &container).await {
+            Err(EngineError::Refused { engine, status, message }) => {
+                let Some(note) = limits::relax(&mut container, &message) else {
+                    return Err(EngineError::Refused { engine, status, message }.into());
+                };
+                eprintln!("muster: {note}");
+            }
+            begun => break begun?,
+        }
+    };
     // The container has them. Nobody else needs to.
     drop(files);
-    Ok(Begun { engine, id, told: order.container, output, status })
+    Ok(begun)
+}
+
+async fn start(engine: Engine, name: &str, container: &Value) -> Result<Begun, EngineError> {
+    let id = leftovers::create(&engine, name, container).await?;
+    let output = Output::attach(engine, &id).await?;
+    let status = tokio::spawn(status(engine, id.clone()));
+    let path = format!("/containers/{id}/start");
+    let started = ask(&engine, "starting the container", Method::POST, &path, None).await;
+    if let Err(EngineError::Refused { .. }) = started {
+        remove_ended(&engine, &id).await;
+    }
+    started?;
+    Ok(Begun { engine, id, told: container.clone(), output, status })
+}
+
+/// The end of a task does not depend on the engine. If this fails, the next start removes the container.
+async fn remove_ended(engine: &Engine, id: &str) {
+    let _left = tokio::time::timeout(STATUS_TIME, remove(engine, id)).await;
 }
 
 impl Begun {
@@ -173,40 +231,60 @@ impl Begun {
             known => known?,
         };
         if known["State"]["Running"] == json!(true) {
-            for key in dropped_limits(&told, &known) {
-                eprintln!(
-                    "muster: {key} is not enforced: {} has no controller for it on this host",
-                    engine.kind.name()
-                );
+            for note in limits::dropped(&told, &known) {
+                eprintln!("muster: {note}");
             }
             let number = known["State"]["Pid"].as_i64().unwrap_or_default();
             match MainProcess::find(number).map_err(failed("watch the container"))? {
                 Found::Here(process) => {
                     notify::ready();
+                    tidy_up(engine, &told);
                     let stop = signals::of_image(&known["Config"]["StopSignal"]);
                     process.until_its_end(signals, stop).await.map_err(failed("watch the container"))?;
                 }
                 Found::Gone => {}
                 Found::Elsewhere => {
+                    // podman's removal alone would give it all of its stop timeout.
+                    let path = format!("/containers/{id}/kill");
+                    let _ended = ask(&engine, "killing the container", Method::POST, &path, None).await;
                     remove(&engine, &id).await?;
                     return Err(HoldError::Astray(engine.kind));
                 }
             }
         }
         output.finish(STATUS_TIME).await;
-        match tokio::time::timeout(STATUS_TIME, status).await {
-            Ok(Ok(Some(status))) => Ok(status),
-            // It ended all the same.
-            _ => Ok(UNKNOWN),
+        // It ended all the same.
+        let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
+            return Ok(UNKNOWN);
+        };
+        if told["HostConfig"]["AutoRemove"] == json!(false) {
+            remove_ended(&engine, &id).await;
         }
+        if (NO_ENGINE..=NOT_PREPARED).contains(&status) {
+            // The agent would take it for a failure to start, and the container's output for the reason.
+            eprintln!("muster: the container exited with status {status}, which is reported as {UNKNOWN}");
+            return Ok(UNKNOWN);
+        }
+        Ok(status)
     }
 }
 
-/// Engines leave out a limit that the kernel can't keep, and go on.
-fn dropped_limits<'a>(told: &'a Value, known: &'a Value) -> impl Iterator<Item = &'static str> + 'a {
-    let has = |container: &Value, name: &str| container["HostConfig"][name].as_u64() > Some(0);
-    let limits = [("memory_max", "Memory"), ("cpu_max", "NanoCpus")].into_iter();
-    limits.filter(move |(_, name)| has(told, name) && !has(known, name)).map(|(key, _)| key)
+/// Deals with what earlier containers left on the host, in the background.
+fn tidy_up(engine: Engine, told: &Value) {
+    let ports = udp_flows::published(told);
+    if !ports.is_empty() {
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = udp_flows::forget(&ports) {
+                eprintln!(
+                    "muster: cannot reset the tracked UDP flows: {error}; a client that kept its socket may get no \
+                     answers until it opens a new one"
+                );
+            }
+        });
+    }
+    if engine.kind == Kind::Docker {
+        tokio::spawn(leftovers::remove_exited(engine));
+    }
 }
 
 async fn ask(
@@ -233,43 +311,9 @@ async fn status(engine: Engine, id: String) -> Option<i32> {
             }
             Err(error) if error.is_not_found() => return None,
             // The engine itself is restarted.
-            Err(_) => tokio::time::sleep(REMOVAL_PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
         condition = "not-running";
-    }
-}
-
-/// Removes what a power cut or a kill has left of this task, and of those after it, which need its network. Their own processes are
-/// gone: the guard starts nothing before that.
-async fn remove_leftovers(engine: &Engine, order: &Order) -> Result<(), EngineError> {
-    let filters = json!({ "label": order.leftovers }).to_string();
-    let path = format!("/containers/json?all=1&filters={}", escaped(&filters));
-    let begin = clock::monotonic();
-    loop {
-        let found = ask(engine, "a list of containers", Method::GET, &path, None).await?;
-        let ids: Vec<&str> =
-            found.as_array().into_iter().flatten().filter_map(|one| one["Id"].as_str()).collect();
-        if ids.is_empty() {
-            // After a power cut podman may know no more of it than its name.
-            return remove(engine, &order.name).await;
-        }
-        let mut refused = None;
-        for id in ids {
-            // One that another one hangs on goes after that.
-            refused = remove(engine, id).await.err().or(refused);
-        }
-        match refused {
-            Some(error) if begin.elapsed() >= REMOVAL_TIME => return Err(error),
-            _ => tokio::time::sleep(REMOVAL_PAUSE).await,
-        }
-    }
-}
-
-async fn remove(engine: &Engine, id: &str) -> Result<(), EngineError> {
-    let path = format!("/containers/{id}?force=1&v=1");
-    match ask(engine, "removing a container", Method::DELETE, &path, None).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(()),
     }
 }
 
@@ -279,14 +323,6 @@ mod tests {
     use std::process::Stdio;
 
     use super::*;
-
-    #[test]
-    fn a_limit_that_an_engine_left_out_is_noticed() {
-        let told = json!({ "HostConfig": { "Memory": 64, "NanoCpus": 5 } });
-        let known = json!({ "HostConfig": { "Memory": 0, "NanoCpus": 5 } });
-        assert_eq!(dropped_limits(&told, &known).collect::<Vec<_>>(), ["memory_max"]);
-        assert_eq!(dropped_limits(&json!({}), &known).count(), 0);
-    }
 
     /// The engine names a process of another PID namespace.
     #[tokio::test]
@@ -300,23 +336,19 @@ mod tests {
             other.wait().unwrap();
             return muster_test_support::skip_or_panic("user namespaces are not available");
         };
-        let (folder, (asked, last)) =
-            (tempfile::tempdir().unwrap(), tokio::sync::watch::channel(String::new()));
-        let socket = &*folder.path().join("socket").display().to_string().leak();
+        let (asked, last) = tokio::sync::watch::channel(String::new());
         let routes = axum::Router::new().fallback(move |method: Method, uri: hyper::Uri| async move {
             if method == Method::DELETE {
                 asked.send_replace(uri.to_string());
             }
             json!({ "State": { "Running": true, "Pid": pid } }).to_string()
         });
-        tokio::spawn(axum::serve(tokio::net::UnixListener::bind(socket).unwrap(), routes).into_future());
-        let sockets = crate::engine::Sockets { podman: socket, docker: socket };
-        let engine = Engine::find_at(sockets, Default::default()).await.unwrap();
+        let (engine, _folder) = crate::engine::stand_in(routes).await;
         let (output, status) = (Output::attach(engine, "a").await.unwrap(), tokio::spawn(async { None }));
         let begun = Begun { engine, id: "a".into(), told: Value::Null, output, status };
         let ended = begun.until_its_end(&mut Signals::default()).await;
         other.wait().unwrap();
         assert!(matches!(ended, Err(HoldError::Astray(_))), "{ended:?}");
-        assert_eq!(*last.borrow(), "/containers/a?force=1&v=1");
+        assert_eq!(*last.borrow(), "/containers/a?force=1");
     }
 }

@@ -13,16 +13,15 @@ use serde_json::{Map, Value, json};
 use super::under_guard::environment;
 use super::{Cause, SecretValues, StartOrder, mount};
 use crate::held_container::loan::Loan;
-use crate::held_container::order::Order;
+use crate::held_container::order::{Order, TASK_LABEL};
 
 /// What the program is told that runs a command in a container.
 const INSIDE: &str = "in-container";
 /// How long it may take beyond the command's own time.
 const INSIDE_SLACK: Duration = Duration::from_secs(2);
-/// The labels of containers: the instance, the instance whose network they share, and the task.
+/// The labels of containers: the instance, and the instance whose network they share.
 const INSTANCE_LABEL: &str = "muster.instance";
 const NETWORK_LABEL: &str = "muster.network";
-const TASK_LABEL: &str = "muster.task";
 const LOCALHOST: &str = "127.0.0.1";
 /// Engines count processor time in billionths.
 const NANOS_PER_PERCENT: u64 = 10_000_000;
@@ -43,6 +42,9 @@ pub(super) fn work(
     } else {
         format!("{TASK_LABEL}={task}")
     };
+    let is_guest =
+        |task: &&TaskSpec| Company::of(&order.service, &task.name) == Company::Guest(order.id.task.clone());
+    let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
     // It may be killed while the host has them.
     let clean_up = loan
@@ -52,6 +54,7 @@ pub(super) fn work(
         name: name_of(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
         leftovers: vec![leftovers],
+        guests: guests.collect(),
         secrets: container.secrets.iter().filter_map(value).collect(),
         loan,
         container: description(container, order, company, &binds),
@@ -173,6 +176,8 @@ fn description(container: &ContainerSpec, order: &StartOrder, company: Company, 
         "Env": env,
         "Labels": labels,
         "ExposedPorts": exposed,
+        // In seconds; it applies when the engine itself stops the container.
+        "StopTimeout": order.stop_timeout.as_millis().div_ceil(1000),
         "HostConfig": host,
     });
     for (key, words) in [("Cmd", &container.command), ("Entrypoint", &container.entrypoint)] {

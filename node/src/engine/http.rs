@@ -16,6 +16,7 @@ use super::{Engine, EngineError, Question};
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Docker's answers don't have it.
 const PODMAN_HEADER: &str = "libpod-api-version";
+const VERSION_HEADER: &str = "api-version";
 
 /// An answer that is still coming.
 pub struct Stream {
@@ -23,6 +24,8 @@ pub struct Stream {
     parts: BodyDataStream,
     /// Whether podman says that it answers.
     pub(super) is_of_podman: bool,
+    /// The newest version of the API that the engine speaks.
+    pub(super) version: Option<(u16, u16)>,
 }
 
 impl Stream {
@@ -52,7 +55,7 @@ impl Stream {
 }
 
 /// Asks, and waits until the answer begins.
-pub(super) async fn ask(engine: Engine, question: Question<'_>) -> Result<Stream, EngineError> {
+pub(super) async fn ask(engine: Engine, question: &Question<'_>) -> Result<Stream, EngineError> {
     let socket = match UnixStream::connect(engine.socket).await {
         Ok(socket) => socket,
         // Where a socket lies without anybody behind it, the engine was removed or stopped.
@@ -66,9 +69,10 @@ pub(super) async fn ask(engine: Engine, question: Question<'_>) -> Result<Stream
     // It ends with the answer, or when nobody waits for that any more.
     tokio::spawn(connection);
     let body = question.body.map(Value::to_string).unwrap_or_default();
+    let prefix = engine.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
     let request = Request::builder()
-        .method(question.method)
-        .uri(question.path)
+        .method(question.method.clone())
+        .uri(format!("{prefix}{}", question.path))
         .header(header::HOST, "localhost")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body))
@@ -76,7 +80,12 @@ pub(super) async fn ask(engine: Engine, question: Question<'_>) -> Result<Stream
     let answer = sender.send_request(request).await.map_err(|error| engine.broken(&error))?;
     let status = answer.status();
     let is_of_podman = answer.headers().contains_key(PODMAN_HEADER);
-    let stream = Stream { engine, parts: Body::new(answer.into_body()).into_data_stream(), is_of_podman };
+    let version = answer.headers().get(VERSION_HEADER).and_then(|value| {
+        let (major, minor) = value.to_str().ok()?.split_once('.')?;
+        Some((major.parse().ok()?, minor.parse().ok()?))
+    });
+    let parts = Body::new(answer.into_body()).into_data_stream();
+    let stream = Stream { engine, parts, is_of_podman, version };
     // 304: it is so already.
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
         return Ok(stream);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::main_process::number_in_namespace;
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, ask, failed, in_runtime};
+use super::{HoldError, ask, failed, in_runtime, leftovers};
 use crate::engine::{Engine, EngineError, Question};
 
 /// As `timeout` says it.
@@ -38,8 +38,16 @@ pub fn run(inside: &Inside) -> Result<i32, HoldError> {
 async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i32, HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
     let wish = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
-    let path = format!("/containers/{}/exec", order.name);
-    let made = ask(&engine, "a command in the container", Method::POST, &path, Some(&wish)).await?;
+    let create = async |container: &str| {
+        let path = format!("/containers/{container}/exec");
+        ask(&engine, "a command in the container", Method::POST, &path, Some(&wish)).await
+    };
+    let made = match create(&order.name).await {
+        Err(refusal @ EngineError::Refused { .. }) => {
+            create(&leftovers::renamed(&engine, &order.name).await?.ok_or(refusal)?).await?
+        }
+        made => made?,
+    };
     let id = made["Id"].as_str().unwrap_or_default();
     let (start, look) = (format!("/exec/{id}/start"), format!("/exec/{id}/json"));
     let how = json!({ "Detach": false, "Tty": false });

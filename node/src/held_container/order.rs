@@ -14,6 +14,9 @@ const VARIABLE: &str = "MUSTER_CONTAINER";
 /// The kernel takes no variable of 128 KiB.
 const VARIABLE_BYTES_MAX: usize = 100 << 10;
 
+/// The label of a container or volume that names its task: `SERVICE/INDEX/TASK`.
+pub const TASK_LABEL: &str = "muster.task";
+
 /// A container.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Order {
@@ -23,6 +26,9 @@ pub struct Order {
     pub engine: Engine,
     /// The labels of what may be left of former lives.
     pub leftovers: Vec<String>,
+    /// The names of the containers that share its network.
+    #[serde(default)]
+    pub guests: Vec<String>,
     /// Files with secrets.
     pub secrets: BTreeMap<String, String>,
     /// Its mounts.

@@ -92,6 +92,8 @@ impl Brand {
 #[derive(Debug)]
 pub struct Installed {
     engine: Started,
+    /// The shell command that started it.
+    start: String,
 }
 
 impl Installed {
@@ -140,10 +142,8 @@ impl Installed {
             }
         };
         let engine = host.machine().spawn(Path::new("sh"), &["-c", &start], &log)?;
-        let installed = Self { engine };
-        wait::until(START_TIMEOUT, &format!("{} on {}", brand.name(), host.name()), || {
-            ask(host, brand, &["http://engine/_ping"]).map(drop).map_err(|error| error.to_string())
-        })?;
+        let installed = Self { engine, start };
+        until_it_answers(host, brand)?;
         let has = format!("http://engine/images/{IMAGE}/json");
         if brand == Brand::Docker && has_image && ask(host, brand, &[&has]).is_err() {
             let (name, tag) = IMAGE.split_once(':').unwrap_or((IMAGE, "latest"));
@@ -157,12 +157,61 @@ impl Installed {
         Ok(installed)
     }
 
+    /// Kills a Docker, and starts one that takes over its containers.
+    ///
+    /// # Errors
+    /// When it does not answer in time.
+    pub fn restart_with_live_restore(&mut self, host: &Host) -> Result<(), HarnessError> {
+        self.kill()?;
+        let (start, log) = (format!("{} --live-restore", self.start), host.dir().join("engine.log"));
+        self.engine = host.machine().spawn(Path::new("sh"), &["-c", &start], &log)?;
+        until_it_answers(host, Brand::Docker)
+    }
+
     /// Ends it, but not its containers.
     ///
     /// # Errors
     /// When it does not end.
     pub fn kill(&mut self) -> Result<(), HarnessError> {
         self.engine.kill()
+    }
+}
+
+fn until_it_answers(host: &Host, brand: Brand) -> Result<(), HarnessError> {
+    wait::until(START_TIMEOUT, &format!("{} on {}", brand.name(), host.name()), || {
+        ask(host, brand, &["http://engine/_ping"]).map(drop).map_err(|error| error.to_string())
+    })
+}
+
+/// Gives the engine of a host the files of [`IMAGE`] under another name, with one instruction of a Dockerfile.
+///
+/// # Errors
+/// When the engine refuses.
+pub fn import(host: &Host, brand: Brand, name: &str, instruction: &str) -> Result<(), HarnessError> {
+    let tar = format!("@{}", image(&host.dir().join(brand.name()))?);
+    let url = format!(
+        "http://engine/images/create?fromSrc=-&repo={name}&changes={}",
+        instruction.replace(' ', "%20")
+    );
+    ask(host, brand, &["-H", "Content-Type: application/x-tar", "--data-binary", &tar, &url]).map(drop)
+}
+
+/// Leaves the podman of a host as an interrupted removal does: a task's container is in its database, but not in its storage. It must
+/// have no other container.
+///
+/// # Errors
+/// When podman refuses, or still lists its containers afterwards.
+pub fn half_remove(host: &Host, name: &str, task: &str) -> Result<(), HarnessError> {
+    let container = serde_json::json!({ "Image": IMAGE, "Cmd": ["true"], "Labels": { "muster.task": task } });
+    let url = format!("http://engine/containers/create?name={name}");
+    ask(host, Brand::Podman, &["-H", "Content-Type: application/json", "-d", &container.to_string(), &url])?;
+    // Other bytes in the lock file make podman read the list again.
+    let forget = "cd \"$1\"; for list in *containers.json; do echo [] > $list; done; head -c 64 /dev/urandom > containers.lock";
+    let storage = host.dir().join("podman/root/overlay-containers").display().to_string();
+    host.machine().run(Path::new("sh"), &["-ec", forget, "sh", &storage])?.success()?;
+    match ask(host, Brand::Podman, &["http://engine/containers/json?all=1"]) {
+        Ok(listed) => Err(HarnessError::broken(format!("podman still lists its containers: {listed}"))),
+        Err(_) => Ok(()),
     }
 }
 

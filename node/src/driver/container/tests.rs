@@ -66,6 +66,7 @@ fn an_engine_is_told_what_is_declared() {
     assert_eq!(container["Cmd"], json!(["serve"]));
     assert_eq!((&container["User"], &container["StopSignal"]), (&json!("app"), &json!("SIGQUIT")));
     assert!(container.get("Entrypoint").is_none() && container.get("WorkingDir").is_none());
+    assert_eq!(container["StopTimeout"], 1);
     let host = &container["HostConfig"];
     assert_eq!((&host["Memory"], &host["NanoCpus"]), (&json!(64 << 20), &json!(1_500_000_000)));
     assert_eq!(host["PortBindings"]["80/tcp"], json!([{ "HostIp": "127.0.0.1", "HostPort": "8080" }]));
@@ -102,6 +103,7 @@ fn what_is_left_of_others_stays() {
     let all = [apart, container("db"), container("web")];
     let told = |which| told(&order(&all, which, &[]), &SecretValues::new());
     assert_eq!(told(1).leftovers, ["muster.network=shop/2"], "those that need its network go with it");
+    assert_eq!((told(1).guests, told(2).guests), (vec!["muster-shop-2-web".to_owned()], Vec::new()));
     assert_eq!(told(2).leftovers, ["muster.task=shop/2/web"]);
     let network = |which: usize| told(which).container["Labels"]["muster.network"].clone();
     assert_eq!([network(0), network(2)], [Value::Null, json!("shop/2")], "the first one runs already");

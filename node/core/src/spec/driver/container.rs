@@ -26,8 +26,10 @@ pub const DOCKER_SILENT: i32 = 242;
 pub const REFUSED: i32 = 243;
 /// when the host has not got the image,
 pub const NO_IMAGE: i32 = 244;
-/// and when Docker has not been told how to start containers for Muster.
+/// when Docker has not been told how to start containers for Muster,
 pub const NO_RUNTIME: i32 = 245;
+/// and when a step on the host failed, such as writing the container's secrets.
+pub const NOT_PREPARED: i32 = 246;
 
 const COMMAND_CHECK_TIME: Duration = Duration::from_secs(5);
 /// Its task says when the container runs: those after it may reach it then.
@@ -158,6 +160,7 @@ impl DriverTable for ContainerSpec {
             PODMAN_SILENT => Some(silent("podman")),
             DOCKER_SILENT => Some(silent("Docker")),
             REFUSED => Some("the container engine refused it: 'musterctl service logs' tells why".to_owned()),
+            NOT_PREPARED => Some("its container could not be set up: 'musterctl service logs' tells why".to_owned()),
             NO_IMAGE => Some(format!("its host has no image {}", self.image)),
             NO_RUNTIME => Some(
                 "Docker on its host does not know the runtime 'muster': name it in /etc/docker/daemon.json".to_owned(),

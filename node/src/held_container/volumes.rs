@@ -1,0 +1,102 @@
+//! Keeps the data in an image's `VOLUME` paths.
+//!
+//! Every start creates a new container, for which the engine would create new, empty anonymous volumes. Each such path gets a named
+//! volume instead, whose name depends only on the task and the path. Muster never removes these volumes.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path};
+
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::order::{Order, TASK_LABEL};
+use super::{HoldError, ask};
+use crate::engine::Engine;
+
+/// The label with a volume's path in the container.
+const PATH_LABEL: &str = "muster.path";
+/// So much of the path is part of the name, which becomes the name of a directory.
+const PATH_CHARS_MAX: usize = 64;
+/// Hexadecimal digits that tell apart tasks and paths whose readable parts are equal.
+const HASH_CHARS: usize = 8;
+
+/// Creates the volumes that are missing, and has the engine mount them.
+pub(super) async fn provide(engine: &Engine, order: &mut Order) -> Result<(), HoldError> {
+    let image = order.container["Image"].as_str().unwrap_or_default();
+    let path = format!("/images/{image}/json");
+    let known = match ask(engine, "looking at the image", Method::GET, &path, None).await {
+        Err(error) if error.is_not_found() => return Err(HoldError::NoImage(error)),
+        known => known?,
+    };
+    let task = order.container["Labels"][TASK_LABEL].as_str().unwrap_or_default().to_owned();
+    for path in undeclared(&known, &order.container) {
+        let name = name_of(&order.name, &task, &path);
+        let volume = json!({ "Name": name, "Labels": { TASK_LABEL: task, PATH_LABEL: path } });
+        // Both engines answer with the existing volume if there is one.
+        ask(engine, "creating a volume", Method::POST, "/volumes/create", Some(&volume)).await?;
+        eprintln!(
+            "muster: {path} is stored in the volume {name}, which stays on this host when the service moves"
+        );
+        let (list, entry) = if path.contains(':') {
+            ("Mounts", json!({ "Type": "volume", "Source": name, "Target": path }))
+        } else {
+            ("Binds", json!(format!("{name}:{path}")))
+        };
+        match &mut order.container["HostConfig"][list] {
+            Value::Array(entries) => entries.push(entry),
+            absent => *absent = json!([entry]),
+        }
+    }
+    Ok(())
+}
+
+/// The image's volumes at whose paths the service file mounts nothing.
+fn undeclared(image: &Value, container: &Value) -> BTreeSet<String> {
+    let binds = container["HostConfig"]["Binds"].as_array().into_iter().flatten();
+    let declared: BTreeSet<String> =
+        binds.filter_map(|bind| bind.as_str()?.split(':').nth(1)).map(normalized).collect();
+    let paths = image["Config"]["Volumes"].as_object().into_iter().flatten();
+    paths.map(|(path, _)| normalized(path)).filter(|path| !declared.contains(path)).collect()
+}
+
+fn normalized(path: &str) -> String {
+    let mut names = Vec::new();
+    for component in Path::new(path).components() {
+        match component {
+            Component::Normal(name) => names.push(name.to_string_lossy()),
+            Component::ParentDir => drop(names.pop()),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+/// Stored data is found by this name: it must be the same in every version.
+fn name_of(container: &str, task: &str, path: &str) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let readable: String = path.chars().take(PATH_CHARS_MAX).map(plain).collect();
+    let hash: String =
+        blake3::hash(format!("{task}:{path}").as_bytes()).to_hex().chars().take(HASH_CHARS).collect();
+    format!("{container}{readable}-{hash}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_without_a_declared_volume_get_one() {
+        let paths = json!({ "/data/": {}, "/data/db": {}, "/cache": {}, "/var//x/../log": {} });
+        let container = json!({ "HostConfig": { "Binds": ["/srv:/data:ro", "cache:/cache/"] } });
+        let found = undeclared(&json!({ "Config": { "Volumes": paths } }), &container);
+        assert_eq!(Vec::from_iter(found), ["/data/db", "/var/log"]);
+        assert!(undeclared(&json!({ "Config": { "Volumes": null } }), &container).is_empty());
+    }
+
+    #[test]
+    fn tasks_and_paths_that_read_alike_get_different_volumes() {
+        let name = |task, path| name_of("muster-a-0-1-x", task, path);
+        assert_ne!(name("a/0/1-x", "/d"), name("a-0/1/x", "/d"));
+        assert_ne!(name("a/0/1-x", "/d/e"), name("a/0/1-x", "/d-e"));
+    }
+}

@@ -113,27 +113,51 @@ async fn a_service_is_declared_planned_explained_and_removed() {
 }
 
 #[tokio::test]
-async fn what_is_declared_already_needs_no_entry_of_the_log() {
+async fn a_delayed_copy_of_an_unchanged_apply_does_not_overwrite_a_newer_one() {
+    for has_small_entries in [false, true] {
+        let solo = Solo::start().await;
+        if has_small_entries {
+            levels::raise(&solo).await;
+        }
+        let mut api = solo.cluster();
+        let apply = |client, priority| {
+            let service = v1::ServiceSpec { priority, ..exec_service("db", &[]) };
+            let request = Some(v1::RequestId { client, seq: 1 });
+            v1::ApplyRequest { request, services: vec![service], ..Default::default() }
+        };
+        let first = api.apply(apply(1, 5)).await.unwrap().into_inner();
+        assert_eq!(api.apply(apply(1, 5)).await.unwrap().into_inner().services, first.services);
+        let unchanged = api.apply(apply(2, 5)).await.unwrap().into_inner();
+        assert_eq!(unchanged.services[0].what, i32::from(v1::declared_service::What::Unchanged));
+        api.apply(apply(3, 9)).await.unwrap();
+        assert_eq!(api.apply(apply(2, 5)).await.unwrap().into_inner(), unchanged);
+        assert_eq!(solo.state().services.values().next().unwrap().spec.priority, 9);
+        // The revision is checked even if the spec is unchanged.
+        let outdated = v1::ApplyRequest { if_revision: Some(1), ..apply(4, 9) };
+        assert_eq!(meta(&api.apply(outdated).await.unwrap_err(), "muster-code"), "MU1021");
+        solo.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_apply_does_not_repeat_the_spec_in_the_log() {
     let solo = Solo::start().await;
-    let mut api = solo.cluster();
-    let apply = |seq, command: &str| {
-        let mut service = exec_service("db", &[]);
-        service.priority = if command == "other" { 9 } else { service.priority };
-        let request = Some(v1::RequestId { client: 7, seq });
-        v1::ApplyRequest { request, services: vec![service], ..Default::default() }
+    levels::raise(&solo).await;
+    let mut service = exec_service("db", &[]);
+    let Some(v1::task_spec::Driver::Exec(exec)) = &mut service.tasks[0].driver else { panic!("it is exec") };
+    exec.env.insert("LARGE".to_owned(), "x".repeat(20_000));
+    let request = v1::ApplyRequest { services: vec![service], ..Default::default() };
+    solo.cluster().apply(request.clone()).await.unwrap();
+    let log_bytes = async || {
+        let (_, metrics) = solo.get("/metrics").await;
+        let line = metrics.lines().find_map(|line| line.strip_prefix("muster_raft_log_bytes "));
+        line.unwrap().parse::<u64>().unwrap()
     };
-    let first = api.apply(apply(1, "same")).await.unwrap().into_inner();
-    let again = api.apply(apply(2, "same")).await.unwrap().into_inner();
-    assert_eq!(again.services[0].what, i32::from(v1::declared_service::What::Unchanged));
-    let raft = api.get_raft(v1::GetRaftRequest::default()).await.unwrap().into_inner();
-    assert_eq!((again.revision, raft.applied_index), (first.revision, first.revision));
-    // A retry of what did change something hears the same as before.
-    assert_eq!(api.apply(apply(1, "same")).await.unwrap().into_inner().services, first.services);
-    let other = api.apply(apply(3, "other")).await.unwrap().into_inner();
-    assert!(other.revision > first.revision);
-    // Somebody else's wish for the newest declaration is still judged.
-    let outdated = v1::ApplyRequest { if_revision: Some(1), ..apply(4, "other") };
-    assert_eq!(meta(&api.apply(outdated).await.unwrap_err(), "muster-code"), "MU1021");
+    let before = log_bytes().await;
+    for _ in 0..5 {
+        solo.cluster().apply(request.clone()).await.unwrap();
+    }
+    assert!(log_bytes().await - before < 20_000);
     solo.stop().await;
 }
 

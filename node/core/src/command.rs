@@ -73,6 +73,8 @@ pub enum Command {
 
     /// Declares services; all or none.
     PutServices { services: Vec<ServiceSpec>, if_revision: Option<Revision> },
+    /// Stands in for a [`Command::PutServices`] that changes nothing. It records the request id without repeating the specs.
+    KeepServices { services: Vec<ServiceName> },
     /// Removes a service once its instances are stopped.
     RemoveService { service: ServiceName },
     /// Starts or stops a service without removing it.

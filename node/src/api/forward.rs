@@ -41,6 +41,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::RemoveNode { .. }
         | Command::ChangeNode { .. }
         | Command::PutServices { .. }
+        | Command::KeepServices { .. }
         | Command::RemoveService { .. }
         | Command::SetServiceWanted { .. }
         | Command::RestartService { .. }

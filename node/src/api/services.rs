@@ -9,7 +9,7 @@ use muster_core::refusal::Refusal;
 use muster_core::spec::selector::NODE_LABEL;
 use muster_core::spec::validate::{self, SpecError};
 use muster_core::spec::{Driver, ServiceSpec, delegate, futile};
-use muster_core::state::apply::{Reply, ReplyValue};
+use muster_core::state::apply::ReplyValue;
 use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
@@ -31,10 +31,8 @@ impl Api {
         let (request, if_revision) =
             (convert::request_id(request.request), request.if_revision.map(Revision));
         let command = Command::PutServices { services: specs, if_revision };
-        let reply = match self.answer_without_entry(caller, request, &command).await {
-            Some(reply) => reply,
-            None => self.submit(caller, request, command).await?,
-        };
+        let command = self.shorten_if_unchanged(caller, &command).await.unwrap_or(command);
+        let reply = self.submit(caller, request, command).await?;
         let services = match &reply.value {
             ReplyValue::Services(all) => {
                 all.iter().map(|(name, what)| muster_wire::declared_to_proto(name, *what)).collect()
@@ -44,14 +42,11 @@ impl Api {
         Ok(v1::ApplyReply { revision: reply.revision.0, services, plan: None, warnings })
     }
 
-    /// The answer to declarations that the cluster has already: they may be large, and need no entry of the log. None if
-    /// they change something, or may.
-    async fn answer_without_entry(
-        &self,
-        caller: &Caller,
-        request: RequestId,
-        command: &Command,
-    ) -> Option<Reply> {
+    /// Returns a small command to submit instead of specs that the cluster already has; specs can be large.
+    ///
+    /// Even then the request must pass through the log. Otherwise its id is not recorded, and a delayed copy of the request
+    /// would overwrite a newer apply.
+    async fn shorten_if_unchanged(&self, caller: &Caller, command: &Command) -> Option<Command> {
         let Command::PutServices { services, .. } = command else { return None };
         let is_known = |state: &State| {
             services
@@ -59,18 +54,19 @@ impl Api {
                 .all(|spec| state.services.get(&spec.name).is_some_and(|known| *known.spec == *spec))
         };
         // Only what looks so here is worth asking the leader.
-        if !is_known(&self.state()) {
+        if !self.state().has_features(features::KEEP_SERVICES) || !is_known(&self.state()) {
             return None;
         }
         let newest = Revision(self.newest_revision(caller).await.ok()?);
         let state = self.state_soon(caller, newest).await.ok()?;
         let now = self.handles.proposer.now(&state);
-        let (actor, command) = (caller.actor.clone(), command.clone());
+        let (request, actor, command) = (RequestId::default(), caller.actor.clone(), command.clone());
         // Judged as it would be, on a copy.
         let outcome = State::clone(&state)
             .apply(Revision(state.revision.0 + 1), &Proposal { stamp: now, request, actor, command });
-        let reply = outcome.reply.ok().filter(|reply| !reply.changed)?;
-        Some(Reply { revision: state.revision, ..reply })
+        let keep =
+            || Command::KeepServices { services: services.iter().map(|spec| spec.name.clone()).collect() };
+        outcome.reply.is_ok_and(|reply| !reply.changed).then(keep)
     }
 
     pub(super) async fn act_on_service_here(
@@ -163,10 +159,14 @@ impl Api {
     ) -> Result<v1::ActReply, ApiError> {
         let slot = convert::slot(state, &request.service, request.index)?;
         let to = convert::optional_node(state, &request.to)?;
-        let from = state.slots.get(&slot).and_then(|s| s.current()).map(|p| p.node);
+        let current = state.slots.get(&slot).and_then(|s| s.current()).filter(|p| p.session.is_some());
+        let from = current.map(|p| p.node);
         if from.is_some() && from == to.map(|node| node.id) {
-            let message = format!("instance {slot} is on {} already", request.to);
-            return Ok(v1::ActReply { revision: state.revision.0, message, ..Default::default() });
+            // This changes nothing, but records the request id: a delayed copy must not undo a later move.
+            let done = format!("instance {slot} moves to {}", request.to);
+            let nothing = format!("instance {slot} is on {} already", request.to);
+            let command = Command::MoveInstance { slot, to: from };
+            return self.act(caller, request.request, command, done, nothing).await;
         }
         let source_is_there = from.is_some_and(|node| state.session_of(node).is_some());
         if !source_is_there && !request.failover {

@@ -93,6 +93,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
             services: services.iter().map(spec_to_proto).collect(),
             if_revision: if_revision.map(|revision| revision.0),
         }),
+        Command::KeepServices { services } => keep_to_proto(services),
         Command::RemoveService { service } => Wire::RemoveService(only_name(service)),
         Command::SetServiceWanted { service, wanted } => {
             Wire::SetServiceWanted(v1::SetServiceWanted { service: text(service), wanted: *wanted })
@@ -131,6 +132,15 @@ fn note_to_proto(node: NodeId, session: SessionId, missing: &BTreeSet<HostPath>,
         missing_images: missing.images,
         unusable_vips: missing.vips,
     })
+}
+
+fn keep_to_proto(services: &[ServiceName]) -> Wire {
+    Wire::KeepServices(v1::KeepServices { services: services.iter().map(text).collect() })
+}
+
+fn keep_from_proto(keep: &v1::KeepServices) -> Result<Command, DecodeError> {
+    let names = keep.services.iter().map(|name| service_name(name, "keep_services.services"));
+    Ok(Command::KeepServices { services: names.collect::<Result<_, _>>()? })
 }
 
 fn text(service: &ServiceName) -> String {
@@ -196,6 +206,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
             services: put.services.into_iter().map(spec_from_proto).collect::<Result<_, _>>()?,
             if_revision: put.if_revision.map(Revision),
         },
+        Wire::KeepServices(keep) => keep_from_proto(&keep)?,
         Wire::RemoveService(it) => Command::RemoveService { service: name(&it, "remove_service.service")? },
         Wire::SetServiceWanted(set) => Command::SetServiceWanted {
             service: service_name(&set.service, "set_service_wanted.service")?,

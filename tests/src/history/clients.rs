@@ -25,6 +25,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the last look at the registers is tried; the cluster is whole then.
 const LAST_LOOK_LIMIT: Duration = Duration::from_secs(10);
 
+/// Values that are written repeatedly, so that some writes change nothing. All other values are written once.
+const REPEATED: std::ops::Range<u64> = 1..3;
+
 /// The clients and what they have recorded.
 #[derive(Debug)]
 pub struct Clients {
@@ -55,13 +58,15 @@ impl Clients {
             api,
             recorder: Recorder::default(),
             registers: RwLock::new((0, registers)),
-            values: AtomicU64::new(1),
+            values: AtomicU64::new(REPEATED.end),
             surprises: Mutex::default(),
             stop: AtomicBool::new(false),
         });
         let threads = (0..CLIENTS).map(|number| {
             let (shared, rng) = (Arc::clone(&shared), Rng::new(seed.wrapping_add(number as u64)));
-            std::thread::spawn(move || Client { number, shared, rng, id: 0, seq: 0, seen: None }.run())
+            std::thread::spawn(move || {
+                Client { number, shared, rng, id: 0, seq: 0, last_id: None, seen: None }.run()
+            })
         });
         let threads = threads.collect();
         Ok(Self { shared, threads })
@@ -122,6 +127,8 @@ struct Client {
     /// Its number in request ids; a new one after each write of unknown outcome.
     id: u64,
     seq: u64,
+    /// The request id of its last write, if that had one.
+    last_id: Option<v1::RequestId>,
     /// The last declaration that it saw: generation, value, revision.
     seen: Option<(u64, Value, u64)>,
 }
@@ -166,7 +173,9 @@ impl Client {
     /// Replaces the declaration that it saw last, or any.
     fn declare(&mut self, (generation, registers): &(u64, Registers)) {
         let new = self.new_value();
-        let seen = self.seen.filter(|(of, _, _)| of == generation).filter(|_| self.rng.percent(80));
+        // A repeated value does not identify a revision, so the checker could not predict a compare-and-set on it.
+        let seen = self.seen.filter(|(of, value, _)| of == generation && !REPEATED.contains(&value.0));
+        let seen = seen.filter(|_| self.rng.percent(80));
         let revision = seen.map(|(_, _, revision)| revision);
         let invoked = Moment::now();
         let answer =
@@ -177,10 +186,20 @@ impl Client {
             }
             None => Call::Write(new),
         };
+        let is_done = answer == Answer::Done;
         self.record(&registers.declaration(), invoked, call, answer);
+        if let Some(id) = self.last_id.filter(|_| is_done && REPEATED.contains(&new.0)) {
+            // A delayed copy of an acknowledged request must have no effect, so it is not part of the history.
+            wait::pass(Duration::from_millis(PAUSE_MS));
+            let agent = self.agent();
+            let _ignored = registers.declare(&self.shared.api, agent, new, revision, Some(id));
+        }
     }
 
-    fn new_value(&self) -> Value {
+    fn new_value(&mut self) -> Value {
+        if self.rng.percent(50) {
+            return Value(REPEATED.start + self.rng.below(REPEATED.end - REPEATED.start));
+        }
         Value(self.shared.values.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -188,6 +207,7 @@ impl Client {
     /// take effect once; without one at one agent only.
     fn until_known(&mut self, write: impl Fn(&Shared, usize, Option<v1::RequestId>) -> Answer) -> Answer {
         let shared = Arc::clone(&self.shared);
+        self.last_id = None;
         if self.rng.percent(30) {
             let agent = self.agent();
             return write(&shared, agent, None);
@@ -197,6 +217,7 @@ impl Client {
         }
         self.seq += 1;
         let id = v1::RequestId { client: self.id, seq: self.seq };
+        self.last_id = Some(id);
         let begun = Moment::now();
         loop {
             let agent = self.agent();

@@ -52,6 +52,9 @@ impl Act {
             }
             Command::ChangeNode { node, change } => of_node(name(node), change),
             Command::PutServices { services, if_revision } => Self::new("service apply", put(services, *if_revision)),
+            Command::KeepServices { services } => {
+                Self::new("service apply", services.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(" "))
+            }
             Command::RemoveService { service } => Self::new("service remove", service.as_str()),
             Command::SetServiceWanted { service, wanted: true } => Self::new("service start", service.as_str()),
             Command::SetServiceWanted { service, wanted: false } => Self::new("service stop", service.as_str()),

@@ -57,6 +57,12 @@ pub enum ReplyValue {
     Services(Vec<(ServiceName, Declared)>),
 }
 
+impl ReplyValue {
+    fn unchanged(services: &[ServiceName]) -> Self {
+        Self::Services(services.iter().map(|name| (name.clone(), Declared::Unchanged)).collect())
+    }
+}
+
 /// What a declaration did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Declared {
@@ -198,6 +204,7 @@ impl State {
             Command::PutServices { services, if_revision } => {
                 self.put_services(services, *if_revision, events)
             }
+            Command::KeepServices { services } => Ok(Effect::NONE.with(ReplyValue::unchanged(services))),
             Command::RemoveService { service } => self.remove_service(service, events),
             Command::SetServiceWanted { service, wanted } => self.set_wanted(service, *wanted, events),
             Command::RestartService { service } => self.restart_service(service, events),

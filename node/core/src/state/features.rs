@@ -13,7 +13,7 @@
 //! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LOOKS`] |
 //! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`DRIVERS`] |
 //! | 7 | containers may have mounts: [`CONTAINER_MOUNTS`] |
-//! | 8 | [`VIP_CHECKS`], [`SAFE_ROLLOUTS`], [`NODE_PROBLEMS`], [`CLOCK_CORRECTION`] |
+//! | 8 | [`VIP_CHECKS`], [`SAFE_ROLLOUTS`], [`NODE_PROBLEMS`], [`CLOCK_CORRECTION`], [`KEEP_SERVICES`] |
 
 use super::State;
 #[cfg(doc)]
@@ -46,6 +46,8 @@ pub const SAFE_ROLLOUTS: u32 = 8;
 pub const NODE_PROBLEMS: u32 = 8;
 /// The leader may set the cluster time back after a wall clock was ahead.
 pub const CLOCK_CORRECTION: u32 = 8;
+/// Agents know [`Command::KeepServices`].
+pub const KEEP_SERVICES: u32 = 8;
 
 impl State {
     /// Whether the rules of this level hold.

@@ -1,7 +1,10 @@
 //! Generates the code of `muster/v1/*.proto` with protox, so that no protoc is needed.
 
 use std::error::Error;
+use std::fmt::Write;
 use std::path::PathBuf;
+
+use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=muster/v1");
@@ -15,7 +18,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     // A fixed order keeps the generated code the same on every machine.
     files.sort();
     let descriptors = protox::compile(&files, [PathBuf::from(".")])?;
+    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
+    let apply = pool.get_message_by_name("muster.v1.ApplyRequest").ok_or("ApplyRequest is not defined")?;
+    std::fs::write(PathBuf::from(std::env::var("OUT_DIR")?).join("apply_schema.rs"), schema(apply)?)?;
     tonic_prost_build::configure()
+        .codec_path("crate::codec::Codec")
         // Payloads are passed on without copying them.
         .bytes(".")
         // Equal messages have equal bytes: maps are written in order.
@@ -23,4 +30,24 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(true)
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Returns the table for `codec.rs`: the field numbers of `root` and of every message that it contains.
+fn schema(root: MessageDescriptor) -> Result<String, std::fmt::Error> {
+    let (mut messages, mut next, mut table) = (vec![root], 0, String::from("&["));
+    while let Some(message) = messages.get(next).cloned() {
+        write!(table, "({:?}, &[", message.name())?;
+        for field in message.fields() {
+            let nested = field.kind().as_message().map(|nested| {
+                messages.iter().position(|known| known == nested).unwrap_or_else(|| {
+                    messages.push(nested.clone());
+                    messages.len() - 1
+                })
+            });
+            write!(table, "({}, {nested:?}),", field.number())?;
+        }
+        table.push_str("]),");
+        next += 1;
+    }
+    Ok(table + "]")
 }

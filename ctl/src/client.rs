@@ -18,6 +18,7 @@ use crate::context::Endpoint;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
+mod apply;
 mod calls;
 mod exec;
 mod round;

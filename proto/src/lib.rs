@@ -3,6 +3,8 @@
 #![forbid(unsafe_code)]
 
 /// Protobuf package `muster.v1`: messages, clients and servers.
+pub mod codec;
+
 #[expect(missing_docs, reason = "generated code; the .proto files carry the comments")]
 #[allow(clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod v1 {

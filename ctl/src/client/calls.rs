@@ -45,8 +45,6 @@ reads! {
 }
 
 writes! {
-    /// Declares services.
-    apply(ApplyRequest) -> ApplyReply;
     /// Starts, stops, scales and so on.
     act_on_service(ActOnServiceRequest) -> ActReply;
     /// Sets or removes a note on a service.

@@ -8,7 +8,7 @@ use muster_proto::v1 as pb;
 use tokio::time::sleep;
 
 use super::service::acts;
-use super::service::declared::{fetch_all, to_file, to_spec};
+use super::service::declared::{complete_spec, fetch_all, to_file};
 use super::{Run, each_once, listed};
 use crate::cli::service::WaitingArgs;
 use crate::editor::Edited;
@@ -65,7 +65,10 @@ async fn others(run: &mut Run, services: &[Declared]) -> Result<Vec<String>, Fai
 pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, Failure> {
     let services = file::load(files)?;
     let others = if prune { others(run, &services).await? } else { Vec::new() };
-    let reply = run.client.apply(pb::ApplyRequest { dry_run: true, ..request(&services, None) }).await;
+    let reply = run
+        .client
+        .apply(pb::ApplyRequest { dry_run: true, ..request(&services, None) }, level(&services))
+        .await;
     let mut reply = reply.map_err(|failure| with_place(failure, &services))?;
     reply.warnings.extend(services.iter().flat_map(|declared| on_host::outliving_work(&declared.spec)));
     reply.warnings.iter().for_each(|warning| run.out.warn(warning));
@@ -93,7 +96,7 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
 pub async fn edit(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     let names = each_once(&args.services);
     let (views, revision) = fetch_all(run, &names).await?;
-    let before = views.into_iter().map(|view| to_spec(view.spec.unwrap_or_default()));
+    let before = views.into_iter().map(complete_spec);
     let before: Vec<ServiceSpec> = before.collect::<Result<_, _>>()?;
     let draft = to_file(&before)?;
     run.client.set_editing(true);
@@ -150,13 +153,18 @@ fn request(services: &[Declared], if_revision: Option<u64>) -> pb::ApplyRequest 
     pb::ApplyRequest { services, if_revision, ..Default::default() }
 }
 
+/// Returns the feature level that an agent needs to understand these specs.
+fn level(services: &[Declared]) -> u32 {
+    services.iter().map(|declared| declared.spec.features()).max().unwrap_or_default()
+}
+
 async fn declare(
     run: &mut Run,
     services: &[Declared],
     others: &[String],
     wish: &Wish,
 ) -> Result<Exit, Failure> {
-    let reply = run.client.apply(request(services, wish.if_revision)).await;
+    let reply = run.client.apply(request(services, wish.if_revision), level(services)).await;
     let mut applied = Applied::from(reply.map_err(|failure| with_place(failure, services))?);
     let names: Vec<String> = applied.services.iter().map(|service| service.name.clone()).collect();
     if !others.is_empty() {

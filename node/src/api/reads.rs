@@ -55,7 +55,8 @@ impl Api {
     }
 
     pub(super) fn raft_view(&self, state: &State) -> v1::RaftView {
-        raft_view(state, &self.handles.raft.status(), self.handles.me)
+        let view = raft_view(state, &self.handles.raft.status(), self.handles.me);
+        v1::RaftView { clock_ms: clock::wall_now().0, ..view }
     }
 
     /// What this node sees besides the replicated state.

@@ -2,6 +2,7 @@
 
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::{ServiceEntry, ServiceFile};
+use muster_core::state::features;
 use muster_proto::v1 as pb;
 
 use crate::command::{Run, each_once, find_service, listed};
@@ -56,6 +57,18 @@ pub fn to_spec(wire: pb::ServiceSpec) -> Result<ServiceSpec, Failure> {
     muster_wire::spec_from_proto(wire).map_err(|error| Failure::Unreadable(error.to_string()))
 }
 
+/// Returns a spec that may be applied again. Fails if it has keys that this version would drop.
+pub fn complete_spec(view: pb::ServiceView) -> Result<ServiceSpec, Failure> {
+    let spec = view.spec.unwrap_or_default();
+    if view.feature_level > features::HIGHEST {
+        return Err(Failure::Unreadable(format!(
+            "service {} has keys that this musterctl does not know; upgrade musterctl",
+            spec.name
+        )));
+    }
+    to_spec(spec)
+}
+
 /// Shows services with all that is known of them.
 pub async fn show(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     let (views, revision) = fetch_all(run, &each_once(names)).await?;
@@ -105,7 +118,7 @@ pub async fn export(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     let is_stopped = |view: &&pb::ServiceView| view.status.as_ref().is_some_and(|s| s.state == "stopped");
     let stopped = views.iter().filter(is_stopped).filter_map(|view| Some(view.spec.as_ref()?.name.clone()));
     let stopped: Vec<String> = stopped.collect();
-    let specs = views.into_iter().map(|view| to_spec(view.spec.unwrap_or_default()));
+    let specs = views.into_iter().map(complete_spec);
     let specs = specs.collect::<Result<Vec<_>, _>>()?;
     let exported = Exported { file: specs.iter().collect(), text: to_file(&specs)? };
     run.out.show_file(&exported, &exported.text)?;

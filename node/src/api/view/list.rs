@@ -86,6 +86,7 @@ impl View<'_> {
             created_ms: service.created.0,
             former: count(service.former.iter().filter(|former| !former.left).count()),
             made: service.made().0,
+            feature_level: service.spec.features(),
             kept: if with_kept { kept(service) } else { Vec::new() },
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_core::id::NodeId;
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_proto::v1;
 
 use crate::raft::{RaftStatus, Role};
@@ -32,6 +32,8 @@ pub(in crate::api) fn raft_view(state: &State, status: &RaftStatus, me: NodeId) 
         state: if outside { "worker" } else { role_name(status.role) }.to_owned(),
         membership_id: state.membership.id.0,
         joint: status.voters.len() > 1,
+        feature_level: features::HIGHEST,
+        clock_ms: 0,
     }
 }
 

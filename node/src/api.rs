@@ -105,8 +105,8 @@ struct Api {
     streams: Arc<Semaphore>,
     followers: Arc<Semaphore>,
     thinker: Thinker,
-    /// Whoever makes a key of the secrets, or encrypts a value with one.
-    secret_key_turn: tokio::sync::Mutex<()>,
+    /// Held exclusively to create a secrets key, and shared to write a value that is encrypted with the current key.
+    secret_key_turn: tokio::sync::RwLock<()>,
     /// Which voters answered last.
     reach: tokio::sync::Mutex<Option<reach::Reach>>,
 }

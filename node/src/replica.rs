@@ -30,7 +30,7 @@ const EVENT_QUEUE: usize = 1024;
 pub struct Published {
     /// The state after each batch.
     pub state: watch::Receiver<Arc<State>>,
-    /// The same state, but nobody is woken for annotations and observations: they are most of all entries, and give an agent
+    /// The same state, but nobody is woken for observations: they are most of all entries, and give an agent
     /// nothing to do on its own host.
     pub calm: watch::Receiver<Arc<State>>,
     /// The last revision that changed the topology or what is observed; told after the state that holds it.
@@ -113,7 +113,7 @@ impl NodeReplica {
             detail: format!("{error}; install the version of Muster that the other agents run"),
         })?;
         let outcome = self.state.apply(Revision(index), &proposal);
-        let is_noted_only = matches!(proposal.command, Command::AnnotateService { .. } | Command::Observe(_));
+        let is_noted_only = matches!(proposal.command, Command::Observe(_));
         // An observation may end a rollout.
         if is_noted_only && self.state.topology.0 < index {
             self.quiet = (if self.quiet.1 + 1 == index { self.quiet.0 } else { index }, index);
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_calm_state_is_always_the_newest_and_wakes_for_all_but_annotations() {
+    fn the_calm_state_is_always_the_newest_and_wakes_for_all_but_observations() {
         let identity = VoterIdentity {
             cluster: ClusterId(1),
             incarnation: Incarnation(1),
@@ -323,7 +323,15 @@ mod tests {
         let (mut replica, Published { mut calm, .. }) =
             NodeReplica::new(Acks::new(identity), History::nowhere());
         let service = ServiceName::new("web").unwrap();
-        let command = Command::AnnotateService { service, key: "a".to_owned(), value: None };
+        let command = Command::Observe(muster_core::command::Observation {
+            slot: muster_core::id::SlotId { service, index: 0 },
+            node: NodeId(1),
+            generation: muster_core::id::Generation(1),
+            state: muster_core::state::slot::InstanceState::Running,
+            restarts: 0,
+            message: None,
+            restarted_for: None,
+        });
         let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "".into(), command };
         for batch in ["-", "a", "aa", "-a", "a-", "a-a", "a", ""] {
             for entry in batch.chars() {

@@ -57,7 +57,7 @@ impl Api {
         if self.state().sealing_key().is_none() {
             self.make_first_key(caller).await?;
         }
-        let turn = tokio::time::timeout(ROTATION_WAIT, self.secret_key_turn.lock()).await;
+        let turn = tokio::time::timeout(ROTATION_WAIT, self.secret_key_turn.read()).await;
         let key = self.state().sealing_key().ok_or(Refusal::StaleSecretKey)?.id;
         let sealing = self.handles.keyring.get(key).ok_or(SecretError::NoKey(key))?;
         let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
@@ -85,7 +85,7 @@ impl Api {
         caller: &Caller,
         request: v1::RotateSecretKeyRequest,
     ) -> Result<v1::ActReply, ApiError> {
-        let _turn = self.secret_key_turn.lock().await;
+        let _turn = self.secret_key_turn.write().await;
         let key = self.offer_key(caller, convert::request_id(request.request)).await?;
         let all_done = |state: &State| {
             state.sealing_key().is_some_and(|newest| newest.id == key)
@@ -99,7 +99,7 @@ impl Api {
 
     /// Two callers at once get one key: the later one finds it made.
     async fn make_first_key(&self, caller: &Caller) -> Result<(), ApiError> {
-        let _turn = self.secret_key_turn.lock().await;
+        let _turn = self.secret_key_turn.write().await;
         let counts = |state: &State| state.sealing_key().is_some();
         if !counts(&self.state()) {
             self.offer_key(caller, convert::own_request()?).await?;

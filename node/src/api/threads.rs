@@ -17,9 +17,6 @@ use crate::raft_thread::{aside, encoded_aside};
 use crate::security::gate::RAFT;
 use crate::security::principal::Caller;
 
-/// Programs make this call by the thousand, and it does nothing but propose a small command.
-const ANNOTATE: &str = "/muster.v1.Cluster/Annotate";
-
 /// Hands each connection to its server.
 pub(super) async fn divide<C: Connected<ConnectInfo = Caller>>(
     incoming: impl Stream<Item = io::Result<C>>,
@@ -43,7 +40,7 @@ fn is_outside_raft(state: &State, caller: &Caller) -> bool {
     caller.principal.node().is_some_and(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
 }
 
-/// A service whose calls are answered off Raft's thread, except Raft's own and [`ANNOTATE`].
+/// A service whose calls are answered off Raft's thread, except Raft's own.
 #[derive(Clone)]
 pub(super) struct Aside<S>(pub S);
 
@@ -60,8 +57,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let path = request.uri().path();
-        if path.starts_with(RAFT) || path == ANNOTATE {
+        if request.uri().path().starts_with(RAFT) {
             return self.0.call(request);
         }
         let answering = self.0.call(request);
@@ -104,11 +100,11 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_raft_and_annotations_are_answered_on_its_thread() {
+    async fn only_raft_calls_are_answered_on_its_thread() {
         let thread = RaftThread::start().await.unwrap();
         let is_rafts = || std::thread::current().name() == Some("raft");
         let mut service = Aside(tower::service_fn(move |_| async move { Err(is_rafts()) }.boxed()));
-        for (method, stays) in [("Raft/Vote", true), ("Cluster/Annotate", true), ("Cluster/Apply", false)] {
+        for (method, stays) in [("Raft/Vote", true), ("Cluster/Annotate", false), ("Cluster/Apply", false)] {
             let call = service.call(Request::post(format!("/muster.v1.{method}")).body(()).unwrap());
             assert_eq!(raft_thread::on(&thread.runtime, call).await.err(), Some(stays), "{method}");
         }

@@ -1,6 +1,5 @@
 //! Log entries: a proposal and its bytes.
 
-mod fast;
 pub(crate) mod redact;
 
 use bytes::Bytes;
@@ -18,10 +17,7 @@ use crate::error::{DecodeError, required};
 /// The bytes that stand in the log.
 #[must_use]
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    match fast::encode(proposal) {
-        Some(bytes) => bytes,
-        None => proposal_to_proto(proposal).encode_to_vec().into(),
-    }
+    proposal_to_proto(proposal).encode_to_vec().into()
 }
 
 /// The proposal of a log entry.

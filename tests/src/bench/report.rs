@@ -96,6 +96,8 @@ impl Timing {
 /// Throughput with so many clients, each with one call at a time.
 #[derive(Clone, Debug, Serialize)]
 pub struct Writes {
+    /// The call to Muster.
+    pub call: &'static str,
     /// Clients.
     pub clients: usize,
     /// Muster.
@@ -182,7 +184,7 @@ impl Report {
     fn writes_section(&self) -> Section {
         let rate = |r: Rate| [format!("{:.0}", r.per_s), format!("{:.1} / {:.1}", r.p50_ms, r.p99_ms)];
         let row = |w: &Writes| {
-            let mut row = vec![w.clients.to_string()];
+            let mut row = vec![format!("{}, {}", w.call, w.clients)];
             row.extend(rate(w.muster));
             for etcd in [w.etcd, w.etcd_plain] {
                 row.extend(etcd.map_or_else(|| ["–".to_owned(), "–".to_owned()], rate));
@@ -193,7 +195,7 @@ impl Report {
             row
         };
         let syncs = self.syncs_per_s.map_or_else(String::new, |s| format!(" (fdatasync/s: {s:.0})"));
-        let clients = format!("writes: clients{syncs}");
+        let clients = format!("writes: call, clients{syncs}");
         let latency = "p50 / p99 ms";
         let (with, without) = ("etcd/s, TLS", "etcd/s, no TLS");
         let head =
@@ -285,7 +287,7 @@ mod tests {
     #[test]
     fn the_ratio_is_only_there_with_both_sides() {
         let rate = |per_s| Rate { per_s, ..Rate::default() };
-        let writes = Writes { clients: 1, muster: rate(300.0), etcd: None, etcd_plain: None };
+        let writes = Writes { call: "apply", clients: 1, muster: rate(300.0), etcd: None, etcd_plain: None };
         assert_eq!(writes.ratio(Some(rate(100.0))), Some(3.0));
         assert_eq!(writes.ratio(None), None);
         assert_eq!(writes.ratio(Some(rate(0.0))), None);

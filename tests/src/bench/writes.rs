@@ -1,4 +1,4 @@
-//! Writes a second: each client sets a 256-byte value, waits for the acknowledgement, and goes on. Muster and etcd
+//! Writes a second: each client makes one change, waits for the acknowledgement, and goes on. Muster and etcd
 //! get the same hosts, network, disk and generator, in turns, and the disk alone is measured before. etcd is
 //! measured with encrypted connections, as Muster's are, and without, as it comes.
 
@@ -9,8 +9,10 @@ mod load;
 mod target;
 
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
+use muster_proto::v1;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::report::{Rate, Report, Writes};
@@ -18,7 +20,7 @@ use super::{Interrupt, say, scene};
 use crate::harness::{Cluster, HarnessError};
 use etcd::Wire;
 use load::{Door, Load, Turn};
-use target::Annotate;
+use target::{Call, Muster};
 
 /// How many clients there are at a time.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
@@ -26,8 +28,6 @@ const CLIENTS: [usize; 4] = [1, 16, 64, 256];
 const TURNS: usize = 4;
 /// Bytes of a value.
 const VALUE_BYTES: usize = 256;
-/// The service that is annotated; it never runs, as no node has that label.
-const SERVICE: &str = "annotated";
 /// How long the disk alone is measured.
 const DISK_TIME: Duration = Duration::from_secs(3);
 
@@ -36,7 +36,7 @@ const DISK_TIME: Duration = Duration::from_secs(3);
 /// # Errors
 /// When a cluster does not come up.
 pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
-    let mut contenders = vec![muster(report)?];
+    let mut contenders = muster(report)?;
     if etcd::is_installed() {
         contenders.extend([etcd(Wire::Encrypted)?, etcd(Wire::Plain)?]);
     } else {
@@ -54,8 +54,16 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
         let each: Vec<String> =
             rates.iter().map(|rate| format!("{:.0} ({} failed)", rate.per_s, rate.failed)).collect();
         say(&format!("  {clients} clients, writes/s: {}", each.join(", ")));
-        let (etcd, etcd_plain) = (rates.get(1).copied(), rates.get(2).copied());
-        report.writes.push(Writes { clients, muster: rates[0], etcd, etcd_plain });
+        let (muster, peers) = rates.split_at(Call::ALL.len());
+        let (etcd, etcd_plain) = (peers.first().copied(), peers.get(1).copied());
+        let rows = Call::ALL.iter().zip(muster);
+        report.writes.extend(rows.map(|(call, &muster)| Writes {
+            call: call.name(),
+            clients,
+            muster,
+            etcd,
+            etcd_plain,
+        }));
     }
     Ok(())
 }
@@ -63,23 +71,36 @@ pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError
 /// Lets so many clients write for one turn. Its servers live as long as it does.
 type Contender = Box<dyn Fn(usize) -> Result<Turn, HarnessError>>;
 
-fn muster(report: &mut Report) -> Result<Contender, HarnessError> {
+/// Starts one cluster and returns a contender for each call.
+fn muster(report: &mut Report) -> Result<Vec<Contender>, HarnessError> {
     let cluster = Cluster::start(scene::HOSTS)?;
     real_disk(&cluster.dir())?;
     let syncs_per_s = disk::syncs_per_s(&cluster.dir(), VALUE_BYTES, DISK_TIME)?;
     say(&format!("  disk: {syncs_per_s:.0} fdatasync of {VALUE_BYTES} bytes a second"));
     report.syncs_per_s = Some(syncs_per_s);
-    cluster.api().apply(&format!(
-        "[[service]]\nname = {SERVICE:?}\n[service.placement]\nrequire = [\"bench == never\"]\n\
-         [[service.task]]\nname = \"sleep\"\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"infinity\"]\n"
-    ))?;
+    let most = CLIENTS[CLIENTS.len() - 1];
+    cluster.api().apply(&(0..most).map(target::service_file).collect::<String>())?;
+    for client in 0..most {
+        let (name, value) = (target::name(client), target::value(0).into());
+        let request = v1::PutSecretRequest { request: None, name, value, create: true };
+        cluster.api().ask("secret create", |mut agent| {
+            let request = request.clone();
+            async move { agent.put_secret(request).await }
+        })?;
+    }
     let load = Load::new(&cluster.network().switch(), Door::Operator(cluster.operator().clone()))?;
-    Ok(Box::new(move |clients| {
-        let leader = cluster.api().leader()?;
-        let leader = cluster.hosts().iter().find(|host| host.name() == leader);
-        let leader = leader.ok_or_else(|| HarnessError::broken("an unknown host leads"))?.endpoint();
-        load.drive(&leader, clients, Annotate::new)
-    }))
+    let shared = Rc::new((load, cluster));
+    let contender = |call| -> Contender {
+        let shared = Rc::clone(&shared);
+        Box::new(move |clients| {
+            let (load, cluster) = &*shared;
+            let leader = cluster.api().leader()?;
+            let leader = cluster.hosts().iter().find(|host| host.name() == leader);
+            let leader = leader.ok_or_else(|| HarnessError::broken("an unknown host leads"))?.endpoint();
+            load.drive(&leader, clients, Muster::factory(call)?)
+        })
+    };
+    Ok(Call::ALL.map(contender).into())
 }
 
 fn etcd(wire: Wire) -> Result<Contender, HarnessError> {

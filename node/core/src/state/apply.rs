@@ -127,9 +127,7 @@ impl State {
         }
         // Afterwards what it names may be gone.
         let act = Act::of(self, &proposal.actor, &proposal.command);
-        // While the tables are held, a change copies what it changes. Annotations come by the thousand, and no plan depends on them.
-        let is_annotation = matches!(proposal.command, Command::AnnotateService { .. });
-        let (tables, rules) = (if is_annotation { None } else { self.tables() }, self.features);
+        let (tables, rules) = (self.tables(), self.features);
         let mut events = Vec::new();
         let applied = self.dispatch(&proposal.command, &mut events);
         let reply = applied.map(|effect| {

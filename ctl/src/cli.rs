@@ -23,7 +23,7 @@ use service::{FailoverArgs, MoveArgs, ServiceVerb};
 #[derive(Debug, Parser)]
 #[command(
     name = "musterctl",
-    version,
+    version = crate::VERSION,
     about = "Operates a Muster cluster",
     subcommand_required = true,
     arg_required_else_help = true,

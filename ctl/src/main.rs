@@ -31,6 +31,13 @@ use clap::{CommandFactory, Parser};
 use cli::Cli;
 use exit::Exit;
 
+/// The release and the commit, such as `0.2.0+1a2b3c4`.
+const VERSION: &str = git_version::git_version!(
+    args = ["--always", "--abbrev=7", "--exclude=*"],
+    prefix = concat!(env!("CARGO_PKG_VERSION"), "+"),
+    fallback = env!("CARGO_PKG_VERSION"),
+);
+
 fn main() -> ExitCode {
     complete::answer_a_shell();
     let cli = match Cli::try_parse() {

@@ -22,7 +22,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 #[derive(Debug, Parser)]
 #[command(
     name = "muster",
-    version,
+    version = muster_guard::version::get(),
     about = "Keeps services running on a group of hosts: about one second after a host dies they run elsewhere, \
              and an exclusive one never runs twice",
     after_help = "Try it:\n  muster dev --tour          play a failover on this machine\n  muster dev                 \

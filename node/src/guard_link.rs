@@ -201,7 +201,7 @@ impl Link {
             highest: PROTOCOL_HIGHEST,
             role: ClientRole::Agent,
             events: true,
-            name: format!("muster {}", env!("CARGO_PKG_VERSION")),
+            name: format!("muster {}", muster_guard::version::get()),
         };
         let greeting = async {
             connection.send(Request::Hello(hello)).await?;

@@ -520,7 +520,7 @@ impl Parts {
             addresses: Vec::new(),
             labels: config.labels(),
             capacity: config.capacity(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: muster_guard::version::get().to_owned(),
             features: (features::LOWEST, features::HIGHEST),
         };
         Ok(duties::Host { addresses: config.own_addresses()?, description })

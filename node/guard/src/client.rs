@@ -57,7 +57,7 @@ impl Client {
             highest: PROTOCOL_HIGHEST,
             role,
             events: true,
-            name: format!("muster {}", env!("CARGO_PKG_VERSION")),
+            name: format!("muster {}", crate::version::get()),
         };
         match client.call(Request::Hello(hello))? {
             Reply::Welcome(welcome) => Ok((client, welcome)),

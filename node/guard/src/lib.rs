@@ -35,6 +35,7 @@ mod stray;
 mod timer_page;
 mod title;
 mod upgrade;
+pub mod version;
 pub mod within;
 
 use std::path::Path;

@@ -153,7 +153,7 @@ async fn ask(
         addresses: wish.addresses,
         labels: config.labels(),
         capacity: config.capacity(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: muster_guard::version::get().to_owned(),
         features: (features::LOWEST, features::HIGHEST),
     };
     // The same words to every agent that is asked: joining is applied once.

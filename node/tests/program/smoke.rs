@@ -17,7 +17,11 @@ use nix::unistd::Pid;
 fn the_binary_tells_its_version() {
     let output = Command::new(env!("CARGO_BIN_EXE_muster")).arg("--version").output().unwrap();
     assert!(output.status.success());
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), concat!("muster ", env!("CARGO_PKG_VERSION")));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let commit = Command::new("git").args(["rev-parse", "--short=7", "HEAD"]).output().ok();
+    let commit = commit.filter(|git| git.status.success()).map(|git| String::from_utf8(git.stdout).unwrap());
+    let suffix = commit.map(|commit| format!("+{}", commit.trim())).unwrap_or_default();
+    assert_eq!(printed.trim(), format!("muster {}{suffix}", env!("CARGO_PKG_VERSION")));
 }
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {

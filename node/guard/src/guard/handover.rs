@@ -196,7 +196,7 @@ impl Guard {
         let inits = self.tasks.all.iter().filter(|task| task.is_alive()).filter_map(|task| task.init);
         let family = self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process);
         family.chain(inits).for_each(|process| priority::raise_to_own(process.pid()));
-        report!("goes on as version {}", env!("CARGO_PKG_VERSION"));
+        report!("goes on as version {}", crate::version::get());
         crate::notify::ready();
         if let Some(reload) = self.reload.take() {
             self.answer(reload.asked, Ok(Reply::Ok));

@@ -124,7 +124,7 @@ impl Guard {
         report!("{:?} connected: {}", hello.role, hello.name);
         Ok(Reply::Welcome(Welcome {
             version,
-            program: env!("CARGO_PKG_VERSION").to_owned(),
+            program: crate::version::get().to_owned(),
             guard_boot: self.boot,
             enforcement: self.enforcement(),
             lease: self.lease_status(clock::now()),

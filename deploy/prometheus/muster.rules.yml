@@ -15,12 +15,31 @@ groups:
             Exclusive services stop within one lease; others go on, and nothing can be changed. Bring a majority of the
             voters back (docs/operate/failures.md).
       - alert: MusterNoMargin
-        # One voter alone never has a margin.
+        # A single voter never has a margin; with more than one host, MusterHostProblem reports it.
         expr: max(muster_quorum_margin and on (instance) muster_raft_is_leader == 1 and on (instance) muster_quorum_voters > 1) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: The next lost voter costs the quorum
+      - alert: MusterLogStopped
+        expr: max by (node, kind) (muster_problem{kind=~"disk_hung|disk_failed|log_stalled"}) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node }} does not store or apply the log ({{ $labels.kind }})"
+          description: "'musterctl check' shows the cause."
+      - alert: MusterSecondCopy
+        expr: max by (node, service) (muster_problem{kind="second_copy"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
+      - alert: MusterHostProblem
+        expr: max by (node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} reports {{ $labels.kind }} {{ $labels.service }}"
+          description: "'musterctl check' shows the cause and the remedy."
       - alert: MusterNodeLost
         expr: max(muster_nodes{state="lost"}) > 0
         for: 1m

@@ -18,6 +18,7 @@ mod lately;
 mod members;
 mod placing;
 pub mod planner;
+mod progress;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,6 +79,8 @@ pub struct Options {
     pub fenced: mpsc::Receiver<SessionId>,
     /// Where the health of all sessions is told.
     pub healths: watch::Sender<Healths>,
+    /// Publishes the members whose log does not advance.
+    pub stalled: watch::Sender<BTreeSet<NodeId>>,
     /// Makes the plans.
     pub planner: Arc<dyn Planner>,
 }
@@ -112,6 +115,7 @@ struct Controller {
     acks: Acks,
     state: watch::Receiver<Arc<State>>,
     healths: watch::Sender<Healths>,
+    stalled: watch::Sender<BTreeSet<NodeId>>,
     planner: Arc<dyn Planner>,
     news: mpsc::Sender<News>,
 }
@@ -135,6 +139,7 @@ struct Leading {
     noted: agents::Noted,
     out_of_reach: agents::OutOfReach,
     followed: followed::Followed,
+    progress: progress::LogProgress,
     /// Why nothing could be proposed lately: told once, not with every try.
     obstacle: Option<String>,
 }
@@ -152,11 +157,13 @@ pub async fn run(options: Options, stop: CancellationToken) {
         mut to_control,
         mut fenced,
         healths,
+        stalled,
         planner,
     } = options;
     let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
-    let controller = Controller { me, raft, proposer, peers, followers, acks, state, healths, planner, news };
+    let controller =
+        Controller { me, raft, proposer, peers, followers, acks, state, healths, stalled, planner, news };
     loop {
         if leadership.now().role == Role::Leader {
             tracing::info!(term = leadership.now().term, "this node leads");
@@ -166,6 +173,7 @@ pub async fn run(options: Options, stop: CancellationToken) {
                 () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut heard) => {}
             }
             controller.healths.send_replace(Healths::default());
+            controller.stalled.send_replace(BTreeSet::new());
             tracing::info!("this node no longer leads");
         }
         tokio::select! {
@@ -308,6 +316,7 @@ impl Leading {
             noted: agents::Noted::default(),
             out_of_reach: agents::OutOfReach::default(),
             followed: followed::Followed::default(),
+            progress: progress::LogProgress::default(),
             released: BTreeSet::new(),
             obstacle: None,
         }

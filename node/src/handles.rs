@@ -1,11 +1,12 @@
 //! Where the parts of an agent meet: api, controller and agent don't know each other, only these handles.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_core::detector::SessionHealth;
 use muster_core::id::{NodeId, SessionId};
+use muster_core::problem::HostReport;
 use muster_tls::Live;
 use tokio::sync::{mpsc, watch};
 
@@ -56,6 +57,10 @@ pub struct Handles {
     pub history: History,
     /// What the detector sees while this node leads.
     pub healths: watch::Receiver<Healths>,
+    /// While this node leads: the members whose log does not advance.
+    pub stalled: watch::Receiver<BTreeSet<NodeId>>,
+    /// This host's current report, which the state may not have yet.
+    pub report: watch::Receiver<Arc<HostReport>>,
     /// Sessions whose guards proved that nothing is left of them; the controller closes them.
     pub fenced: mpsc::Sender<SessionId>,
     /// The agent's own part: instances, guard, logs.

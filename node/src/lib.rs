@@ -28,6 +28,7 @@ pub mod held_container;
 pub mod held_mount;
 pub mod http;
 pub mod leader_view;
+pub mod monitor;
 pub mod node;
 pub mod notify;
 pub mod peers;

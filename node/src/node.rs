@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::Stream;
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, NodeName, SessionId};
 use muster_core::lease::voter::VoterIdentity;
+use muster_core::problem::HostReport;
 use muster_core::state::features;
 use muster_core::time::Timing;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,6 +30,7 @@ use crate::followers::Followers;
 use crate::guard_link::door::GuardDoor;
 use crate::handles::{Handles, Healths};
 use crate::leader_view::LeaderView;
+use crate::monitor::Monitor;
 use crate::notify;
 use crate::peers::{Peers, sender};
 use crate::proposer::Proposer;
@@ -335,8 +337,9 @@ impl Parts {
         let options = self.agent_options(ground.guard, &peers);
         let agent = agent::start(options, self.published.calm.clone(), Arc::new(proposer.clone()));
         let followers = Followers::default();
-        let planner = ground.planner;
-        let controller = self.controller_options(&proposer, &peers, &followers, fenced, healths, planner);
+        let controller =
+            self.controller_options(&proposer, &peers, &followers, fenced, healths, ground.planner);
+        let (stalled, report) = (controller.stalled.subscribe(), watch::Sender::default());
         tasks.spawn(controller::run(controller, running.clone()));
         let (is_in_touch, in_touch) = watch::channel(false);
         let handles = Handles {
@@ -353,6 +356,8 @@ impl Parts {
             acks: self.acks.clone(),
             history: self.history.clone(),
             healths: healths_rx,
+            stalled,
+            report: report.subscribe(),
             fenced: fenced_tx,
             agent: agent.clone(),
             warnings: self.warnings().into(),
@@ -365,15 +370,10 @@ impl Parts {
         };
         tasks.spawn(recorder.run(me, Arc::new(proposer.clone()), running.clone()));
         if let Some(live) = ground.live {
-            let renewal = Renewal {
-                me,
-                live,
-                store: self.store.clone(),
-                state,
-                proposer: proposer.clone(),
-                peers: peers.clone(),
-            };
-            tasks.spawn(renewal.run(running.clone()));
+            tasks.spawn(self.renewal(live, &handles).run(running.clone()));
+        }
+        if ground.is_real_host {
+            tasks.spawn(self.monitor(report, &handles).run(running.clone()));
         }
         let incoming = (ground.incoming)(self.published.state.clone(), running);
         let api = crate::api::serve(handles.clone(), incoming, ground.unix, service, running.clone());
@@ -386,6 +386,32 @@ impl Parts {
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent listens");
         Ok(Started { agent, _heartbeats: heartbeats })
+    }
+
+    fn renewal(&self, live: muster_tls::Live, handles: &Handles) -> Renewal {
+        Renewal {
+            me: handles.me,
+            live,
+            store: self.store.clone(),
+            state: handles.published.state.clone(),
+            proposer: handles.proposer.clone(),
+            peers: handles.peers.clone(),
+        }
+    }
+
+    fn monitor(&self, report: watch::Sender<Arc<HostReport>>, handles: &Handles) -> Monitor {
+        Monitor {
+            me: handles.me,
+            name: self.origin.name.clone(),
+            raft_dir: self.directory.raft(),
+            state: handles.published.state.clone(),
+            proposer: handles.proposer.clone(),
+            raft: handles.raft.clone(),
+            peers: handles.peers.clone(),
+            agent: handles.agent.clone(),
+            rejections: handles.rejections.clone(),
+            report,
+        }
     }
 
     fn follower(
@@ -491,6 +517,7 @@ impl Parts {
             to_control: self.published.to_control.clone(),
             fenced,
             healths,
+            stalled: watch::Sender::default(),
             planner,
         }
     }
@@ -533,9 +560,6 @@ impl Parts {
             warnings.push(format!(
                 "{torn} bytes at the end of the log were half-written and cut off at start; nothing acknowledged was lost"
             ));
-        }
-        if crate::storage::directory::is_short_of_space(self.directory.path()) {
-            warnings.push(format!("little space is left under {}", self.directory.path().display()));
         }
         warnings
     }

@@ -83,7 +83,13 @@ impl Proposer {
     /// The cluster's time after what `state` has seen; every write is stamped with it.
     #[must_use]
     pub fn now(&self, state: &State) -> Stamp {
-        self.time.now(state.now)
+        self.time.now(state)
+    }
+
+    /// Returns the clock behind [`Self::now`].
+    #[must_use]
+    pub fn clock(&self) -> &ClusterClock {
+        &self.time
     }
 
     /// Submits a command for somebody, with a request id of theirs; without one it gets one of this agent's, so that

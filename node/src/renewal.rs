@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::catch_up::{Behind, state_at};
-use crate::clock;
 use crate::peers::{Peers, sender};
 use crate::proposer::Proposer;
 use crate::security::issue::{self, IssueError, Issued};
@@ -93,7 +92,7 @@ impl Renewal {
             tracing::error!(%error, "the trusted CAs could not be taken over");
             return RETRY;
         }
-        let now = clock::wall_now();
+        let now = self.proposer.clock().agreed();
         let identity = self.live.credentials().identity().clone();
         if !is_due(&state, &identity, now) {
             return LOOK_EVERY;
@@ -214,11 +213,13 @@ fn sign_alone(
     Ok((key, issued))
 }
 
-/// At half of its life, or when another CA signs.
+/// At half of its life, when another CA signs, or if it was issued while a clock was ahead.
 fn is_due(state: &State, identity: &muster_tls::Identity, now: Stamp) -> bool {
     let replaced =
         state.signing_authority().is_some_and(|a| a.id > identity.certificate && state.authorities.len() > 1);
-    replaced || identity.half_life() <= now
+    // While the cluster time is ahead too, a new certificate might be no better.
+    let is_from_the_future = identity.begins > now.max(state.now);
+    replaced || is_from_the_future || identity.half_life() <= now
 }
 
 /// In the last quarter of its life.
@@ -267,6 +268,7 @@ mod tests {
     fn a_certificate_is_due_at_half_of_its_life_and_urgent_in_its_last_quarter() {
         let (identity, state) = (identity(), State::default());
         let at = |ms| (is_due(&state, &identity, Stamp(ms)), is_urgent(&identity, Stamp(ms)));
+        assert_eq!(at(999), (true, false), "it is not valid yet");
         assert_eq!(at(2999), (false, false));
         assert_eq!(at(3000), (true, false));
         assert_eq!(at(4000), (true, true));

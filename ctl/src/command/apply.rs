@@ -198,7 +198,11 @@ async fn declare(
     if structured {
         run.out.show(&applied)?;
     }
-    result?;
+    let problems = result?.problems.into_iter().filter(|problem| !problem.advisory);
+    for problem in problems.filter(|problem| services.iter().any(|s| s.spec.name.as_str() == problem.service))
+    {
+        run.out.warn(&problem.message);
+    }
     let statuses = || applied.services.iter().filter_map(|service| service.status.as_ref());
     for service in statuses().filter(|service| service.awaits_look()) {
         run.out.note(&format!(

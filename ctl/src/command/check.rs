@@ -1,5 +1,6 @@
 //! `check`: what needs attention, before it hurts.
 
+use muster_core::problem::kind;
 use muster_proto::v1 as pb;
 
 use super::Run;
@@ -58,7 +59,13 @@ fn attention(reason: String) -> Item {
 
 fn of_cluster(status: &Status) -> Vec<Item> {
     let cluster = &status.cluster;
-    let mut items: Vec<Item> = cluster.warnings.iter().cloned().map(attention).collect();
+    let of_warning = |warning: &String| {
+        let problem = cluster.problems.iter().find(|problem| problem.message == *warning);
+        let (node, service) = problem.map(|p| (Some(p.node.clone()), p.service.clone())).unwrap_or_default();
+        Item { node, service, ..attention(warning.clone()) }
+    };
+    let mut items: Vec<Item> = cluster.warnings.iter().map(of_warning).collect();
+    let is_single_voter_reported = cluster.problems.iter().any(|problem| problem.kind == kind::SINGLE_VOTER);
     let quorum = cluster.quorum;
     if cluster.leader.is_none() {
         items.push(attention("the cluster has no leader".to_owned()));
@@ -66,9 +73,12 @@ fn of_cluster(status: &Status) -> Vec<Item> {
     if quorum.margin < 0 {
         let text = format!("the quorum is lost: {} of {} voters are alive", quorum.alive, quorum.voters);
         items.push(attention(text));
-    } else if quorum.margin == 0 {
+    } else if quorum.margin == 0 && !is_single_voter_reported {
         let text = match quorum.voters {
             1 => "there is one voter: with its host the cluster is lost; let two more hosts join".to_owned(),
+            voters if quorum.alive == voters => {
+                "no voter may fail: all are alive, but not all can commit".to_owned()
+            }
             voters => format!("no further voter may fail: {} of {voters} are alive", quorum.alive),
         };
         items.push(attention(text));

@@ -105,6 +105,24 @@ async fn check_names(run: &mut Run, nodes: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns a warning if shutting down these nodes, the usual purpose of a drain, would cost the quorum.
+fn quorum_warning(status: &pb::ClusterStatus, nodes: &[String]) -> Option<String> {
+    let votes =
+        |node: &&pb::NodeStatus| matches!(node.role.as_str(), "voter" | "witness") && node.state == "alive";
+    let drained = status.nodes.iter().filter(|node| nodes.contains(&node.name));
+    let voters: Vec<String> = drained.filter(votes).map(|node| node.name.clone()).collect();
+    let is_too_many = usize::try_from(status.margin).is_ok_and(|margin| voters.len() > margin);
+    (is_too_many && status.nodes.len() > nodes.len()).then(|| {
+        format!(
+            "shutting down or rebooting {} would cost the quorum ({} of {} voters are alive), and exclusive services \
+             would stop on all hosts",
+            listed(&voters),
+            status.voters_alive,
+            status.voters
+        )
+    })
+}
+
 async fn request(run: &mut Run, node: &str, act: Act) -> Result<pb::ActReply, Failure> {
     let request = pb::ActOnNodeRequest { node: node.to_owned(), act: Some(act), ..Default::default() };
     run.client.act_on_node(request).await
@@ -186,6 +204,10 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     check_names(run, &nodes).await?;
     let kept_away = if args.dry_run { Vec::new() } else { keep_away(run, &nodes).await? };
     let mut plan = Plan::default();
+    // The warning is optional, and the agent's own copy of the state is available without a leader.
+    plan.warnings
+        .extend(run.client.get_status(true).await.ok().and_then(|status| quorum_warning(&status, &nodes)));
+    plan.warnings.iter().for_each(|warning| run.out.warn(warning));
     for node in &nodes {
         let request = pb::DrainRequest {
             node: node.clone(),

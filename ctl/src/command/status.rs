@@ -64,7 +64,7 @@ pub(super) async fn look(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Fai
 fn needs_attention(status: &Status) -> bool {
     let quorum = status.cluster.quorum;
     let node_is_bad = |state: &str, agent: &str| matches!(state, "suspect" | "lost") || agent == "down";
-    (quorum.voters > 1 && quorum.margin == 0)
+    (status.nodes.len() > 1 && quorum.margin == 0)
         || status.cluster.leader.is_none()
         || !status.cluster.warnings.is_empty()
         || status.nodes.iter().any(|node| node_is_bad(&node.state, &node.agent))

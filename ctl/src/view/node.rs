@@ -37,8 +37,10 @@ pub struct Node {
     labels: BTreeMap<String, String>,
     /// Where others reach its agent.
     addresses: Vec<String>,
-    /// The agent's version.
+    /// The agent's version and commit.
     version: String,
+    /// The running guard's version and commit; null: not reported.
+    guard_version: Option<String>,
     /// Its lease.
     pub lease: Lease,
     /// How many instances are placed there.
@@ -112,6 +114,7 @@ impl From<pb::NodeStatus> for Node {
             labels: wire.labels.into_iter().collect(),
             addresses: wire.addresses,
             version: wire.version,
+            guard_version: some(&wire.guard_version),
             lease: Lease {
                 ttl_ms: wire.lease_ttl_ms,
                 headroom_ms: wire.lease_headroom_ms,
@@ -214,18 +217,22 @@ impl Node {
 
 /// A table of nodes; the leader's role is marked.
 pub fn table(nodes: &[Node], leader: &str, screen: &Screen) -> String {
+    draw(nodes, leader, screen, false)
+}
+
+fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> String {
     let with_lease =
         Table::new().shrinks("NODE").fixed("ROLE").fixed("STATE").wide("SESSION").fixed("LEASE LEFT");
     // A lease that is about to end matters more than a long name.
     let is_spare = !nodes.iter().any(Node::lease_is_short);
-    let mut table = if is_spare { with_lease.spare() } else { with_lease }
-        .fixed("AGENT")
-        .right("INST")
-        .wide("USED")
-        .wide("VERSION")
-        .wide("ADDRESSES")
-        .wide("LABELS")
-        .wraps("FLAGS");
+    let table =
+        if is_spare { with_lease.spare() } else { with_lease }.fixed("AGENT").right("INST").wide("USED");
+    let table = if with_versions { table.fixed("VERSION").spare() } else { table.wide("VERSION") };
+    let table = table.wide("ADDRESSES").wide("LABELS");
+    // A guard that differs from its agent has not been upgraded yet.
+    let differs = |node: &Node| node.guard_version.as_ref().is_some_and(|guard| *guard != node.version);
+    let shows_guard = with_versions && nodes.iter().any(differs);
+    let mut table = if shows_guard { table.fixed("GUARD") } else { table.wide("GUARD") }.wraps("FLAGS");
     for node in nodes {
         let role = if node.name == leader { format!("{}, leader", node.role) } else { node.role.clone() };
         table.row([
@@ -240,6 +247,7 @@ pub fn table(nodes: &[Node], leader: &str, screen: &Screen) -> String {
             node.version.as_str().into(),
             node.addresses.join(",").into(),
             node.labels().into(),
+            node.guard_version.clone().unwrap_or_default().into(),
             Cell::painted(node.flags(), Paint::Warn),
         ]);
     }
@@ -261,7 +269,7 @@ impl View for NodeList {
         if self.nodes.is_empty() {
             return "no nodes yet; on the first host try: muster init\n".to_owned();
         }
-        table(&self.nodes, &self.leader, screen)
+        draw(&self.nodes, &self.leader, screen, true)
     }
 
     fn names(&self) -> Vec<String> {
@@ -295,6 +303,9 @@ impl View for NodeDetail {
         table.row(["session".into(), format!("{session}{enforcement}").into()]);
         table.row(["lease left".into(), node.lease_cell()]);
         table.row(["agent".into(), format!("{}, version {}", node.agent, node.version).into()]);
+        if let Some(version) = &node.guard_version {
+            table.row(["guard".into(), format!("version {version}").into()]);
+        }
         table.row(["addresses".into(), node.addresses.join(", ").into()]);
         table.row(["labels".into(), node.labels().into()]);
         table.row(["used".into(), node.load().into()]);

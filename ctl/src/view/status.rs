@@ -42,6 +42,30 @@ pub struct Cluster {
     stale: bool,
     /// What the agents want their operators to know.
     pub warnings: Vec<String>,
+    /// Problems on hosts. All but the advisory ones are also in `warnings`.
+    pub problems: Vec<Problem>,
+}
+
+/// Something on a host that needs attention.
+#[derive(Debug, Serialize)]
+pub struct Problem {
+    /// Its kind, such as `disk_hung` or `second_copy`.
+    pub kind: String,
+    /// The node that it was found on.
+    pub node: String,
+    /// The affected service, if any.
+    pub service: Option<String>,
+    /// The cause and the remedy.
+    pub message: String,
+    /// Whether nothing is broken yet, and only a further failure would cause an outage.
+    pub advisory: bool,
+}
+
+impl From<pb::Problem> for Problem {
+    fn from(wire: pb::Problem) -> Self {
+        let pb::Problem { kind, node, service, message, advisory } = wire;
+        Self { kind, node, service: some(&service), message, advisory }
+    }
 }
 
 /// The control plane's voters.
@@ -51,7 +75,7 @@ pub struct Quorum {
     pub voters: u32,
     /// How many are alive.
     pub alive: u32,
-    /// How many may still fail; negative: the quorum is lost.
+    /// How many may still fail, counting only voters that can commit; negative: the quorum is lost.
     pub margin: i32,
 }
 
@@ -100,6 +124,7 @@ impl From<pb::ClusterStatus> for Status {
             answered_by: some(&wire.answered_by),
             stale: wire.stale,
             warnings: wire.warnings,
+            problems: wire.problems.into_iter().map(Problem::from).collect(),
         };
         Self {
             cluster,
@@ -177,8 +202,10 @@ impl Status {
                 text.push_str(&format!("{}\n", Paint::Warn.on(note, screen)));
             }
         }
-        for warning in &self.cluster.warnings {
-            for line in table::wrap(&format!("warning: {warning}"), 78) {
+        let warnings = self.cluster.warnings.iter().map(|warning| format!("warning: {warning}"));
+        let advice = self.cluster.problems.iter().filter(|problem| problem.advisory);
+        for remark in warnings.chain(advice.map(|problem| format!("note: {}", problem.message))) {
+            for line in table::wrap(&remark, 78) {
                 text.push_str(&format!("{}\n", Paint::Warn.on(&line, screen)));
             }
         }

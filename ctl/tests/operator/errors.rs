@@ -219,3 +219,16 @@ fn another_endpoint_is_taken_when_the_first_is_dead() {
     let ended = ctl(&["--endpoint", &dead, "--endpoint", &alive, "node", "list", "-o", "name"]).expect(0);
     assert_eq!(ended.stdout, "n1\nn2\nn3\n");
 }
+
+#[test]
+fn a_spec_is_not_sent_to_an_agent_that_would_drop_a_key() {
+    let (fake, folder) = (Fake::start(), tempfile::tempdir().unwrap());
+    let path = folder.path().join("db.toml").display().to_string();
+    let file = "[[service]]\nname = \"db\"\n[[service.task]]\nname = \"main\"\nrequires_path = \"/srv/db\"\n\
+                [service.task.exec]\ncommand = [\"/bin/true\"]\n";
+    std::fs::write(&path, file).unwrap();
+    fake.scene().feature_level = Some(2);
+    let ended = fake.ctl(&["service", "apply", "-f", &path, "-o", "json"]).expect(107);
+    assert_eq!(ended.error()["code"], "MU1035");
+    assert!(fake.scene().writes.is_empty());
+}

@@ -80,6 +80,8 @@ pub struct Scene {
     pub secrets: std::collections::BTreeMap<String, Vec<u8>>,
     /// Who has not left the old CA.
     pub old_certificates: Vec<String>,
+    /// The agent's feature level, if it is not the newest.
+    pub feature_level: Option<u32>,
 }
 
 /// A running agent.

@@ -74,7 +74,7 @@ fn a_drain_may_be_only_shown_or_not_waited_for() {
     fake.ctl(&["drain", "n1", "--dry-run"]).expect(0);
     assert!(fake.scene().status.nodes[0].drain.is_none());
     fake.ctl(&["drain", "n1", "--detach"]).expect(0);
-    assert_eq!(fake.scene().looks, 0);
+    assert_eq!(fake.scene().looks, 2, "each command checks the quorum once, and does not poll");
 }
 
 #[test]

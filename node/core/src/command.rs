@@ -11,6 +11,7 @@ use crate::id::{
     SecretName, ServiceName, SessionId, SlotId, UserName,
 };
 use crate::plan::Plan;
+use crate::problem::HostReport;
 use crate::spec::{Enforcement, HostPath, Labels, Resources, ServiceSpec};
 use crate::state::slot::InstanceState;
 use crate::time::{Stamp, Timing};
@@ -18,7 +19,7 @@ use crate::time::{Stamp, Timing};
 /// One write as it stands in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The proposing leader's wall clock. `apply` never lets time run backwards.
+    /// The proposing leader's wall clock. Only [`Command::CorrectClock`] makes time run backwards.
     pub stamp: Stamp,
     /// For applying a retry once.
     pub request: RequestId,
@@ -60,6 +61,10 @@ pub enum Command {
     /// An agent tells what of that which tasks need is not on its host, and which is the newest declaration whose needs it has
     /// looked for. Known from [`crate::state::features::PROGRAMS`] on, and `looked` from [`crate::state::features::LOOKS`] on.
     NotePaths { node: NodeId, session: SessionId, missing: BTreeSet<HostPath>, looked: Revision },
+    /// An agent replaces its report about its own host. Known from [`crate::state::features::NODE_PROBLEMS`] on.
+    ReportHost { node: NodeId, report: Arc<HostReport> },
+    /// Sets the cluster time back after a wall clock was ahead. Known from [`crate::state::features::CLOCK_CORRECTION`] on.
+    CorrectClock { to: Stamp },
     /// Every agent speaks this feature level: its rules hold from here on ([`crate::state::features`]).
     RaiseFeatures { to: u32 },
 

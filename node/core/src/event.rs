@@ -129,4 +129,10 @@ event_kinds! {
     SecretRemoved,
     /// Secrets are encrypted with another key.
     SecretKeyChanged,
+    /// An agent found a problem on its host. The message starts with the kind of problem.
+    ProblemFound,
+    /// A reported problem no longer exists.
+    ProblemResolved,
+    /// The cluster time was set back after a wall clock had been ahead.
+    ClockCorrected,
 }

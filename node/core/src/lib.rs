@@ -6,6 +6,7 @@
 pub mod audit;
 pub mod calendar;
 pub mod check;
+pub mod clock_skew;
 pub mod command;
 pub mod control_plane;
 pub mod detector;
@@ -14,6 +15,7 @@ pub mod id;
 pub mod lease;
 pub mod lifecycle;
 pub mod plan;
+pub mod problem;
 pub mod refusal;
 pub mod scheduler;
 pub mod spec;

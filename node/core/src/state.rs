@@ -51,8 +51,10 @@ pub struct State {
     pub touched: Touched,
     /// The last revision that changed an address of a node: part of the version of the voters' list.
     pub addresses: Revision,
-    /// The stamp of the last command; never runs backwards.
+    /// The stamp of the last command. It runs backwards only at `clock_corrected`.
     pub now: Stamp,
+    /// The last revision that set `now` back.
+    pub clock_corrected: Revision,
     /// The feature level in force ([`features`]); 0 in states of versions that knew none. It only rises.
     pub features: u32,
     /// Identity and settings; `None` until `Bootstrap`.

@@ -30,7 +30,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::DescribeNode { node, .. } => Speaker::Node(*node),
         Command::VoterUp { voter, .. } => Speaker::Node(*voter),
         Command::OpenSession(open) => Speaker::Node(open.node),
-        Command::NotePaths { node, .. } => Speaker::Node(*node),
+        Command::NotePaths { node, .. } | Command::ReportHost { node, .. } => Speaker::Node(*node),
         Command::Stopped(stopped) => Speaker::Node(stopped.node),
         Command::Observe(seen) => Speaker::Node(seen.node),
         Command::HoldSecretKey { node, .. } => Speaker::Node(*node),
@@ -67,6 +67,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::Fenced { .. }
         | Command::Reopen { .. }
         | Command::NoteAgent { .. }
+        | Command::CorrectClock { .. }
         | Command::RaiseFeatures { .. }
         | Command::ApplyPlan(_) => Speaker::Leader,
     }
@@ -97,6 +98,9 @@ pub(super) fn says_nothing_new(state: &State, command: &Command) -> bool {
     match command {
         Command::DescribeNode { node, description } => {
             state.nodes.get(node).is_some_and(|known| known.description == *description)
+        }
+        Command::ReportHost { node, report } => {
+            state.nodes.get(node).is_some_and(|known| known.report == *report)
         }
         Command::VoterUp { voter, boot, .. } => {
             state.nodes.get(voter).is_some_and(|known| known.boot == Some(*boot))

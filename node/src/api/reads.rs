@@ -68,7 +68,7 @@ impl Api {
         if dropped > 0 {
             warnings.push(format!("{dropped} events are missing in the history of {}", self.handles.name));
         }
-        warnings.extend(super::certificates::warnings(state, clock::wall_now()));
+        warnings.extend(super::certificates::warnings(state, self.handles.proposer.clock().agreed()));
         warnings
             .extend(state.cluster.as_ref().and_then(|c| super::heartbeat_load::warning(state, &c.timing)));
         let lacks = |key: &&SecretKey| key.counts && self.handles.keyring.get(key.id).is_none();
@@ -76,7 +76,11 @@ impl Api {
         {
             warnings.push(format!("{} lacks the key {} of the secrets", self.handles.name, key.id));
         }
+        let stalled = self.handles.stalled.borrow().clone();
+        let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
         Sight {
+            stalled,
+            own_report,
             answered_by: self.handles.name.to_string(),
             term: raft.term,
             leader,

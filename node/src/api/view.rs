@@ -4,6 +4,7 @@
 mod list;
 mod node;
 mod page;
+mod problems;
 mod raft;
 mod service;
 #[cfg(test)]
@@ -11,9 +12,11 @@ mod tests;
 mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use muster_core::detector::SessionHealth;
 use muster_core::id::{NodeId, SessionId};
+use muster_core::problem::HostReport;
 use muster_core::spec::{Labels, Resources};
 use muster_core::state::State;
 use muster_core::time::Stamp;
@@ -36,6 +39,10 @@ pub(super) struct Sight {
     /// Voters that are up: on the leader those that answered it within the last second, on a node without a
     /// leader those that answered a probe, elsewhere those with a session.
     pub voters_alive: BTreeSet<NodeId>,
+    /// On the leader: the members whose log does not advance.
+    pub stalled: BTreeSet<NodeId>,
+    /// The answering node and its current report, which may be newer than the one in the state.
+    pub own_report: Option<(NodeId, Arc<HostReport>)>,
     /// What the leader's detector sees; empty elsewhere.
     pub healths: BTreeMap<SessionId, SessionHealth>,
     /// The scheduler's time.
@@ -89,6 +96,7 @@ impl<'a> View<'a> {
         let cluster = state.cluster.as_ref();
         let voters = state.membership.voters();
         let alive = |voter: NodeId| sight.voters_alive.contains(&voter);
+        let (problems, warnings) = if page.after.is_empty() { self.problems() } else { Default::default() };
         v1::ClusterStatus {
             id: cluster.map(|c| c.id.to_string()).unwrap_or_default(),
             name: cluster.map(|c| c.name.clone()).unwrap_or_default(),
@@ -97,14 +105,15 @@ impl<'a> View<'a> {
             leader: sight.leader.map(|id| state.name_of(id)).unwrap_or_default(),
             voters: count(voters.len()),
             voters_alive: count(voters.iter().filter(|v| alive(**v)).count()),
-            margin: margin(state, alive),
+            margin: margin(state, |voter| alive(voter) && self.can_commit(voter)),
             timing: cluster.map(|c| muster_wire::timing_to_proto(&c.timing)),
             nodes: nodes.map(|node| self.node(node)).collect(),
             services,
             next,
             answered_by: sight.answered_by.clone(),
             stale: sight.stale,
-            warnings: sight.warnings.iter().cloned().chain(self.deaf_nodes()).collect(),
+            warnings: sight.warnings.iter().cloned().chain(warnings).collect(),
+            problems,
         }
     }
 }

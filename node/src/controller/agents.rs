@@ -50,11 +50,17 @@ impl Controller {
             health.is_some_and(|health| matches!(health.agent, AgentHeard::Present))
         };
         leading.out_of_reach.look(at, || {
-            let mut others = self.raft.status().since_ack;
+            let raft = self.raft.status();
+            leading.progress.observe(at, raft.last_log_index, &raft.matched);
+            let mut others = raft.since_ack;
             others.retain(|id, _| *id != self.me.0 && is_there(NodeId(*id)));
             others
         });
         let (mut deaf, mut silent) = (leading.out_of_reach.by_now(at), leading.out_of_reach.silent());
+        let stalled = leading.progress.stalled(at);
+        deaf.extend(&stalled);
+        self.stalled.send_replace(stalled);
+        deaf.extend(state.nodes.values().filter(|node| node.report.stops_the_log()).map(|node| node.id));
         for missed in leading.followed.missed(at, state, is_there) {
             silent.insert(missed.node);
             deaf.extend(missed.is_deaf.then_some(missed.node));
@@ -223,6 +229,7 @@ pub(super) mod tests {
                 lost: absent_s.is_none().then_some(lost),
                 boot: None,
                 joined: Stamp(0),
+                report: std::sync::Arc::default(),
                 certificates: muster_core::state::trust::Certificates::default(),
             };
             state.nodes.insert(id, node);

@@ -48,6 +48,12 @@ fn describe() {
     describe_gauge!("muster_quorum_voters_alive", "Voters that are up.");
     describe_gauge!("muster_quorum_margin", "Voters that may still fail before the quorum is lost.");
     describe_gauge!("muster_nodes", "Nodes by state.");
+    describe_gauge!("muster_problems", "The number of problems that the status lists.");
+    describe_gauge!("muster_problem", "Problems by node, kind and service.");
+    describe_gauge!(
+        "muster_build_info",
+        "Always 1; the labels hold the version of this host's agent and guard."
+    );
     describe_gauge!("muster_sessions", "Open sessions.");
     describe_gauge!(
         "muster_lease_headroom_min_seconds",
@@ -101,6 +107,15 @@ fn cluster(status: &muster_proto::v1::ClusterStatus) {
         let count = status.nodes.iter().filter(|node| node.state == state).count();
         gauge!("muster_nodes", "state" => state).set(float(u64::try_from(count).unwrap_or(u64::MAX)));
     }
+    gauge!("muster_problems").set(float(u64::try_from(status.problems.len()).unwrap_or(u64::MAX)));
+    for problem in &status.problems {
+        let labels = [
+            ("node", problem.node.clone()),
+            ("kind", problem.kind.clone()),
+            ("service", problem.service.clone()),
+        ];
+        gauge!("muster_problem", &labels).increment(1.0);
+    }
     for node in &status.nodes {
         let used_mib = node.used.as_ref().map_or(0, |used| used.memory_mib);
         gauge!("muster_node_instances", "node" => node.name.clone()).set(f64::from(node.instances));
@@ -116,6 +131,11 @@ fn cluster(status: &muster_proto::v1::ClusterStatus) {
 }
 
 fn agent(handles: &Handles) {
+    gauge!("muster_build_info", "component" => "agent", "version" => muster_guard::version::get()).set(1.0);
+    let guard = handles.agent.guard_view();
+    if guard.boot.is_some() {
+        gauge!("muster_build_info", "component" => "guard", "version" => guard.program).set(1.0);
+    }
     let counters = handles.acks.counters();
     counter!("muster_heartbeats_answered_total").absolute(counters.answered.load(Ordering::Relaxed));
     let kinds = Rejection::ALL.iter();

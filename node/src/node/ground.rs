@@ -64,6 +64,8 @@ pub struct Ground<I> {
     pub heartbeats: ServeHeartbeats,
     /// Where the leader thinks about placements.
     pub planner: Arc<dyn Planner>,
+    /// Whether there is a real disk, wall clock and process table to monitor.
+    pub is_real_host: bool,
 }
 
 /// Opens this host's disk and sockets.
@@ -109,5 +111,6 @@ pub(super) async fn on_this_host(
             acks::serve(acks, udp, fenced).map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
         }),
         planner: Arc::new(Aside::default()),
+        is_real_host: true,
     })
 }

@@ -150,7 +150,7 @@ impl Entrance {
         let accepted = match self.acceptor.accept(tcp, clock::wall_now()).await {
             Ok(accepted) => accepted,
             Err(refused) => {
-                self.rejections.connection(remote, refused.reason(), &refused);
+                self.rejections.handshake(remote, &refused);
                 return None;
             }
         };

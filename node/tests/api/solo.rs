@@ -219,6 +219,8 @@ impl Solo {
         let handles = Handles {
             gate: Gate::new(id, state.clone(), rejections.clone(), recorder.clone()),
             joins: JoinRate::default(),
+            stalled: watch::channel(Default::default()).1,
+            report: watch::channel(Arc::default()).1,
             keyring,
             live: Some(live.clone()),
             rejections: rejections.clone(),

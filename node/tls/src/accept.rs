@@ -53,6 +53,26 @@ impl Refused {
             Self::Certificate(error) => error.reason(),
         }
     }
+
+    /// Returns whether one side does not know the other side's CA.
+    #[must_use]
+    pub fn is_from_another_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::Certificate(CertificateError::Untrusted | CertificateError::OtherCluster)
+                | Self::Protocol(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA))
+        )
+    }
+
+    /// Returns whether a certificate of either side was outside its validity period.
+    #[must_use]
+    pub fn is_out_of_date(&self) -> bool {
+        matches!(
+            self,
+            Self::Certificate(CertificateError::Expired | CertificateError::NotYetValid)
+                | Self::Protocol(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired))
+        )
+    }
 }
 
 /// Takes connections with the credentials in use.

@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
 use crate::error::CertificateError;
-use crate::identity::Identity;
+use crate::identity::{Identity, Subject};
 use crate::pin::Pin;
 
 /// Which side of a connection shows a certificate.
@@ -62,6 +62,9 @@ impl Trust {
 
     /// Judges a chain: signed by a trusted CA, valid now, fit for the purpose, of this cluster.
     ///
+    /// A node's certificate is accepted before its start date. Only the CA can set that date, so a date in the future
+    /// means that a clock is or was wrong, and refusing it would cost the quorum (decision 38).
+    ///
     /// # Errors
     /// [`CertificateError`] says which of these does not hold.
     pub fn verify(
@@ -77,10 +80,15 @@ impl Trust {
             .iter()
             .map(|authority| webpki::anchor_from_trusted_cert(authority.der()))
             .collect::<Result<_, _>>()?;
+        let claimed = Certificate::from_der(leaf)?.identity();
+        let now = match &claimed {
+            Ok(Identity { subject: Subject::Node(_), begins, .. }) => now.max(*begins),
+            Ok(_) | Err(_) => now,
+        };
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now.0));
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         parsed.verify_for_usage(algorithms.all, &anchors, others, time, usage.key_usage(), None, None)?;
-        let identity = Certificate::from_der(leaf)?.identity()?;
+        let identity = claimed?;
         if identity.cluster == self.cluster { Ok(identity) } else { Err(CertificateError::OtherCluster) }
     }
 

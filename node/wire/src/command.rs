@@ -17,7 +17,6 @@ use crate::node::{
     token_from_proto, token_to_proto,
 };
 use crate::plan::{plan_from_proto, plan_to_proto};
-use crate::secret;
 use crate::session::{close_from_proto, close_to_proto, open_from_proto, open_to_proto};
 use crate::slot::{
     observation_from_proto, observation_to_proto, slot_from_proto, slot_to_proto, stopped_from_proto,
@@ -29,6 +28,7 @@ use crate::trust::{
     holder_from_proto, holder_to_proto, new_authority_from_proto, new_authority_to_proto,
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
+use crate::{host_report, secret};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
@@ -68,6 +68,10 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::NotePaths { node, session, missing, looked } => {
             note_to_proto(*node, *session, missing, *looked)
         }
+        Command::ReportHost { node, report } => {
+            Wire::ReportHost(host_report::command_to_proto(*node, report))
+        }
+        Command::CorrectClock { to } => Wire::CorrectClock(v1::CorrectClock { to_ms: to.0 }),
         Command::RaiseFeatures { to } => raise_to_proto(*to),
         Command::ApplyPlan(plan) => Wire::ApplyPlan(plan_to_proto(plan)),
         Command::Stopped(stopped) => Wire::Stopped(stopped_to_proto(stopped)),
@@ -89,10 +93,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::PutSecret(put) => Wire::PutSecret(secret::put_to_proto(put)),
         Command::RemoveSecret { name, forced } => Wire::RemoveSecret(secret::remove_to_proto(name, *forced)),
         Command::RecordCalls(told) => Wire::RecordCalls(calls_to_proto(told)),
-        Command::PutServices { services, if_revision } => Wire::PutServices(v1::PutServices {
-            services: services.iter().map(spec_to_proto).collect(),
-            if_revision: if_revision.map(|revision| revision.0),
-        }),
+        Command::PutServices { services, if_revision } => put_to_proto(services, *if_revision),
         Command::KeepServices { services } => keep_to_proto(services),
         Command::RemoveService { service } => Wire::RemoveService(only_name(service)),
         Command::SetServiceWanted { service, wanted } => {
@@ -105,11 +106,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::RollbackService { service } => Wire::RollbackService(only_name(service)),
         Command::DecideRollout { service, wish } => decide_to_proto(service, *wish),
         Command::RollbackTo { service, made } => rollback_to_proto(service, *made),
-        Command::AnnotateService { service, key, value } => Wire::AnnotateService(v1::AnnotateService {
-            service: text(service),
-            key: key.clone(),
-            value: value.clone(),
-        }),
+        Command::AnnotateService { service, key, value } => annotate_to_proto(service, key, value.as_deref()),
         Command::ClearFailures { service } => Wire::ClearFailures(only_name(service)),
     }
 }
@@ -132,6 +129,16 @@ fn note_to_proto(node: NodeId, session: SessionId, missing: &BTreeSet<HostPath>,
         missing_images: missing.images,
         unusable_vips: missing.vips,
     })
+}
+
+fn put_to_proto(services: &[muster_core::spec::ServiceSpec], if_revision: Option<Revision>) -> Wire {
+    let services = services.iter().map(spec_to_proto).collect();
+    Wire::PutServices(v1::PutServices { services, if_revision: if_revision.map(|revision| revision.0) })
+}
+
+fn annotate_to_proto(service: &ServiceName, key: &str, value: Option<&str>) -> Wire {
+    let (key, value) = (key.to_owned(), value.map(str::to_owned));
+    Wire::AnnotateService(v1::AnnotateService { service: text(service), key, value })
 }
 
 fn keep_to_proto(services: &[ServiceName]) -> Wire {
@@ -181,6 +188,8 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
             Command::NoteAgent { session: SessionId(note.session), gone: note.gone, deaf: note.deaf }
         }
         Wire::NotePaths(note) => note_from_proto(note),
+        Wire::ReportHost(report) => host_report::command_from_proto(report)?,
+        Wire::CorrectClock(correct) => Command::CorrectClock { to: muster_core::time::Stamp(correct.to_ms) },
         Wire::RaiseFeatures(raise) | Wire::RaiseRules(raise) => raise_from_proto(&raise)?,
         Wire::ApplyPlan(plan) => Command::ApplyPlan(plan_from_proto(plan)?),
         Wire::Stopped(stopped) => Command::Stopped(stopped_from_proto(stopped)?),

@@ -9,6 +9,7 @@ mod audit;
 mod command;
 mod error;
 mod event;
+mod host_report;
 mod log_positions;
 mod node;
 mod plan;

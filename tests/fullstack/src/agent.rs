@@ -148,6 +148,7 @@ pub async fn run(setting: Setting) -> Exit {
             Ok(Box::new(AbortOnDropHandle::new(answering)) as Box<dyn Send>)
         }),
         planner: Arc::new(setting.thinking.clone()),
+        is_real_host: false,
     };
     let options = RunOptions { config, guard_exe: PathBuf::new(), autostart_guard: false };
     node::run_on(options, directory, ground, setting.stop).await.map_err(|e| e.to_string())

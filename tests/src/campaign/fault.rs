@@ -9,7 +9,7 @@ use crate::harness::{Cluster, HarnessError};
 use muster_sim::rng::Rng;
 
 mod agent;
-mod clock;
+pub mod clock;
 mod delay;
 mod disk;
 mod guard;

@@ -10,6 +10,7 @@ mod crash;
 mod dev;
 mod drivers;
 mod expect;
+mod health;
 mod logs;
 mod members;
 mod mistakes;
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
     let trials = [
         // The longest one first.
         away::trials,
+        health::trials,
         crash::trials,
         partition::trials,
         processes::trials,

@@ -49,6 +49,7 @@ const AGENT: House = (
         "follow",
         "renewal",
         "secrets",
+        "monitor",
         "handles",
         "controller",
         "api",

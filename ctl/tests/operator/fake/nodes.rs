@@ -7,7 +7,7 @@ use super::{Reply, Service, changed, refusal};
 
 impl Service {
     pub(super) fn get_raft(&self, _: Request<pb::GetRaftRequest>) -> Reply<pb::RaftView> {
-        let _scene = self.scene()?;
+        let scene = self.scene()?;
         let member = |name: &str, id, matched_index| pb::RaftMemberView {
             name: name.into(),
             id,
@@ -27,6 +27,8 @@ impl Service {
             members: vec![member("n1", 1, 129), member("n2", 2, 130), member("n3", 3, 130)],
             membership_id: 9,
             joint: false,
+            feature_level: scene.feature_level.unwrap_or(muster_core::state::features::HIGHEST),
+            clock_ms: 0,
         }))
     }
 

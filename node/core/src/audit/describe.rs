@@ -5,7 +5,7 @@ use super::Actor;
 use crate::command::{
     CertificateHolder, Command, NewCertificate, NodeChange, PutSecret, RolloutWish, SecretWrite,
 };
-use crate::id::{NodeId, Revision};
+use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::ServiceSpec;
 use crate::state::{State, features};
 
@@ -37,6 +37,8 @@ impl Act {
             | Command::NoteAgent { .. }
             | Command::RaiseFeatures { .. }
             | Command::NotePaths { .. }
+            | Command::ReportHost { .. }
+            | Command::CorrectClock { .. }
             | Command::Stopped(_)
             | Command::Observe(_)
             | Command::ApplyPlan(_)
@@ -52,9 +54,7 @@ impl Act {
             }
             Command::ChangeNode { node, change } => of_node(name(node), change),
             Command::PutServices { services, if_revision } => Self::new("service apply", put(services, *if_revision)),
-            Command::KeepServices { services } => {
-                Self::new("service apply", services.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(" "))
-            }
+            Command::KeepServices { services } => Self::new("service apply", joined(services)),
             Command::RemoveService { service } => Self::new("service remove", service.as_str()),
             Command::SetServiceWanted { service, wanted: true } => Self::new("service start", service.as_str()),
             Command::SetServiceWanted { service, wanted: false } => Self::new("service stop", service.as_str()),
@@ -62,9 +62,7 @@ impl Act {
             Command::ScaleService { service, count } => Self::new("service scale", format!("{service} {count}")),
             Command::RollbackService { service } => Self::new("service rollback", service.as_str()),
             Command::DecideRollout { service, wish } => Self::new(of_rollout(*wish), service.as_str()),
-            Command::RollbackTo { service, made } => {
-                Self::new("service rollback", format!("{service} to={made}"))
-            }
+            Command::RollbackTo { service, made } => Self::new("service rollback", format!("{service} to={made}")),
             Command::AnnotateService { service, key, value } => {
                 let mark = if value.is_some() { '=' } else { '-' };
                 Self::new("service annotate", format!("{service} {key}{mark}"))
@@ -99,6 +97,10 @@ impl Act {
             Command::RemoveUser { name } => Self::new("user remove", name.to_string()),
         })
     }
+}
+
+fn joined(services: &[ServiceName]) -> String {
+    services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" ")
 }
 
 fn of_rollout(wish: RolloutWish) -> &'static str {

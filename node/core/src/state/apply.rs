@@ -4,7 +4,9 @@
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
 mod calls;
+mod clock;
 mod fallback;
+mod host_reports;
 mod images;
 mod needs;
 mod nodes;
@@ -59,6 +61,10 @@ pub enum ReplyValue {
 
 impl ReplyValue {
     fn unchanged(services: &[ServiceName]) -> Self {
+        // An empty list is stored as `Nothing`, and a replica that loaded a snapshot must not differ.
+        if services.is_empty() {
+            return Self::Nothing;
+        }
         Self::Services(services.iter().map(|name| (name.clone(), Declared::Unchanged)).collect())
     }
 }
@@ -195,6 +201,8 @@ impl State {
             Command::NotePaths { node, session, missing, looked } => {
                 self.note_paths(*node, *session, missing, *looked, events)
             }
+            Command::ReportHost { node, report } => self.report_host(*node, report, events),
+            Command::CorrectClock { to } => Ok(self.correct_clock(*to, events)),
             Command::RaiseFeatures { to } => self.raise_features(*to, events),
             Command::ApplyPlan(plan) => self.apply_plan(plan, events),
             Command::Stopped(stopped) => self.stopped(stopped, events),

@@ -1,10 +1,12 @@
 //! Nodes.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use crate::command::{DrainWish, NodeDescription, Role};
 use crate::id::{BootId, NodeId, NodeName, SessionId};
 use crate::lease::message::MAX_ADDRESSES;
+use crate::problem::HostReport;
 use crate::spec::{Labels, Resources};
 use crate::state::trust::Certificates;
 use crate::time::Stamp;
@@ -38,6 +40,8 @@ pub struct Node {
     pub joined: Stamp,
     /// With which it shows that it is this node.
     pub certificates: Certificates,
+    /// Its agent's last report.
+    pub report: Arc<HostReport>,
 }
 
 /// A drain under way or done.

@@ -17,9 +17,28 @@ pub fn is_claimed(unit: &str) -> bool {
     is_claimed_below(Path::new("/"), unit)
 }
 
+/// How systemd claims a unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// The unit is active.
+    Active,
+    /// The unit is inactive, but systemd would start it.
+    Enabled,
+}
+
+/// Returns how systemd claims the unit, if it does.
+#[must_use]
+pub fn of(unit: &str) -> Option<Claim> {
+    claim_below(Path::new("/"), unit)
+}
+
 fn is_claimed_below(root: &Path, unit: &str) -> bool {
+    claim_below(root, unit).is_some()
+}
+
+fn claim_below(root: &Path, unit: &str) -> Option<Claim> {
     if !root.join(RUNS).is_dir() {
-        return false;
+        return None;
     }
     let folders = FOLDERS.map(|folder| root.join(folder.trim_start_matches('/')));
     let name = unit.rsplit('/').next().unwrap_or(unit).to_owned();
@@ -29,9 +48,11 @@ fn is_claimed_below(root: &Path, unit: &str) -> bool {
         |name: &str| root.join(ACTIVE).join(format!("invocation:{name}")).symlink_metadata().is_ok();
     let is_started =
         |name: &String| is_active(name) || (!is_masked(name, &folders) && is_wanted(name, &folders));
-    names
-        .iter()
-        .any(|name| is_active(name) || (!is_masked(name, &folders) && starters(name).iter().any(is_started)))
+    if names.iter().any(|name| is_active(name)) {
+        return Some(Claim::Active);
+    }
+    let is_enabled = |name: &String| !is_masked(name, &folders) && starters(name).iter().any(is_started);
+    names.iter().any(is_enabled).then_some(Claim::Enabled)
 }
 
 /// The unit itself, and those that start it when something happens, if they are switched on.
@@ -77,10 +98,12 @@ mod tests {
         assert!(!is_claimed("a.service"), "systemd does not run this host");
         create_dir_all(at(RUNS)).unwrap();
         assert!(is_claimed("a.service") && is_claimed("/srv/a.service") && !is_claimed("b.service"));
+        assert_eq!(claim_below(root.path(), "a.service"), Some(Claim::Enabled));
         link("/dev/null", "etc/systemd/system/a.service");
         assert!(!is_claimed("a.service"), "it is masked");
         link("0123", "run/systemd/units/invocation:a.service");
         assert!(is_claimed("a.service"), "it runs all the same");
+        assert_eq!(claim_below(root.path(), "a.service"), Some(Claim::Active));
         for path in ["run/systemd/units/invocation:a.service", "etc/systemd/system/a.service", wanted] {
             remove_file(at(path)).unwrap();
         }

@@ -28,7 +28,7 @@ impl View<'_> {
             name: node.name.to_string(),
             id: node.id.to_string(),
             role: self.role(node).to_owned(),
-            state: state_of(node, health).to_owned(),
+            state: self.state_of(node, health).to_owned(),
             session: node.session.map(|id| id.0),
             cordoned: node.cordoned,
             maintenance: node.maintenance,
@@ -37,6 +37,7 @@ impl View<'_> {
             labels: self.labels.get(&node.id).cloned().unwrap_or_default().into_iter().collect(),
             addresses: node.description.addresses.clone(),
             version: node.description.version.clone(),
+            guard_version: self.report_of(node).guard_version.clone(),
             lease_ttl_ms: timing.map(|t| t.lease_ttl_ms).unwrap_or_default(),
             lease_headroom_ms: health.and_then(|h| left_ms(h, h.headroom)),
             lease_least_ms: health.and_then(|h| left_ms(h, h.least)),
@@ -51,17 +52,15 @@ impl View<'_> {
         }
     }
 
-    /// Why nothing new is placed on nodes whose agents are there.
-    pub(super) fn deaf_nodes(&self) -> impl Iterator<Item = String> + '_ {
-        let deaf = self.state.sessions.values().filter(|session| session.agent_deaf);
-        deaf.map(|session| {
-            let since = session.agent_gone.unwrap_or_default();
-            format!(
-                "{} has not followed the log for {}: nothing new is placed there; look at its addresses and firewall",
-                self.state.name_of(session.node),
-                scheduler::span(self.sight.now.since(since))
-            )
-        })
+    /// Without a quorum the leases say nothing about a voter; whether it answers does.
+    fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> &'static str {
+        if !self.lacks_quorum || node.session.is_none() || !self.state.membership.contains(node.id) {
+            state_of(node, health)
+        } else if self.sight.voters_alive.contains(&node.id) {
+            "alive"
+        } else {
+            "suspect"
+        }
     }
 
     /// What the node is in the control plane now.

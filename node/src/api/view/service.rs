@@ -33,6 +33,7 @@ impl View<'_> {
             wanted,
             healthy,
             left,
+            is_down: left && current().next().is_none(),
             coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
             ended: current().filter(|p| has_ended(p)).count(),
         };
@@ -164,6 +165,8 @@ struct Tally {
     wanted: usize,
     healthy: usize,
     left: bool,
+    /// Every instance has stopped because the quorum is lost.
+    is_down: bool,
     coming: bool,
     ended: usize,
 }
@@ -178,6 +181,7 @@ impl Tally {
             (true, true) if self.healthy + self.ended >= self.wanted => {
                 if self.healthy == 0 && self.ended > 0 { "ended" } else { "running" }
             }
+            (true, true) if self.is_down => "down",
             (true, true) if self.coming => "starting",
             (true, true) => "degraded",
         }

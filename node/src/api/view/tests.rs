@@ -319,8 +319,9 @@ fn without_a_quorum_nothing_dead_is_listed_as_running() {
     sight.voters_alive = [NodeId(1)].into();
     assert_eq!(seen(&sight), [("running".to_owned(), 1), ("running".to_owned(), 3)]);
     sight.leader = None;
-    assert_eq!(seen(&sight), [("degraded".to_owned(), 0), ("degraded".to_owned(), 1)]);
+    assert_eq!(seen(&sight), [("down".to_owned(), 0), ("degraded".to_owned(), 1)]);
     let status = View::new(&log.state, &sight).cluster(&Page::default());
+    assert_eq!(Vec::from_iter(status.nodes.iter().map(|node| &node.state)), ["alive", "suspect", "suspect"]);
     let db = service(&status, "db");
     assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("without a quorum it stops", "lost"));
 }

@@ -30,8 +30,14 @@ async fn a_certificate_out_of_its_time() {
     let after_tomorrow = now().plus(2 * DAY);
     let old = scene.credentials_between(node(2), 2, Stamp(0), yesterday);
     assert_eq!(refusal(&server, old).await, CertificateError::Expired);
-    let future = scene.credentials_between(node(2), 2, after_tomorrow, after_tomorrow.plus(DAY));
-    assert_eq!(refusal(&server, future).await, CertificateError::NotYetValid);
+    let future = |subject| scene.credentials_between(subject, 2, after_tomorrow, after_tomorrow.plus(DAY));
+    let name = muster_core::id::UserName::new("alice").unwrap();
+    let user = muster_tls::Subject::User { name, role: muster_core::command::UserRole::Viewer };
+    assert_eq!(refusal(&server, future(user)).await, CertificateError::NotYetValid);
+    // A wrong clock must not lock a node out.
+    let early = future(node(2));
+    let verified = scene.trust().verify(early.chain()[0].der(), &[], now(), muster_tls::Usage::Client);
+    assert_eq!(verified.unwrap().subject, node(2));
 }
 
 #[tokio::test]

@@ -133,6 +133,7 @@ impl StateReader {
         state.addresses = Revision(header.addresses);
         state.features = header.features;
         state.now = Stamp(header.now_ms);
+        state.clock_corrected = Revision(header.clock_corrected);
         state.membership = Membership {
             id: MembershipId(header.membership),
             configs: header

@@ -43,6 +43,7 @@ pub(super) fn node_to_proto(node: &Node, touched: Option<&Revision>) -> v1::Stor
         lost: node.lost.map(lost_to_proto),
         boot: node.boot.map(|boot| boot.0),
         joined_ms: node.joined.0,
+        report: crate::host_report::to_proto(&node.report),
         certificates: Some(certificates_to_proto(node.certificates)),
         touched: touched.map_or(0, |at| at.0),
     }
@@ -66,6 +67,7 @@ pub(super) fn node_from_proto(node: v1::StoredNode) -> Result<Node, DecodeError>
         lost: node.lost.map(lost_from_proto).transpose()?,
         boot: node.boot.map(BootId),
         joined: Stamp(node.joined_ms),
+        report: crate::host_report::from_proto(node.report)?,
         certificates: certificates_from_proto(node.certificates),
     })
 }

@@ -61,6 +61,7 @@ fn header(state: &State) -> v1::StateHeader {
         addresses: state.addresses.0,
         features: state.features,
         now_ms: state.now.0,
+        clock_corrected: state.clock_corrected.0,
         cluster: state.cluster.as_ref().map(cluster),
         has_cluster: state.cluster.is_some(),
         created_ms: state.cluster.as_ref().map_or(0, |c| c.created.0),

@@ -332,8 +332,29 @@ pub fn put_secret() -> impl Strategy<Value = PutSecret> {
     })
 }
 
+/// Returns a report with one problem for each text.
+pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::HostReport> {
+    let service = muster_core::id::ServiceName::new("db").expect("a name");
+    let problem = |(at, text): (usize, String)| muster_core::problem::Problem {
+        kind: format!("kind_{at}"),
+        service: (at % 2 == 1).then(|| service.clone()),
+        message: text,
+    };
+    let guard_version = texts.first().cloned().unwrap_or_default();
+    muster_core::problem::HostReport {
+        guard_version,
+        problems: texts.into_iter().enumerate().map(problem).collect(),
+    }
+    .into()
+}
+
 fn secret_command() -> impl Strategy<Value = Command> {
     prop_oneof![
+        (node_id(), proptest::collection::vec(text(), 0..3))
+            .prop_map(|(node, texts)| Command::ReportHost { node, report: host_report(texts) }),
+        number().prop_map(|to| Command::CorrectClock { to: muster_core::time::Stamp(to) }),
+        proptest::collection::vec(service_name(), 0..3)
+            .prop_map(|services| Command::KeepServices { services }),
         secret_key().prop_map(|key| Command::OfferSecretKey { key }),
         (node_id(), secret_key()).prop_map(|(node, key)| Command::HoldSecretKey { node, key }),
         put_secret().prop_map(Command::PutSecret),

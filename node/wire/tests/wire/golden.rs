@@ -406,6 +406,9 @@ fn kind(command: &Command) -> &'static str {
         Command::PutSecret(_) => "put_secret",
         Command::RemoveSecret { .. } => "remove_secret",
         Command::RecordCalls(_) => "record_calls",
+        Command::KeepServices { .. } => "keep_services",
+        Command::ReportHost { .. } => "report_host",
+        Command::CorrectClock { .. } => "correct_clock",
     }
 }
 
@@ -421,6 +424,12 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
         Command::PutServices { services: vec![with_address()], if_revision: None },
         Command::PutServices { services: vec![with_foreign()], if_revision: None },
         Command::PutServices { services: vec![with_container()], if_revision: None },
+        Command::KeepServices { services: vec![with_container().name] },
+        Command::ReportHost {
+            node: NodeId(1),
+            report: crate::command_strategy::host_report(vec!["a".into(), "b".into()]),
+        },
+        Command::CorrectClock { to: Stamp(9) },
     ]) {
         write!(actual, "{} ", kind(&command)).unwrap();
         for byte in encode_proposal(&proposed(command)) {

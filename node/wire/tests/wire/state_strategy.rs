@@ -90,6 +90,7 @@ fn node() -> impl Strategy<Value = Node> {
         (option::of(drain), option::of(lost), option::of(number().prop_map(BootId)), stamp(), certificates());
     (node_id(), node_name(), role(), description(), text_map(), flags, fate).prop_map(
         |(id, name, role, description, labels, flags, (drain, lost, boot, joined, certificates))| Node {
+            report: crate::command_strategy::host_report(labels.keys().cloned().collect()),
             id,
             name,
             role,
@@ -281,6 +282,7 @@ pub fn state() -> impl Strategy<Value = State> {
                 features: u32::try_from(topology % 5).expect("small"),
                 addresses: Revision(topology / 2),
                 now,
+                clock_corrected: Revision(topology / 3),
                 cluster,
                 membership,
                 ..State::default()

@@ -16,7 +16,9 @@ const LIBRARIES: [&str; 3] = [
     "/usr/lib/faketime/libfaketimeMT.so.1",
 ];
 
-fn library() -> Option<PathBuf> {
+/// Returns the path of libfaketime, if it is installed.
+#[must_use]
+pub fn library() -> Option<PathBuf> {
     LIBRARIES.iter().map(PathBuf::from).find(|path| path.is_file())
 }
 

@@ -74,6 +74,7 @@ impl State {
             lost: Some(Lost { since: self.now, cause: LostCause::Joining }),
             boot: None,
             joined: self.now,
+            report: std::sync::Arc::default(),
             certificates: Certificates::first(CertificateId(id.0), self.end_of_node_certificate()),
         };
         let message = format!("node {} joined", node.name);

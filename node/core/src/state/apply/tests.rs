@@ -3,6 +3,7 @@
 
 mod access;
 mod declarations;
+mod host_reports;
 mod nodes;
 mod placements;
 mod reports;

@@ -1,0 +1,112 @@
+//! Problems that an agent finds on its own host and reports to the cluster.
+
+use std::collections::BTreeSet;
+
+use crate::id::ServiceName;
+
+/// The maximum number of problems in one report.
+pub const MAX_PROBLEMS: usize = 32;
+/// The maximum length of a message.
+pub const MAX_MESSAGE_BYTES: usize = 512;
+/// The maximum length of a kind or a version.
+const MAX_WORD_BYTES: usize = 64;
+
+/// The stable names of the kinds of problems. They are strings, so a new kind needs no feature level.
+pub mod kind {
+    /// Writes to the data directory do not complete.
+    pub const DISK_HUNG: &str = "disk_hung";
+    /// Writes to the data directory fail.
+    pub const DISK_FAILED: &str = "disk_failed";
+    /// The file system of the data directory is nearly full.
+    pub const DISK_LOW: &str = "disk_low";
+    /// The agent is running, but its copy of the log does not advance.
+    pub const LOG_STALLED: &str = "log_stalled";
+    /// The wall clock differs from that of the voters.
+    pub const CLOCK_SKEW: &str = "clock_skew";
+    /// systemd runs a unit that belongs to a Muster service.
+    pub const SECOND_COPY: &str = "second_copy";
+    /// systemd would start a unit that belongs to a Muster service.
+    pub const UNIT_ENABLED: &str = "unit_enabled";
+    /// A mount point of a service contains files of the host.
+    pub const HIDDEN_DATA: &str = "hidden_data";
+    /// A task runs an executable that has since been replaced.
+    pub const PROGRAM_REPLACED: &str = "program_replaced";
+    /// A check of the host could not be completed.
+    pub const NOT_INSPECTED: &str = "not_inspected";
+    /// An agent or client of another cluster keeps connecting.
+    pub const FOREIGN_CALLER: &str = "foreign_caller";
+    /// A peer keeps connecting with a certificate outside its validity period.
+    pub const CERTIFICATE_REFUSED: &str = "certificate_refused";
+    /// The cluster has several hosts but only one voter.
+    pub const SINGLE_VOTER: &str = "single_voter";
+    /// An instance keeps being restarted.
+    pub const RESTART_LOOP: &str = "restart_loop";
+    /// An instance could not be placed after the loss of one host.
+    pub const NO_FAILOVER_TARGET: &str = "no_failover_target";
+}
+
+/// One problem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// One of [`kind`].
+    pub kind: String,
+    /// The affected service, if any.
+    pub service: Option<ServiceName>,
+    /// The object, the cause and the remedy. It stays the same while the problem lasts, because each change is a log entry.
+    pub message: String,
+}
+
+impl Problem {
+    /// Creates a problem, truncating a message that is too long.
+    #[must_use]
+    pub fn new(kind: &str, mut message: String) -> Self {
+        while message.len() > MAX_MESSAGE_BYTES {
+            message.pop();
+        }
+        Self { kind: kind.to_owned(), service: None, message }
+    }
+
+    /// Sets the affected service.
+    #[must_use]
+    pub fn of(self, service: &ServiceName) -> Self {
+        Self { service: Some(service.clone()), ..self }
+    }
+
+    /// Returns whether the host cannot be relied on to store or apply log entries.
+    #[must_use]
+    pub fn stops_the_log(&self) -> bool {
+        [kind::DISK_HUNG, kind::LOG_STALLED].contains(&self.kind.as_str())
+    }
+
+    /// Returns whether nothing is broken yet, and only a further failure would cause an outage.
+    #[must_use]
+    pub fn is_advisory(&self) -> bool {
+        self.kind == kind::NO_FAILOVER_TARGET
+    }
+}
+
+/// An agent's report about its own host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostReport {
+    /// The version of the running guard; empty if unknown.
+    pub guard_version: String,
+    /// The current problems.
+    pub problems: BTreeSet<Problem>,
+}
+
+impl HostReport {
+    /// Returns whether the report may be stored in the replicated state.
+    #[must_use]
+    pub fn is_within_limits(&self) -> bool {
+        let fits = |p: &Problem| p.kind.len() <= MAX_WORD_BYTES && p.message.len() <= MAX_MESSAGE_BYTES;
+        self.guard_version.len() <= MAX_WORD_BYTES
+            && self.problems.len() <= MAX_PROBLEMS
+            && self.problems.iter().all(fits)
+    }
+
+    /// Returns whether any problem [stops the log](Problem::stops_the_log).
+    #[must_use]
+    pub fn stops_the_log(&self) -> bool {
+        self.problems.iter().any(Problem::stops_the_log)
+    }
+}

@@ -1,0 +1,62 @@
+//! Sets the cluster time back after a wall clock was ahead.
+
+use super::Effect;
+use crate::command::TokenGrant;
+use crate::event::{Event, EventKind};
+use crate::scheduler::span;
+use crate::state::State;
+use crate::state::slot::Phase;
+use crate::time::Stamp;
+
+impl State {
+    pub(super) fn correct_clock(&mut self, to: Stamp, events: &mut Vec<Event>) -> Effect {
+        let wrong = self.now;
+        if to >= wrong {
+            return Effect::NONE;
+        }
+        (self.now, self.clock_corrected) = (to, self.revision);
+        // A token keeps its remaining lifetime, and an expired one stays expired.
+        let valid = self.tokens.values().filter(|token| token.expires > wrong);
+        let shift =
+            |token: &TokenGrant| TokenGrant { expires: to.plus(token.expires.since(wrong)), ..token.clone() };
+        self.tokens = valid.map(|token| (token.id.clone(), shift(token))).collect();
+        self.restart_future_timers();
+        let message = format!(
+            "the cluster time was {} ahead of the voters' clocks and was set back",
+            span(wrong.since(to))
+        );
+        events.push(self.event(EventKind::ClockCorrected, message));
+        Effect::TOPOLOGY
+    }
+
+    /// A timer that started in the future would delay its action until then. Dates that are only displayed stay as recorded.
+    fn restart_future_timers(&mut self) {
+        let now = self.now;
+        let clamp = |since: &mut Stamp| *since = now.min(*since);
+        update_all(&mut self.nodes, |node| {
+            node.lost.iter_mut().for_each(|lost| clamp(&mut lost.since));
+            node.drain.iter_mut().for_each(|drain| clamp(&mut drain.since));
+        });
+        update_all(&mut self.sessions, |session| {
+            clamp(&mut session.opened);
+            session.agent_gone.iter_mut().for_each(clamp);
+        });
+        update_all(&mut self.slots, |slot| {
+            slot.vacant_since.iter_mut().for_each(clamp);
+            slot.failures.iter_mut().for_each(|failure| clamp(&mut failure.at));
+            for placement in &mut slot.placements {
+                clamp(&mut placement.since);
+                clamp(&mut placement.observed.since);
+                if let Phase::Revoking { since, .. } | Phase::Adrift { since } = &mut placement.phase {
+                    clamp(since);
+                }
+            }
+        });
+    }
+}
+
+fn update_all<K: Ord + Clone, V: Clone>(table: &mut imbl::OrdMap<K, V>, update: impl Fn(&mut V)) {
+    for key in table.clone().keys() {
+        table.get_mut(key).into_iter().for_each(&update);
+    }
+}

@@ -1,0 +1,37 @@
+//! Stores an agent's report about its host.
+
+use std::sync::Arc;
+
+use super::{Applied, Effect};
+use crate::event::{Event, EventKind};
+use crate::id::NodeId;
+use crate::problem::{HostReport, MAX_PROBLEMS, Problem};
+use crate::refusal::Refusal;
+use crate::state::State;
+
+impl State {
+    pub(super) fn report_host(
+        &mut self,
+        id: NodeId,
+        report: &Arc<HostReport>,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        if !report.is_within_limits() {
+            return Err(Refusal::Limit {
+                what: "problems of limited length in a host's report",
+                limit: MAX_PROBLEMS,
+            });
+        }
+        let node = self.nodes.get_mut(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
+        let before = std::mem::replace(&mut node.report, Arc::clone(report));
+        let event = |kind, prefix: &str, problem: &Problem| Event {
+            service: problem.service.clone(),
+            ..self.node_event(kind, id, format!("{prefix}{}: {}", problem.kind, problem.message))
+        };
+        let resolved = before.problems.difference(&report.problems);
+        events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));
+        let found = report.problems.difference(&before.problems);
+        events.extend(found.map(|problem| event(EventKind::ProblemFound, "", problem)));
+        Ok(if before == *report { Effect::NONE } else { Effect::CHANGED })
+    }
+}

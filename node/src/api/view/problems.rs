@@ -1,0 +1,91 @@
+//! The problems that `status` shows: those that agents reported, and those that follow from the state.
+
+use std::time::Duration;
+
+use muster_core::id::NodeId;
+use muster_core::problem::{HostReport, Problem, kind};
+use muster_core::scheduler;
+use muster_core::state::node::Node;
+use muster_proto::v1;
+
+use super::View;
+
+/// The maximum number of problems in one status.
+const MAX_LISTED: usize = 1000;
+/// An instance is in a restart loop if it has had this many restarts, the last one within `RESTART_WINDOW`.
+const LOOP_RESTARTS: u32 = 3;
+const RESTART_WINDOW: Duration = Duration::from_secs(60);
+
+impl View<'_> {
+    /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
+    pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
+        // The last report of a lost node is outdated.
+        let nodes = self.state.nodes.values().filter(|node| node.session.is_some());
+        let reported = nodes.flat_map(|node| {
+            let own = self.report_of(node).problems.iter().cloned();
+            own.chain(self.stalled_log(node)).map(|problem| (node.id, problem))
+        });
+        let mut all = reported.chain(self.restart_loops());
+        let listed = all.by_ref().take(MAX_LISTED).map(|(node, problem)| v1::Problem {
+            advisory: problem.is_advisory(),
+            kind: problem.kind,
+            node: self.state.name_of(node),
+            service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
+            message: problem.message,
+        });
+        let problems: Vec<v1::Problem> = listed.collect();
+        let mut warnings: Vec<String> =
+            problems.iter().filter(|p| !p.advisory).map(|p| p.message.clone()).collect();
+        warnings.extend(
+            Some(all.count())
+                .filter(|more| *more > 0)
+                .map(|more| format!("{more} more problems are not listed")),
+        );
+        (problems, warnings)
+    }
+
+    /// Returns whether a voter that is up can also store log entries.
+    pub(super) fn can_commit(&self, voter: NodeId) -> bool {
+        let is_deaf = self.state.session_of(voter).is_some_and(|session| session.agent_deaf);
+        let is_hung = self.state.nodes.get(&voter).is_some_and(|node| self.report_of(node).stops_the_log());
+        !(is_deaf || is_hung || self.sight.stalled.contains(&voter))
+    }
+
+    pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
+        let own = self.sight.own_report.as_ref().filter(|(id, _)| *id == node.id);
+        own.map_or(&node.report, |(_, report)| report)
+    }
+
+    /// Returns the leader's finding that a node does not follow the log, unless the node reports a cause itself.
+    fn stalled_log(&self, node: &Node) -> Option<Problem> {
+        let session = self.state.session_of(node.id).filter(|_| !self.report_of(node).stops_the_log())?;
+        let message = if session.agent_deaf {
+            format!(
+                "{} has not followed the log for {}: nothing new is placed there; look at its addresses, firewall and disk",
+                node.name,
+                scheduler::span(self.sight.now.since(session.agent_gone.unwrap_or_default()))
+            )
+        } else if self.sight.stalled.contains(&node.id) && self.sight.voters_alive.contains(&node.id) {
+            format!("{} answers the leader but stores no log entries; check its disk", node.name)
+        } else {
+            return None;
+        };
+        Some(Problem::new(kind::LOG_STALLED, message))
+    }
+
+    fn restart_loops(&self) -> impl Iterator<Item = (NodeId, Problem)> + '_ {
+        self.state.slots.iter().filter_map(|(id, slot)| {
+            let placement = slot.current()?;
+            let (restarts, age) = (placement.observed.restarts, self.sight.now.since(placement.observed.since));
+            (restarts >= LOOP_RESTARTS && age < RESTART_WINDOW).then(|| {
+                let message = format!(
+                    "{id} has been restarted {restarts} times on {}, most recently {}; see 'musterctl service history {}'",
+                    self.state.name_of(placement.node),
+                    scheduler::ago(age),
+                    id.service
+                );
+                (placement.node, Problem::new(kind::RESTART_LOOP, message).of(&id.service))
+            })
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! Looks for problems on this host and reports them to the cluster.
+//!
+//! Each probe runs at its own pace and replaces its own findings, so one that hangs hides nothing from the others.
+//! The report reaches `status`, the events and the metrics through the log.
+
+mod clock_skew;
+mod cluster;
+mod disk;
+mod programs;
+mod services;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::id::{NodeId, NodeName, Revision};
+use muster_core::problem::{HostReport, MAX_PROBLEMS, Problem, kind};
+use muster_core::state::{State, features};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::AgentHandle;
+use crate::peers::Peers;
+use crate::proposer::Proposer;
+use crate::raft::RaftHandle;
+use crate::security::rejections::Rejections;
+use crate::submit::Submit;
+
+/// The interval of cheap probes, and the minimum interval between two reports.
+const TICK: Duration = Duration::from_secs(1);
+/// File system calls that take longer than this count as hung.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
+
+/// The dependencies of the monitor.
+pub struct Monitor {
+    /// This node.
+    pub me: NodeId,
+    /// Its name.
+    pub name: NodeName,
+    /// The directory of the Raft log.
+    pub raft_dir: PathBuf,
+    /// The applied state.
+    pub state: watch::Receiver<Arc<State>>,
+    /// Submits reports.
+    pub proposer: Proposer,
+    /// Raft.
+    pub raft: RaftHandle,
+    /// The other agents.
+    pub peers: Peers,
+    /// This host's instances and guard.
+    pub agent: AgentHandle,
+    /// Refused connections.
+    pub rejections: Rejections,
+    /// The current report. The API shows it even if it cannot be committed.
+    pub report: watch::Sender<Arc<HostReport>>,
+}
+
+/// The probes, in the order in which their findings fill a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe {
+    Disk,
+    Clock,
+    Cluster,
+    Services,
+    Failover,
+}
+
+type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
+
+fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
+    findings.send_if_modified(|all| all.insert(probe, problems.clone()) != Some(problems));
+}
+
+impl Monitor {
+    /// Runs until `stop`.
+    pub async fn run(self, stop: CancellationToken) {
+        let findings = Findings::default();
+        let all = async {
+            tokio::join!(
+                self.watch_disk(&findings),
+                self.watch_clock(&findings),
+                self.watch_cluster(&findings),
+                self.watch_failover_targets(&findings),
+                self.watch_services(&findings),
+                self.assemble(&findings),
+                self.submit(),
+            )
+        };
+        stop.run_until_cancelled(all).await;
+    }
+
+    fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state.borrow())
+    }
+
+    /// Builds the report from the findings, and logs each new problem.
+    async fn assemble(&self, findings: &Findings) {
+        let mut changes = findings.subscribe();
+        loop {
+            let problems =
+                limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
+            let report = Arc::new(HostReport { guard_version: self.agent.guard_view().program, problems });
+            let before = self.report.send_replace(Arc::clone(&report));
+            for problem in report.problems.difference(&before.problems) {
+                tracing::warn!(kind = problem.kind, "{}", problem.message);
+            }
+            let _timed_out = tokio::time::timeout(TICK, changes.changed()).await;
+        }
+    }
+
+    /// Keeps the report in the replicated state up to date.
+    async fn submit(&self) {
+        let mut acknowledged: Option<(Revision, Arc<HostReport>)> = None;
+        loop {
+            tokio::time::sleep(TICK).await;
+            let (state, report) = (self.state(), Arc::clone(&self.report.borrow()));
+            // The local state lags behind the acknowledgement if this host's log is stalled.
+            let ahead =
+                acknowledged.as_ref().filter(|(at, _)| *at > state.revision).map(|(_, report)| report);
+            let known = ahead.or(state.nodes.get(&self.me).map(|node| &node.report));
+            if !state.has_features(features::NODE_PROBLEMS) || known.is_none_or(|known| *known == report) {
+                continue;
+            }
+            match self
+                .proposer
+                .submit(Command::ReportHost { node: self.me, report: Arc::clone(&report) })
+                .await
+            {
+                Ok(reply) => acknowledged = Some((reply.revision, report)),
+                Err(error) => tracing::debug!(%error, "the host's report was not stored"),
+            }
+        }
+    }
+}
+
+/// Truncates the problems to the size of a report, and says so.
+fn limited(name: &NodeName, mut problems: Vec<Problem>) -> BTreeSet<Problem> {
+    if problems.len() > MAX_PROBLEMS {
+        problems.truncate(MAX_PROBLEMS - 1);
+        let message =
+            format!("{name} has more problems than a report holds; they appear as others are resolved");
+        problems.push(Problem::new(kind::NOT_INSPECTED, message));
+    }
+    problems.into_iter().collect()
+}
+
+/// Runs file system calls on a thread that the agent does not wait for when it exits. Calls `on_hang` if they take too long.
+async fn off_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+    on_hang: impl FnOnce(),
+) -> std::io::Result<T> {
+    let (sender, mut result) = oneshot::channel();
+    std::thread::Builder::new().name("monitor".into()).spawn(move || drop(sender.send(work())))?;
+    let result = match tokio::time::timeout(HUNG_AFTER, &mut result).await {
+        Ok(result) => result,
+        Err(_) => {
+            on_hang();
+            result.await
+        }
+    };
+    result.map_err(std::io::Error::other)
+}

@@ -1,0 +1,125 @@
+//! Probes of this agent's part in the cluster, and of the cluster's redundancy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_core::id::Revision;
+use muster_core::problem::{Problem, kind};
+use muster_core::scheduler::{self, Budget, ItemAction};
+use muster_core::state::State;
+use muster_core::time::Stamp;
+
+use super::{Findings, HUNG_AFTER, Monitor, Probe, TICK, record};
+use crate::security::rejections::Cause;
+use crate::{blocking, clock};
+
+/// Hosts join one after another, so a single voter is reported only after this time.
+const SINGLE_VOTER_AFTER: Duration = Duration::from_secs(10);
+/// The loss of a host is simulated once the topology has been stable for this long, or after `SIMULATE_AT_LEAST`.
+const STABLE_FOR: Duration = Duration::from_secs(5);
+const SIMULATE_AT_LEAST: Duration = Duration::from_secs(300);
+/// The CPU time of one simulation.
+const SIMULATION_BUDGET: Duration = Duration::from_millis(500);
+/// The maximum number of services that are reported as having no failover target.
+const MAX_SERVICES_NAMED: usize = 8;
+
+impl Monitor {
+    pub(super) async fn watch_cluster(&self, findings: &Findings) {
+        let (mut applied, mut advanced, mut redundant) = (None, clock::monotonic(), clock::monotonic());
+        loop {
+            let (now, state, raft) = (clock::monotonic(), self.state(), self.raft.status());
+            let mut problems: Vec<Problem> =
+                self.rejections.persistent().into_iter().map(|peer| self.refused(peer)).collect();
+            let index = |at: Option<crate::raft::Position>| at.map(|at| at.index);
+            if std::mem::replace(&mut applied, index(raft.applied)) != applied
+                || applied >= index(raft.committed)
+            {
+                advanced = now;
+            }
+            if now - advanced > HUNG_AFTER {
+                let message = format!(
+                    "{} does not apply committed log entries; check its disk, or restart its agent",
+                    self.name
+                );
+                problems.insert(0, Problem::new(kind::LOG_STALLED, message));
+            }
+            if state.nodes.len() < 2 || state.membership.voters() != [self.me].into() {
+                redundant = now;
+            }
+            if now - redundant >= SINGLE_VOTER_AFTER {
+                let message = format!(
+                    "{} is the only voter: if it fails or reboots, exclusive services stop on all hosts; three hosts \
+                     that may vote are needed, and one of them can be a witness",
+                    self.name
+                );
+                problems.push(Problem::new(kind::SINGLE_VOTER, message));
+            }
+            record(findings, Probe::Cluster, problems);
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    fn refused(&self, (peer, cause): (std::net::IpAddr, Cause)) -> Problem {
+        let name = &self.name;
+        match cause {
+            Cause::OtherCluster => Problem::new(
+                kind::FOREIGN_CALLER,
+                format!(
+                    "an agent or client of another cluster at {peer} keeps connecting to {name}; it may run its own copies \
+                     of your services: stop Muster there, or join it to this cluster"
+                ),
+            ),
+            Cause::OutOfDate => Problem::new(
+                kind::CERTIFICATE_REFUSED,
+                format!(
+                    "{peer} keeps failing to connect to {name} because a certificate is expired or not yet valid; compare \
+                     both clocks and run 'musterctl cert list'"
+                ),
+            ),
+        }
+    }
+
+    /// One voter simulates the loss of each host. It is not the leader's job, so that an election causes no events.
+    pub(super) async fn watch_failover_targets(&self, findings: &Findings) {
+        let (mut seen, mut simulated) = (Revision(0), (Revision(0), clock::monotonic()));
+        loop {
+            tokio::time::sleep(STABLE_FOR).await;
+            let state = self.state();
+            let has_agent =
+                |id: &_| state.session_of(*id).is_some_and(|session| session.agent_gone.is_none());
+            if state.membership.voters().into_iter().find(has_agent) != Some(self.me) {
+                simulated.0 = Revision(0);
+                record(findings, Probe::Failover, Vec::new());
+                continue;
+            }
+            let is_stable = std::mem::replace(&mut seen, state.topology) == seen;
+            if (is_stable && simulated.0 != seen) || clock::monotonic() - simulated.1 >= SIMULATE_AT_LEAST {
+                simulated = (seen, clock::monotonic());
+                let now = self.proposer.now(&state);
+                if let Ok(problems) = blocking::run(move || without_failover_target(&state, now)).await {
+                    record(findings, Probe::Failover, problems);
+                }
+            }
+        }
+    }
+}
+
+fn without_failover_target(state: &State, now: Stamp) -> Vec<Problem> {
+    if state.sessions.len() < 2 {
+        return Vec::new();
+    }
+    let deadline = clock::monotonic() + SIMULATION_BUDGET;
+    let worst = scheduler::survive(state, 1, now, &Budget::new(&|| clock::monotonic() < deadline));
+    // The quorum margin already reports a loss that stops everything.
+    let unplaced =
+        worst.items.iter().filter(|item| worst.keeps_quorum && item.action == ItemAction::Unplaced);
+    let services: BTreeMap<_, _> =
+        unplaced.filter_map(|item| Some((&item.service, item.node.as_ref()?))).collect();
+    let problem = |(service, node)| {
+        let message = format!(
+            "an instance of {service} could not be placed if {node} failed; 'musterctl simulate --lose {node}' shows why"
+        );
+        Problem::new(kind::NO_FAILOVER_TARGET, message).of(service)
+    };
+    services.into_iter().take(MAX_SERVICES_NAMED).map(problem).collect()
+}

@@ -1,0 +1,56 @@
+//! Verifies that the disk of the Raft log accepts writes. An idle cluster would not notice otherwise.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use muster_core::problem::{Problem, kind};
+
+use super::{Findings, HUNG_AFTER, Monitor, Probe, off_thread, record};
+use crate::storage::directory::{HEADROOM_BYTES, is_short_of_space};
+
+/// The interval between two test writes.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The file that is written.
+const FILE: &str = "disk-probe";
+
+impl Monitor {
+    pub(super) async fn watch_disk(&self, findings: &Findings) {
+        let (name, shown) = (&self.name, self.raft_dir.display());
+        loop {
+            let on_hang = || {
+                let message = format!(
+                    "the disk of {name} is hung: a write to {shown} has not completed within {} s; check the device and \
+                     the kernel log",
+                    HUNG_AFTER.as_secs()
+                );
+                record(findings, Probe::Disk, vec![Problem::new(kind::DISK_HUNG, message)]);
+            };
+            let directory = self.raft_dir.clone();
+            let probed =
+                off_thread(move || write(&directory).map(|()| is_short_of_space(&directory)), on_hang).await;
+            let problem = match probed.and_then(|written| written) {
+                Ok(false) => None,
+                Ok(true) => Some(Problem::new(
+                    kind::DISK_LOW,
+                    format!(
+                        "{name} has less than {} MiB free under {shown}; free some space",
+                        HEADROOM_BYTES >> 20
+                    ),
+                )),
+                Err(error) => {
+                    Some(Problem::new(kind::DISK_FAILED, format!("{name} cannot write to {shown}: {error}")))
+                }
+            };
+            record(findings, Probe::Disk, problem.into_iter().collect());
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+fn write(directory: &Path) -> io::Result<()> {
+    let mut file = File::options().write(true).create(true).truncate(false).open(directory.join(FILE))?;
+    file.write_all(b"Muster rewrites this file to test the disk.\n")?;
+    file.sync_data()
+}

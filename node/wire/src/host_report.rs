@@ -1,0 +1,41 @@
+//! Converts an agent's report about its host.
+
+use std::sync::Arc;
+
+use muster_core::command::Command;
+use muster_core::id::NodeId;
+use muster_core::problem::{HostReport, Problem};
+use muster_proto::v1;
+
+use crate::error::{DecodeError, service_name};
+
+/// An empty report is omitted, so snapshots without reports keep their encoding.
+pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
+    let problem = |problem: &Problem| v1::HostProblem {
+        kind: problem.kind.clone(),
+        service: problem.service.as_ref().map(ToString::to_string),
+        message: problem.message.clone(),
+    };
+    (*report != HostReport::default()).then(|| v1::HostReport {
+        guard_version: report.guard_version.clone(),
+        problems: report.problems.iter().map(problem).collect(),
+    })
+}
+
+pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostReport>, DecodeError> {
+    let problem = |problem: v1::HostProblem| {
+        let service = problem.service.map(|name| service_name(&name, "host_problem.service")).transpose()?;
+        Ok(Problem { kind: problem.kind, service, message: problem.message })
+    };
+    let report = report.unwrap_or_default();
+    let problems = report.problems.into_iter().map(problem).collect::<Result<_, DecodeError>>()?;
+    Ok(Arc::new(HostReport { guard_version: report.guard_version, problems }))
+}
+
+pub(crate) fn command_to_proto(node: NodeId, report: &HostReport) -> v1::ReportHost {
+    v1::ReportHost { node: node.0, report: to_proto(report) }
+}
+
+pub(crate) fn command_from_proto(command: v1::ReportHost) -> Result<Command, DecodeError> {
+    Ok(Command::ReportHost { node: NodeId(command.node), report: from_proto(command.report)? })
+}

@@ -7,9 +7,9 @@ pub(crate) mod write;
 
 use crate::error::DecodeError;
 
-/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 5 have the records of version 1, of a
+/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, of a
 /// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones.
-pub const STATE_VERSION: u32 = 5;
+pub const STATE_VERSION: u32 = 6;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -48,7 +48,8 @@ fn header(state: &State) -> v1::StateHeader {
     let (audit_changes, audit_refusals) = state.audit.totals();
     v1::StateHeader {
         version: match state.features {
-            features::CONTAINER_MOUNTS.. => STATE_VERSION,
+            features::SAFE_ROLLOUTS.. => STATE_VERSION,
+            features::CONTAINER_MOUNTS.. => 5,
             features::DRIVERS.. => 4,
             features::LOOKS.. => 3,
             features::EDGES.. => 2,

@@ -94,7 +94,11 @@ fn of_nodes(status: &Status) -> Vec<Item> {
         if matches!(node.state.as_str(), "suspect" | "lost") {
             tell(format!("the node is {}", node.state));
         }
-        if node.agent == "down" && node.state == "alive" {
+        // An agent whose log is stalled is shown as down, and has its own warning.
+        let mut problems = status.cluster.problems.iter().filter(|problem| problem.node == node.name);
+        let is_stalled =
+            problems.any(|problem| [kind::DISK_HUNG, kind::LOG_STALLED].contains(&problem.kind.as_str()));
+        if node.agent == "down" && node.state == "alive" && !is_stalled {
             tell("its agent does not answer; the guard keeps its services".to_owned());
         }
         if node.lease_is_short() {

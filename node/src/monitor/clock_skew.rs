@@ -19,7 +19,7 @@ use crate::clock;
 use crate::raft::Role;
 use crate::submit::{Submit, SubmitError};
 
-/// The interval between two comparisons on a member of Raft, and on any host whose clock is not known to be right.
+/// The interval between two comparisons on a member of Raft whose clock is right, and on any other host whose clock may be wrong.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The same on the other hosts, of which there may be a thousand.
 const WORKER_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,8 +65,13 @@ impl Monitor {
             {
                 tracing::debug!(%error, "the cluster time was not set back");
             }
-            let is_settled = skew == Skew::None && !state.is_in_raft(self.me);
-            let due = at + if is_settled { WORKER_INTERVAL } else { INTERVAL };
+            let due = at
+                + match (skew, state.is_in_raft(self.me)) {
+                    // Clocks are usually fixed one after another, and the majority may change with each.
+                    (Skew::FromMajority(_) | Skew::Disputed(_), true) => TICK,
+                    (Skew::None, false) => WORKER_INTERVAL,
+                    _ => INTERVAL,
+                };
             loop {
                 tokio::time::sleep(TICK).await;
                 let has_new_voters = self.state().membership.id != state.membership.id;

@@ -28,20 +28,20 @@ tour:
 deny:
     .ci/deny
 
-# Measures the figures of docs/figures.md: a table and JSON.
+# Measures the figures of docs/reference/benchmarks.md: a table and JSON.
 bench *ARGS:
     cargo build --profile dist -p muster -p musterctl
     cargo run --profile dist -p muster-tests --features tools --bin bench -- {{ARGS}}
 
-# What other cluster managers do on this machine when a host crashes or is cut off: rows of docs/figures.md. Needs root.
+# What other cluster managers do on this machine when a host crashes or is cut off: rows of docs/reference/benchmarks.md. Needs root.
 bench-peers *ARGS:
     tests/peers/bench.py {{ARGS}}
 
-# Faults that no test would notice, in the rooms where one hurts (docs/soak.md): all, which takes hours, or some; needs root.
+# Faults that no test would notice, in the rooms where one hurts (docs/internals/soak.md): all, which takes hours, or some; needs root.
 mutants *ARGS:
     .ci/mutants {{ARGS}}
 
-# The long forms of the tests for so many minutes, and one table (docs/soak.md); needs root.
+# The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root.
 soak MINUTES="60" *ARGS:
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tests --features tools --bin soak -- {{MINUTES}} {{ARGS}}
@@ -50,7 +50,7 @@ soak MINUTES="60" *ARGS:
 survey MINUTES="60":
     cargo run --release -p muster-tests --features tools --bin sim -- survey {{MINUTES}}
 
-# One seed of the core simulation, line by line: of the sound protocol, or of a mutant of docs/proof.md.
+# One seed of the core simulation, line by line: of the sound protocol, or of a mutant of docs/internals/proof.md.
 replay SEED MUTANT="sound":
     cargo run --quiet --profile test -p muster-tests --features tools --bin sim -- replay {{SEED}} {{MUTANT}}
 
@@ -70,11 +70,11 @@ fuzz TARGET SECONDS="300":
 fuzz-all SECONDS="300":
     for target in tests/fuzz/fuzz_targets/*.rs; do just fuzz $(basename $target .rs) {{SECONDS}} || exit 1; done
 
-# Writes the generated tables of docs/proof.md.
+# Writes the generated tables of docs/internals/proof.md.
 proof-tables:
     MUSTER_WRITE_DOCS=1 MUSTER_LONG=1 cargo test -p muster-sim --test protocol -- every_mutant sound_rules
 
-# Writes the generated tables of docs/json.md and docs/events.md.
+# Writes the generated tables of docs/reference/json.md and docs/reference/events.md.
 reference:
     MUSTER_WRITE_DOCS=1 cargo test -p musterctl --test reference
 

@@ -219,7 +219,7 @@ impl Failure {
             Self::NoSuch { .. } => Some("'musterctl service list' shows all".to_owned()),
             Self::NoQuorum(_) => Some(
                 "bring a majority of the voters back; '--stale' shows one agent's own copy; \
-                 if they are gone for good, docs/operate/failures.md says how to begin anew"
+                 if they are gone for good, docs/concepts/failures.md says how to begin anew"
                     .to_owned(),
             ),
             Self::Unreadable(_) => Some("use a musterctl of the agents' version".to_owned()),

@@ -1,4 +1,4 @@
-//! The generated tables of `docs/json.md` and `docs/events.md`: what `-o json` prints, and the kinds of events. They are made of the
+//! The generated tables of `docs/reference/json.md` and `docs/reference/events.md`: what `-o json` prints, and the kinds of events. They are made of the
 //! code's own comments and compared with the pages, which `just reference` writes.
 
 use std::collections::BTreeMap;
@@ -96,8 +96,8 @@ fn in_json(kind: &str) -> String {
         "Value" => "any",
         "Map<String, Value>" => "object",
         "BTreeMap<String, String>" => "object of texts",
-        "ServiceEntry" => "service, as in a [service file](reference/service-file.md#keys)",
-        "ServiceFile" => "[service file](reference/service-file.md#keys)",
+        "ServiceEntry" => "service, as in a [service file](service-file.md#keys)",
+        "ServiceFile" => "[service file](service-file.md#keys)",
         _ => return format!("[{0}](#{1})", bare(kind), bare(kind).to_lowercase()),
     };
     text.to_owned()
@@ -164,7 +164,7 @@ fn kinds() -> String {
 /// Compares the generated part of a page with what it should be, or writes it.
 #[track_caller]
 fn settle(page: &str, text: &str) {
-    let path = repository().join("docs").join(page);
+    let path = repository().join("docs/reference").join(page);
     let old = fs::read_to_string(&path).expect("the page");
     let (before, rest) = old.split_once("<!-- generated -->\n").expect("where the generated part begins");
     let (_, after) = rest.split_once("<!-- end of generated -->\n").expect("where it ends");
@@ -172,7 +172,7 @@ fn settle(page: &str, text: &str) {
     if std::env::var("MUSTER_WRITE_DOCS").is_ok_and(|value| value == "1") {
         fs::write(&path, new).expect("the page to be written");
     } else {
-        assert!(old == new, "docs/{page} is not up to date: run 'just reference'");
+        assert!(old == new, "docs/reference/{page} is not up to date: run 'just reference'");
     }
 }
 

@@ -13,7 +13,7 @@ groups:
           summary: Nobody leads, or the leader has no majority behind it
           description: >-
             Exclusive services stop within one lease; others go on, and nothing can be changed. Bring a majority of the
-            voters back (docs/operate/failures.md).
+            voters back (docs/concepts/failures.md).
       - alert: MusterNoMargin
         # A single voter never has a margin; with more than one host, MusterHostProblem reports it.
         expr: max(muster_quorum_margin and on (instance) muster_raft_is_leader == 1 and on (instance) muster_quorum_voters > 1) == 0

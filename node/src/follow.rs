@@ -242,7 +242,7 @@ fn apply(entry: v1::FollowEntry, replica: &mut NodeReplica) -> Result<(), String
     match entry.content {
         Some(v1::follow_entry::Content::Proposal(bytes)) => {
             if let Err(unknown) = replica.apply_encoded(entry.revision, &bytes) {
-                // LEASES.md's and DESIGN.md's rule for Raft members holds here too: never skipped.
+                // The rule for Raft members holds here too: never skipped.
                 tracing::error!(revision = entry.revision, error = %unknown, "the agent stops");
                 std::process::exit(1);
             }

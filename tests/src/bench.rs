@@ -1,4 +1,4 @@
-//! The figures of docs/figures.md, measured on real agents, guards and tasks, each host a network namespace; and those
+//! The figures of docs/reference/benchmarks.md, measured on real agents, guards and tasks, each host a network namespace; and those
 //! of the pure core alone, which need none.
 //!
 //! One file a figure. Gaps are read from the stamps of the services themselves. Nothing here is a timed test: a

@@ -1,4 +1,4 @@
-//! Who votes: the control plane's membership looks after itself (DESIGN.md §7), one change at a time, none while
+//! Who votes: the control plane's membership looks after itself, one change at a time, none while
 //! a session is overdue (LEASES.md R7), each keeping a majority of the old voters (LEASES.md R3).
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! What was measured: a table for people, JSON for programs, Markdown for docs/figures.md.
+//! What was measured: a table for people, JSON for programs, Markdown for docs/reference/benchmarks.md.
 
 use std::fmt::Write;
 

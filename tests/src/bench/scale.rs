@@ -20,7 +20,7 @@ use crate::harness::wait::millis;
 use cluster::Cluster;
 use mix::Mix;
 
-/// Nodes and instances: a common size, and the largest that `docs/limits.md` promises.
+/// Nodes and instances: a common size, and the largest that `docs/reference/limits.md` promises.
 const SIZES: [(u64, u64); 2] = [(100, 1_000), (1_000, 10_000)];
 /// What can be done again is repeated for so long.
 const REPEAT_FOR: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! Measures the figures of docs/figures.md on real processes: `bench [FIGURE…] [--runs 20] [--json FILE] [--markdown]`.
+//! Measures the figures of docs/reference/benchmarks.md on real processes: `bench [FIGURE…] [--runs 20] [--json FILE] [--markdown]`.
 
 use std::process::ExitCode;
 

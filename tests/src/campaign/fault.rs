@@ -70,7 +70,7 @@ pub struct Cost {
     pub hosts: BTreeSet<String>,
     /// Too few voters are left: exclusive services may stop everywhere.
     pub quorum_lost: bool,
-    /// The kernels of these hosts may be too late to kill, which is outside of the promise (docs/concepts.md).
+    /// The kernels of these hosts may be too late to kill, which is outside of the promise (docs/concepts/overview.md).
     pub kills_late: BTreeSet<String>,
     /// Services move because somebody wished it: hardly anybody may notice.
     pub is_planned: bool,

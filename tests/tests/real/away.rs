@@ -11,7 +11,7 @@ use muster_tests::harness::{Cluster, HarnessError, Metronome, stamps, wait};
 use crate::scene::{START_TIMEOUT, moved_in_time};
 use crate::stage::{Played, Stage};
 
-/// After that a host without an agent is asked to let its services go (docs/concepts.md): the longest that anything waits.
+/// After that a host without an agent is asked to let its services go (docs/concepts/overview.md): the longest that anything waits.
 const GRACE: Duration = Duration::from_secs(60);
 /// How much later than that they may be gone: hosts are asked about their agents a few times in a lease.
 const LATE: Duration = Duration::from_secs(2);

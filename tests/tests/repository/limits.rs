@@ -1,4 +1,4 @@
-//! `docs/limits.md` says what the code says.
+//! `docs/reference/limits.md` says what the code says.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ fn cells(line: &str) -> Option<Vec<&str>> {
 #[test]
 fn every_limit_has_the_value_that_the_page_names() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository");
-    let page = fs::read_to_string(root.join("docs/limits.md")).expect("the page");
+    let page = fs::read_to_string(root.join("docs/reference/limits.md")).expect("the page");
     let mut checked = 0;
     for row in page.lines().filter_map(cells) {
         let [what, value, _, file] = row[..] else { panic!("a row with other columns: {row:?}") };

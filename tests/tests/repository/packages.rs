@@ -174,10 +174,10 @@ fn both_packages_bring_whatever_is_installed() {
 
 #[test]
 fn the_manual_shows_the_files_for_ansible() {
-    let page = fs::read_to_string(repository().join("docs/operate/ansible.md")).expect("the page");
+    let page = fs::read_to_string(repository().join("docs/how-to/ansible.md")).expect("the page");
     for name in ["inventory.example.yml", "muster.yml"] {
         let file = fs::read_to_string(repository().join("deploy/ansible").join(name)).expect(name);
-        assert!(page.contains(&file), "docs/operate/ansible.md shows another {name}");
+        assert!(page.contains(&file), "docs/how-to/ansible.md shows another {name}");
     }
 }
 

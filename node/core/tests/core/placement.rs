@@ -1,5 +1,5 @@
 //! A simulation of the scheduler: clusters in which everything happens at once, and the promises of
-//! docs/operate/placement.md, looked for one by one.
+//! docs/concepts/placement.md, looked for one by one.
 
 #[path = "placement/acts.rs"]
 mod acts;

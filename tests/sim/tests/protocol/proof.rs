@@ -1,4 +1,4 @@
-//! The tables of `docs/proof.md` that are generated: a test that computes one compares it with the page, so that the
+//! The tables of `docs/internals/proof.md` that are generated: a test that computes one compares it with the page, so that the
 //! page can't go stale. With `MUSTER_WRITE_DOCS=1` the page is written instead.
 
 use std::ops::Range;
@@ -66,7 +66,7 @@ pub fn has_rows(section: Section, rows: &[Vec<String>]) -> Result<(), String> {
 }
 
 fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/proof.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/proof.md")
 }
 
 /// The page, and where the section is.
@@ -74,11 +74,15 @@ fn read(section: Section) -> Result<(String, Range<usize>), String> {
     let page = std::fs::read_to_string(path()).map_err(|error| format!("{}: {error}", path().display()))?;
     let (begin, end) =
         (format!("<!-- {} -->\n", section.name()), format!("<!-- end of {} -->", section.name()));
-    let from = page.find(&begin).ok_or_else(|| format!("docs/proof.md has no {begin}"))? + begin.len();
-    let to = page.find(&end).ok_or_else(|| format!("docs/proof.md has no {end}"))?;
+    let from =
+        page.find(&begin).ok_or_else(|| format!("docs/internals/proof.md has no {begin}"))? + begin.len();
+    let to = page.find(&end).ok_or_else(|| format!("docs/internals/proof.md has no {end}"))?;
     Ok((page, from..to))
 }
 
 fn outdated(section: Section, text: &str) -> String {
-    format!("docs/proof.md, '{}', is not up to date: run `just proof-tables`\n{text}", section.name())
+    format!(
+        "docs/internals/proof.md, '{}', is not up to date: run `just proof-tables`\n{text}",
+        section.name()
+    )
 }

@@ -1,4 +1,4 @@
-//! The promises of docs/operate/placement.md, a function each: for every new placement, and for a cluster at rest.
+//! The promises of docs/concepts/placement.md, a function each: for every new placement, and for a cluster at rest.
 
 use muster_core::command::Role;
 use muster_core::id::{NodeId, ServiceName, SlotId};

@@ -249,7 +249,7 @@ fn wrong_keys_and_values_are_named_at_their_line() {
         (
             "[service.task.exec]",
             "[service.task.docker]",
-            "the driver 'docker' is not part of this version; available: exec",
+            "there is no driver 'docker': use [service.task.container]; the drivers are: exec",
         ),
         (
             "tcp = \"127.0.0.1:6379\"",

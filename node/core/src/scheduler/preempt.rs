@@ -105,8 +105,9 @@ pub(super) fn make_room(desk: &mut Desk<'_>, tenants: &mut Option<Tenants>, slot
 }
 
 fn best_offer(desk: &Desk<'_>, tenants: &mut Option<Tenants>, slot: &SlotId) -> Option<Offer> {
-    // What waits for another service needs no room yet.
-    let question = Question::new(desk, slot, Purpose::Place).filter(|q| q.missing.is_empty())?;
+    // What waits for another service needs no room yet, nor does a slot that waits for a pending node.
+    let question =
+        Question::new(desk, slot, Purpose::Place).filter(|q| q.missing.is_empty() && q.pending.is_none())?;
     let priority = question.spec().priority;
     let tenants = tenants.get_or_insert_with(|| Tenants::of(desk));
     let can_stop_some = tenants.least_priority.is_some_and(|least| least < priority);

@@ -115,11 +115,19 @@ pub(crate) fn resolution(report: &HostPath) -> Option<(&str, &str)> {
 
 impl State {
     /// Whether a node's report would pin the image of this container. Only a node that may run the service chooses its image.
+    /// Once an unpinned revision runs, only a node that runs it does: another host's copy of the tag may be any other version.
     #[must_use]
     pub fn accepts_pin(&self, node: &Node, service: &Service, container: &ContainerSpec) -> bool {
         self.has_features(features::SAFE_ROLLOUTS)
             && is_pinnable(container)
             && !service.pins.contains_key(&container.image)
             && labels::suits(node, &node.all_labels(), self.guards_secrets(&service.spec), &service.spec)
+            && self.runs_here_or_nowhere(node, service)
+    }
+
+    fn runs_here_or_nowhere(&self, node: &Node, service: &Service) -> bool {
+        let placed = self.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+        let mut running = placed.filter(|p| p.is_running() && !service.runs_former(p)).peekable();
+        running.peek().is_none() || running.any(|placement| placement.node == node.id)
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_core::id::{Generation, ServiceName, TaskName};
 use muster_core::lifecycle::{Exit, Happened, Instance as Cycle, TaskState};
 use muster_core::spec::{Driver, ExecSpec, Mode, Restart, ServiceSpec, TaskSpec};
+use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
 use tokio::time::Instant;
 
@@ -254,7 +255,7 @@ impl Life {
     pub fn follow(&mut self, spec: &Arc<ServiceSpec>, before: (u32, bool)) {
         if self.is_leftover {
             self.learn(spec, before);
-        } else if self.spec.tasks == spec.tasks {
+        } else if same_tasks(&self.spec.tasks, &spec.tasks) {
             self.spec = Arc::clone(spec);
         }
     }
@@ -337,4 +338,41 @@ fn leftover_spec(
         Some(declared) => ServiceSpec { tasks, ..ServiceSpec::clone(declared) },
         None => ServiceSpec::with_defaults(service.clone(), Mode::Exclusive, tasks),
     })
+}
+
+/// Returns whether the tasks are equal, apart from image tags that have been pinned since the start.
+fn same_tasks(started: &[TaskSpec], newer: &[TaskSpec]) -> bool {
+    let is_same = |(started, newer): (&TaskSpec, &TaskSpec)| {
+        let mut newer = newer.clone();
+        if let (Some(tagged), Driver::Container(pinned)) = (started.driver.as_container(), &mut newer.driver)
+            && pinned
+                .image
+                .split_once('@')
+                .is_some_and(|(name, _)| name == repository_and_tag(&tagged.image).0)
+        {
+            pinned.image.clone_from(&tagged.image);
+        }
+        *started == newer
+    };
+    started == newer || (started.len() == newer.len() && started.iter().zip(newer).all(is_same))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::spec::driver::container::ContainerSpec;
+
+    use super::*;
+
+    #[test]
+    fn pinning_a_tag_does_not_change_the_tasks() {
+        let tasks = |image: &str| {
+            let container = ContainerSpec { image: image.to_owned(), ..Default::default() };
+            [TaskSpec::new(
+                muster_core::id::TaskName::new("main").unwrap(),
+                Driver::Container(container.into()),
+            )]
+        };
+        let same = |image| same_tasks(&tasks("db:15"), &tasks(image));
+        assert_eq!(["db:15", "db@sha256:1", "db:16", "other@sha256:1"].map(same), [true, true, false, false]);
+    }
 }

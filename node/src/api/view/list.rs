@@ -5,6 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use muster_core::id::ServiceName;
+use muster_core::scheduler::WAITING_FOR_HOSTS;
+use muster_core::state::image::is_pulling;
 use muster_core::state::service::{Former, Service};
 use muster_proto::v1;
 
@@ -71,10 +73,21 @@ impl View<'_> {
             // None, or too many.
             _ => {
                 for service in services.iter_mut().filter(|s| lacks(s)) {
-                    service.reason = format!("see 'musterctl service explain {}'", service.name);
+                    let see = format!("see 'musterctl service explain {}'", service.name);
+                    let is_pending = self.is_being_pulled(&service.name);
+                    service.reason = if is_pending { format!("{WAITING_FOR_HOSTS}: {see}") } else { see };
                 }
             }
         }
+    }
+
+    /// Whether any host is pulling an image of the service.
+    fn is_being_pulled(&self, name: &str) -> bool {
+        let service = ServiceName::new(name).ok().and_then(|name| self.state.services.get(&name));
+        service.is_some_and(|service| {
+            let mut sessions = self.state.sessions.values();
+            sessions.any(|session| session.lacks_for(service, service.current()).any(is_pulling))
+        })
     }
 
     /// The same with its declaration.

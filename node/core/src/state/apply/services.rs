@@ -99,6 +99,8 @@ impl State {
         let (made, made_before) = (keeps(at), self.services.get(&spec.name).map(|s| keeps(s.made())));
         let name = spec.name.clone();
         let (pins, fallback) = (self.inherited_pins(&spec), self.fallback_before(&spec));
+        // A finished rollout must not fall back later, for example because a canary count is added.
+        let unfinished = self.services.get(&name).and_then(|service| self.unfinished_fallback(service));
         let Some(service) = self.services.get_mut(&name).map(Arc::make_mut) else {
             let service = Service {
                 spec: Arc::new(spec),
@@ -128,7 +130,8 @@ impl State {
         service.spec = Arc::new(spec);
         service.declared = at;
         service.made = made;
-        let fallback = if rollout { fallback } else { service.progress.fallback };
+        service.progress.fallback = unfinished;
+        let fallback = if rollout { fallback } else { unfinished };
         self.forget_former(&name, fallback);
         if rollout {
             self.begin_rollout(&name, runs_since, true);

@@ -7,6 +7,7 @@ mod clock_skew;
 mod cluster;
 mod disk;
 mod programs;
+mod restarts;
 mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,7 @@ enum Probe {
     Disk,
     Clock,
     Cluster,
+    Restarts,
     Services,
     Failover,
 }
@@ -83,6 +85,7 @@ impl Monitor {
                 self.watch_clock(&findings),
                 self.watch_cluster(&findings),
                 self.watch_failover_targets(&findings),
+                self.watch_restarts(&findings),
                 self.watch_services(&findings),
                 self.assemble(&findings),
                 self.submit(),

@@ -143,13 +143,11 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     nodes.iter().try_for_each(|node| cluster.host(node)?.kill_agent())?;
     nodes.iter().try_for_each(|node| cluster.host(node)?.start())?;
     cluster.whole()?;
-    comes_to_say(REPORT_LIMIT, &["ClockCorrected"], || cluster.musterctl(&["events", "-o", "json"]))?;
-    cluster.api().until(REPORT_LIMIT, "certificates with the right dates", |status| {
-        let ends = Vec::from_iter(status.nodes.iter().map(|node| node.certificate_ends_ms));
-        ends.iter()
-            .all(|ends| *ends < Some(now_ms + 31 * DAY_S * 1000))
-            .then_some(())
-            .ok_or(format!("{ends:?}"))
+    wait::until(REPORT_LIMIT, "the time to be set back, and then three new certificates", || {
+        let events = cluster.musterctl(&["events", "-o", "json"]).map_err(|error| error.to_string())?.text();
+        let renewals =
+            events.rsplit_once("ClockCorrected").map(|(_, later)| later.matches("CertificateIssued").count());
+        (renewals == Some(3)).then_some(()).ok_or(events)
     })?;
     is_resolved(cluster)
 }

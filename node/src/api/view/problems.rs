@@ -1,7 +1,5 @@
 //! The problems that `status` shows: those that agents reported, and those that follow from the state.
 
-use std::time::Duration;
-
 use muster_core::id::NodeId;
 use muster_core::problem::{HostReport, Problem, kind};
 use muster_core::scheduler;
@@ -12,20 +10,16 @@ use super::View;
 
 /// The maximum number of problems in one status.
 const MAX_LISTED: usize = 1000;
-/// An instance is in a restart loop if it has had this many restarts, the last one within `RESTART_WINDOW`.
-const LOOP_RESTARTS: u32 = 3;
-const RESTART_WINDOW: Duration = Duration::from_secs(60);
 
 impl View<'_> {
     /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
     pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
         // The last report of a lost node is outdated.
         let nodes = self.state.nodes.values().filter(|node| node.session.is_some());
-        let reported = nodes.flat_map(|node| {
+        let mut all = nodes.flat_map(|node| {
             let own = self.report_of(node).problems.iter().cloned();
             own.chain(self.stalled_log(node)).map(|problem| (node.id, problem))
         });
-        let mut all = reported.chain(self.restart_loops());
         let listed = all.by_ref().take(MAX_LISTED).map(|(node, problem)| v1::Problem {
             advisory: problem.is_advisory(),
             kind: problem.kind,
@@ -47,8 +41,11 @@ impl View<'_> {
     /// Returns whether a voter that is up can also store log entries.
     pub(super) fn can_commit(&self, voter: NodeId) -> bool {
         let is_deaf = self.state.session_of(voter).is_some_and(|session| session.agent_deaf);
-        let is_hung = self.state.nodes.get(&voter).is_some_and(|node| self.report_of(node).stops_the_log());
-        !(is_deaf || is_hung || self.sight.stalled.contains(&voter))
+        let is_broken = self.state.nodes.get(&voter).is_some_and(|node| {
+            let mut problems = self.report_of(node).problems.iter();
+            problems.any(|problem| problem.stops_the_log() || problem.kind == kind::DISK_FAILED)
+        });
+        !(is_deaf || is_broken || self.sight.stalled.contains(&voter))
     }
 
     pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
@@ -71,21 +68,5 @@ impl View<'_> {
             return None;
         };
         Some(Problem::new(kind::LOG_STALLED, message))
-    }
-
-    fn restart_loops(&self) -> impl Iterator<Item = (NodeId, Problem)> + '_ {
-        self.state.slots.iter().filter_map(|(id, slot)| {
-            let placement = slot.current()?;
-            let (restarts, age) = (placement.observed.restarts, self.sight.now.since(placement.observed.since));
-            (restarts >= LOOP_RESTARTS && age < RESTART_WINDOW).then(|| {
-                let message = format!(
-                    "{id} has been restarted {restarts} times on {}, most recently {}; see 'musterctl service history {}'",
-                    self.state.name_of(placement.node),
-                    scheduler::ago(age),
-                    id.service
-                );
-                (placement.node, Problem::new(kind::RESTART_LOOP, message).of(&id.service))
-            })
-        })
     }
 }

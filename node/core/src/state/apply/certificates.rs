@@ -110,9 +110,11 @@ impl State {
             self.use_token(&token);
         }
         let (here, ends) = (self.here(), self.end_of_node_certificate());
+        // While all clocks are behind, a renewal must not produce a certificate that has expired when they return.
+        let never_shortens = self.has_features(crate::state::features::CLOCK_CORRECTION);
         self.edit_node(node, |node| {
             node.certificates.newest = here;
-            node.certificates.ends = ends;
+            node.certificates.ends = if never_shortens { ends.max(node.certificates.ends) } else { ends };
         });
         let message = format!("node {} has a new certificate", self.name_of(node));
         events.push(self.node_event(EventKind::CertificateIssued, node, message));

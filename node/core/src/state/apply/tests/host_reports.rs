@@ -54,3 +54,19 @@ fn setting_the_time_back_restarts_timers_and_revives_no_token() {
     assert_eq!(state.tokens["valid"].expires, right.plus(minute));
     assert!(!state.tokens.contains_key("expired"));
 }
+
+#[test]
+fn a_renewal_while_the_clocks_are_behind_does_not_shorten_a_certificate() {
+    let mut cluster = Cluster::new(1);
+    let (node, behind) = (cluster.nodes[0], cluster.state.now);
+    let renew = Command::IssueCertificate(crate::command::NewCertificate::Node { node, token_hash: None });
+    cluster.wait(100 * 86_400);
+    cluster.must(renew.clone());
+    let ends = cluster.state.nodes[&node].certificates.ends;
+    cluster.must(Command::CorrectClock { to: behind });
+    let at = cluster.next();
+    let proposal =
+        Proposal { stamp: behind, request: RequestId::default(), actor: "n1".into(), command: renew };
+    assert!(cluster.state.apply(at, &proposal).reply.is_ok());
+    assert_eq!((cluster.state.now, cluster.state.nodes[&node].certificates.ends), (behind, ends));
+}

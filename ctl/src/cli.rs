@@ -19,26 +19,27 @@ use node::{DrainArgs, NodeVerb, Nodes};
 use secret::SecretVerb;
 use service::{FailoverArgs, MoveArgs, ServiceVerb};
 
-/// Operates a Muster cluster.
+/// Manage a Muster cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "musterctl",
     version = crate::VERSION,
-    about = "Operates a Muster cluster",
+    about = "Manage a Muster cluster",
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Examples:
-  musterctl status                              one screen: what is, and what is not as wished
-  musterctl service init exec > orders.toml     a service file to begin with
-  musterctl service apply -f orders.toml        declare it, and wait until it runs
-  musterctl drain n1                            empty a host before working on it
-  musterctl simulate --survive 1                what the loss of any one host would do
+  musterctl status                              show a summary of the cluster and its problems
+  musterctl service init exec > orders.toml     generate a starter service file
+  musterctl service apply -f orders.toml        apply the file and wait until the service runs
+  musterctl drain n1                            move all instances off a host before maintenance
+  musterctl simulate --survive 1                simulate the loss of any one host
 
-Exit status: 0 done, 1 failed, 2 changes or attention, 64 usage, 69 no agent, 75 try again, 77 not allowed,
-78 bad file, 105 not found, 106 no quorum, 107 refused, 108 exists, 124 timed out, 130 Ctrl-C."
+Exit status: 0 success, 1 failure, 2 changes pending or attention needed, 64 usage error, 69 no agent reachable,
+75 temporary failure (try again), 77 permission denied, 78 invalid file, 105 not found, 106 no quorum, 107 refused,
+108 already exists, 124 timed out, 130 interrupted (Ctrl-C)."
 )]
 pub struct Cli {
-    /// What holds for every verb.
+    /// Options that apply to every subcommand.
     #[command(flatten)]
     pub global: Global,
     /// What to do.
@@ -46,153 +47,153 @@ pub struct Cli {
     pub verb: Verb,
 }
 
-/// What holds for every verb.
+/// Options that apply to every subcommand.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// An agent: HOST:PORT, or unix:PATH; may be repeated
+    /// Agent to contact: HOST:PORT or unix:PATH; may be repeated
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     pub endpoint: Vec<Endpoint>,
-    /// A context of ~/.config/muster/config.toml, or a file with endpoints (or MUSTER_CONTEXT)
+    /// Context name in ~/.config/muster/config.toml, or a file with endpoints (or set MUSTER_CONTEXT)
     #[arg(long, global = true, value_name = "NAME|FILE")]
     pub context: Option<String>,
-    /// How to print
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "table", value_name = "FORMAT")]
     pub output: Format,
-    /// How long to try and to wait [default: 30s]
+    /// Time limit for retries and waiting [default: 30s]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
-    /// Read the asked agent's own copy, without the leader
+    /// Read the contacted agent's local state without consulting the leader
     #[arg(long, global = true)]
     pub stale: bool,
-    /// Only data and errors
+    /// Print only data and errors
     #[arg(short, long, global = true)]
     pub quiet: bool,
-    /// No colours (or NO_COLOR)
+    /// Disable colors (or set NO_COLOR)
     #[arg(long, global = true)]
     pub no_color: bool,
-    /// Do dangerous acts without asking
+    /// Skip the confirmation prompt for dangerous operations
     #[arg(short, long, global = true)]
     pub yes: bool,
 }
 
-/// What to do.
+/// The top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// One screen: quorum, leader, nodes, services not as wished
+    /// Show a cluster summary: quorum, leader, nodes, and services not in their desired state
     #[command(after_help = "Examples:
   musterctl status
-  musterctl status --check -q      exit status 0: fine, 2: needs attention, 106: no quorum
-  musterctl status --stale         what the asked agent knows, even without a quorum
+  musterctl status --check -q      exit status: 0 healthy, 2 attention needed, 106 no quorum
+  musterctl status --stale         show the contacted agent's local state, even without a quorum
   musterctl status -o json")]
     Status {
-        /// Tell by the exit status whether all is well: 0, 2 or 106
+        /// Report cluster health in the exit status: 0, 2 or 106
         #[arg(long)]
         check: bool,
     },
-    /// The cluster itself
+    /// Show or change cluster settings
     Cluster {
         /// What to do.
         #[command(subcommand)]
         verb: ClusterVerb,
     },
-    /// Hosts: look at them, keep services away, remove them
+    /// Manage nodes: inspect, label, cordon, remove
     Node {
         /// What to do.
         #[command(subcommand)]
         verb: NodeVerb,
     },
-    /// Move everything away from a node and wait until it is empty
+    /// Move all instances off a node and wait until it is empty
     Drain(DrainArgs),
-    /// End a drain: the node may be used again
+    /// End a drain and make the node schedulable again
     #[command(after_help = "Example:\n  musterctl undrain n1")]
     Undrain(Nodes),
-    /// Services: declare, look, start, stop
+    /// Manage services: apply, inspect, start, stop
     Service {
         /// What to do.
         #[command(subcommand)]
         verb: ServiceVerb,
     },
-    /// Move an instance to another node, in an orderly way
+    /// Move an instance gracefully to another node
     Move(MoveArgs),
-    /// Make an instance run elsewhere, even if its host is gone
+    /// Fail over an instance to another node, even if its host is down
     Failover(FailoverArgs),
-    /// What would happen if hosts were lost
+    /// Simulate the loss of hosts
     Simulate(SimulateArgs),
-    /// Even out where instances run, and wait until they do
+    /// Rebalance instances across nodes and wait until they run
     #[command(after_help = "Examples:\n  musterctl rebalance --dry-run\n  musterctl rebalance")]
     Rebalance {
-        /// Only show what would move
+        /// Show the planned moves without making them
         #[arg(long)]
         dry_run: bool,
-        /// Do not wait until everything has moved
+        /// Do not wait for the moves to finish
         #[arg(long)]
         detach: bool,
     },
-    /// Status and last events, drawn anew again and again
+    /// Show a continuously refreshed view of the status and recent events
     #[command(after_help = "Examples:
   musterctl top
   musterctl top --interval 5s
-  musterctl top -o json                   for programs: an object a line")]
+  musterctl top -o json                   print one JSON object per line, for scripts")]
     Top(TopArgs),
-    /// What happened, and what is happening
+    /// Show past events or follow new ones
     Events(EventsArgs),
-    /// Who did what: every change and every refusal, from where, and the outcome
+    /// Show the audit log: every change and refusal, with its caller, origin and outcome
     Audit(AuditArgs),
-    /// Wait until something is so
+    /// Wait until a service, a node or the cluster reaches a state
     Wait(WaitArgs),
-    /// What services may know and nobody may see: passwords, keys
+    /// Manage secrets for services, such as passwords and keys
     Secret {
         /// What to do.
         #[command(subcommand)]
         verb: SecretVerb,
     },
-    /// Tokens with which hosts join
+    /// Manage join tokens for new hosts
     Token {
         /// What to do.
         #[command(subcommand)]
         verb: TokenVerb,
     },
-    /// Certificates: who has which, until when; the cluster's CA
+    /// Manage certificates and the cluster's CA
     Cert {
         /// What to do.
         #[command(subcommand)]
         verb: CertVerb,
     },
-    /// People and programs that operate the cluster from elsewhere
+    /// Manage users: people and programs with remote access to the cluster
     User {
         /// What to do.
         #[command(subcommand)]
         verb: UserVerb,
     },
-    /// The control plane
+    /// Inspect the Raft control plane or transfer its leadership
     Raft {
         /// What to do.
         #[command(subcommand)]
         verb: RaftVerb,
     },
-    /// Look for what needs attention: quorum, leases, certificates, services, invariants, room for a lost host
-    #[command(after_help = "Exit status: 0 nothing, 2 something needs attention, 106 no quorum.
+    /// Check the cluster for problems: quorum, leases, certificates, services, invariants, failover capacity
+    #[command(after_help = "Exit status: 0 no problems, 2 attention needed, 106 no quorum.
 
 Examples:
   musterctl check
   musterctl check -o json")]
     Check,
-    /// Print the completion script of a shell; it offers the names of nodes and services too
-    #[command(after_help = "Make it anew after an upgrade.
+    /// Print a shell completion script, which also completes node and service names
+    #[command(after_help = "Regenerate the script after an upgrade.
 
 Example:\n  musterctl completion bash > /etc/bash_completion.d/musterctl")]
     Completion {
-        /// Which shell
+        /// Target shell
         #[arg(value_enum)]
         shell: Shell,
     },
     /// Print the version
     Version,
-    /// Write the man pages into a directory (for packages)
+    /// Write the man pages to a directory (for packaging)
     #[command(hide = true, after_help = "Example:\n  musterctl man /usr/share/man/man1")]
     Man {
-        /// Where they go
+        /// Output directory
         directory: std::path::PathBuf,
     },
 }
@@ -211,10 +212,10 @@ pub enum Shell {
 /// `cluster …`
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {
-    /// Name, quorum and timing
+    /// Show the cluster's name, quorum and timing
     #[command(after_help = "Example:\n  musterctl cluster show -o json")]
     Show,
-    /// Change the timing; it holds for each node from its next session on
+    /// Change the timing settings; they take effect on each node at its next session
     #[command(after_help = "Keys: timing.profile (fastest, fast, lan, cloud, wan), \
 timing.heartbeat_ms, timing.lease_ttl_ms,
 timing.kill_budget_ms, timing.raft_heartbeat_ms, timing.raft_election_ms (MIN-MAX).
@@ -223,7 +224,7 @@ Examples:
   musterctl cluster set timing.profile=cloud
   musterctl cluster set timing.lease_ttl_ms=2000 timing.raft_election_ms=300-600")]
     Set {
-        /// What to set
+        /// Settings to change
         #[arg(required = true, value_name = "KEY=VALUE")]
         assignments: Vec<String>,
     },
@@ -235,16 +236,16 @@ Examples:
   musterctl simulate --lose n1
   musterctl simulate --lose n1 n2
   musterctl simulate --lose-zone a
-  musterctl simulate --survive 1      the worst loss of any one host")]
+  musterctl simulate --survive 1      show the worst case of losing any one host")]
 #[group(required = true, multiple = true)]
 pub struct SimulateArgs {
-    /// These nodes
+    /// Simulate the loss of these nodes
     #[arg(long, value_name = "NODE", num_args = 1.., add = ArgValueCandidates::new(complete::nodes))]
     pub lose: Vec<String>,
-    /// All nodes whose label 'zone' has one of these values
+    /// Simulate the loss of all nodes whose 'zone' label has one of these values
     #[arg(long, value_name = "ZONE", num_args = 1..)]
     pub lose_zone: Vec<String>,
-    /// Any so many nodes; the worst case is shown
+    /// Simulate the loss of any N nodes and show the worst case
     #[arg(long, value_name = "N", conflicts_with_all = ["lose", "lose_zone"],
           value_parser = clap::value_parser!(u32).range(1..))]
     pub survive: Option<u32>,
@@ -253,7 +254,7 @@ pub struct SimulateArgs {
 /// `top …`
 #[derive(Debug, Args)]
 pub struct TopArgs {
-    /// How long a picture stays
+    /// Refresh interval
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = parse_duration)]
     pub interval: Duration,
 }
@@ -261,26 +262,26 @@ pub struct TopArgs {
 /// `events …`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  musterctl events                         the last 100
+  musterctl events                         show the last 100 events
   musterctl events --since 1h
   musterctl events --since 2026-01-01T12:00:00Z --service orders-db
   musterctl events --service orders-db web --follow
-  musterctl events --since 4711            those after revision 4711
-  musterctl events --follow -o json        one object a line")]
+  musterctl events --since 4711            show events after revision 4711
+  musterctl events --follow -o json        print one JSON object per line")]
 pub struct EventsArgs {
-    /// Go on with new events as they happen
+    /// Stream new events as they occur
     #[arg(short, long)]
     pub follow: bool,
-    /// Since how long ago, since when (ISO 8601, UTC), or after which revision
+    /// Start point: a duration before now, a time (ISO 8601, UTC), or a revision (exclusive)
     #[arg(long, value_name = "SINCE")]
     pub since: Option<String>,
-    /// Only those about one of these services
+    /// Show only events for these services
     #[arg(long, value_name = "SERVICE", num_args = 1.., add = ArgValueCandidates::new(complete::services))]
     pub service: Vec<String>,
-    /// Only those about one of these nodes
+    /// Show only events for these nodes
     #[arg(long, value_name = "NODE", num_args = 1.., add = ArgValueCandidates::new(complete::nodes))]
     pub node: Vec<String>,
-    /// At most so many past events [default: 100, or 10 with --follow; with --since 10000]
+    /// Maximum number of past events [default: 100; 10 with --follow; 10000 with --since]
     #[arg(long, value_name = "N")]
     pub limit: Option<u32>,
 }
@@ -288,18 +289,18 @@ pub struct EventsArgs {
 /// `audit …`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  musterctl audit                          the last 100
-  musterctl audit --since 24h -o json      one object a line
-  musterctl audit --since 4711             those after revision 4711
+  musterctl audit                          show the last 100 records
+  musterctl audit --since 24h -o json      print one JSON object per line
+  musterctl audit --since 4711             show records after revision 4711
   musterctl audit --follow")]
 pub struct AuditArgs {
-    /// Go on with new records as they come
+    /// Stream new records as they are written
     #[arg(short, long)]
     pub follow: bool,
-    /// Since how long ago, since when (ISO 8601, UTC), or after which revision
+    /// Start point: a duration before now, a time (ISO 8601, UTC), or a revision (exclusive)
     #[arg(long, value_name = "SINCE")]
     pub since: Option<String>,
-    /// At most so many records [default: 100, or 10 with --follow, at most 1000; with --since all]
+    /// Maximum number of records, up to 1000 without --since [default: 100; 10 with --follow; all with --since]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
 }
@@ -311,10 +312,10 @@ pub struct AuditArgs {
   musterctl wait node/n1 --for drained --timeout 10m
   musterctl wait cluster --for quorum")]
 pub struct WaitArgs {
-    /// service/NAME, node/NAME or cluster
+    /// Objects to wait for: service/NAME, node/NAME or cluster
     #[arg(required = true, value_name = "WHAT", add = ArgValueCandidates::new(complete::awaited))]
     pub what: Vec<String>,
-    /// Until it is so
+    /// State to wait for
     #[arg(long = "for", value_enum, value_name = "STATE")]
     pub state: WaitState,
 }
@@ -322,45 +323,45 @@ pub struct WaitArgs {
 /// What can be waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WaitState {
-    /// A service: all instances run
+    /// Service: all instances are running
     Running,
-    /// A service: no instance runs
+    /// Service: no instance is running
     Stopped,
-    /// A service: all instances run and are healthy
+    /// Service: all instances are running and healthy
     Healthy,
-    /// A node: alive, with a lease
+    /// Node: alive and holding a lease
     Alive,
-    /// A node: nothing is left on it
+    /// Node: no instances remain on it
     Drained,
-    /// The cluster: a leader and a majority of voters
+    /// Cluster: has a leader and a majority of voters
     Quorum,
 }
 
 /// `token …`
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
-    /// Make one; it is shown this once
+    /// Create a join token; it is shown only once
     #[command(after_help = "Examples:
   musterctl token create
   musterctl token create --role worker --uses 10 --ttl 2h
   TOKEN=$(musterctl -q token create)")]
     Create {
-        /// What the host may become
+        /// Role of the joining host
         #[arg(long, value_enum, default_value = "auto")]
         role: TokenRole,
-        /// How long it is valid
+        /// Validity period of the token
         #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = parse_duration)]
         ttl: Duration,
-        /// How many hosts may use it
+        /// Number of hosts that can use the token
         #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: u32,
     },
-    /// List them, without their secrets
+    /// List join tokens without their secrets
     List,
-    /// End tokens
+    /// Revoke join tokens
     #[command(after_help = "Example:\n  musterctl token revoke ID")]
     Revoke {
-        /// Which, as 'token list' names them
+        /// Token IDs, as shown by 'token list'
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
@@ -369,9 +370,9 @@ pub enum TokenVerb {
 /// What a host that joins with a token may become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TokenRole {
-    /// Whatever the control plane needs
+    /// Any role that the control plane needs
     Auto,
-    /// Never a voter
+    /// A node that never becomes a voter
     Worker,
     /// A voter that runs no services
     Witness,
@@ -380,41 +381,41 @@ pub enum TokenRole {
 /// `cert …`
 #[derive(Debug, Subcommand)]
 pub enum CertVerb {
-    /// The CAs, and the certificates of nodes and users
+    /// Show the CAs and the node and user certificates, with their expiration times
     #[command(after_help = "Example:\n  musterctl cert show -o json")]
     Show,
-    /// Renew your own certificate; nodes do that by themselves
+    /// Renew your own certificate; nodes renew theirs automatically
     #[command(after_help = "Examples:
-  musterctl cert renew                    writes the context file anew that MUSTER_CONTEXT names
+  musterctl cert renew                    rewrite the context file named by MUSTER_CONTEXT
   musterctl cert renew --out me.toml")]
     Renew {
-        /// Where the new context goes [default: the file that the old one came from]
+        /// Output file for the new context [default: the current context's file]
         #[arg(long, value_name = "FILE")]
         out: Option<std::path::PathBuf>,
     },
-    /// End all certificates of nodes and users at once
+    /// Revoke all certificates of the given nodes and users immediately
     #[command(after_help = "Examples:
   musterctl cert revoke user/alice
-  musterctl cert revoke node/n4          it can only come back as a new node")]
+  musterctl cert revoke node/n4          n4 can rejoin only as a new node")]
     Revoke {
-        /// node/NAME or user/NAME
+        /// Certificate holders: node/NAME or user/NAME
         #[arg(required = true, value_name = "HOLDER")]
         holders: Vec<String>,
     },
-    /// Replace the cluster's CA: both are trusted until everybody has a certificate of the new one
+    /// Rotate the cluster's CA; both CAs are trusted until every node and user has a new certificate
     #[command(after_help = "Examples:
-  musterctl cert rotate-ca                begins, and waits until all nodes have renewed; then ends the old CA
-  musterctl cert rotate-ca --detach       begins only
-  musterctl cert rotate-ca --finish       ends the old CA
-  musterctl cert rotate-ca --finish --force --yes   although somebody still has a certificate of it")]
+  musterctl cert rotate-ca                start, wait until all nodes have renewed, then retire the old CA
+  musterctl cert rotate-ca --detach       only start the rotation
+  musterctl cert rotate-ca --finish       retire the old CA
+  musterctl cert rotate-ca --finish --force --yes   retire it even if its certificates are still in use")]
     RotateCa {
-        /// Begin only
+        /// Only start the rotation
         #[arg(long, conflicts_with = "finish")]
         detach: bool,
-        /// End the trust in the old CA
+        /// Stop trusting the old CA
         #[arg(long)]
         finish: bool,
-        /// Although somebody still has a certificate of the old CA, who is shut out then
+        /// Finish even if certificates from the old CA are still in use; their holders lose access
         #[arg(long, requires = "finish")]
         force: bool,
     },
@@ -423,30 +424,30 @@ pub enum CertVerb {
 /// `user …`
 #[derive(Debug, Subcommand)]
 pub enum UserVerb {
-    /// Make a user, or give one another certificate: writes a context file with the key
+    /// Create a user or issue another certificate to one, and write a context file with the private key
     #[command(after_help = "Examples:
   musterctl user create alice --role operator
   musterctl user create prometheus --role viewer --ttl 365d --out /etc/muster/viewer.toml
   musterctl --context alice.toml status")]
     Create {
-        /// Its name
+        /// User name
         name: String,
-        /// What it may do; another role than before ends the older certificates
+        /// Role of the user; changing the role revokes the user's older certificates
         #[arg(long, value_enum)]
         role: Role,
-        /// How long the certificate holds, at most a year
+        /// Validity period of the certificate, at most one year
         #[arg(long, default_value = "90d", value_name = "DURATION", value_parser = parse_duration)]
         ttl: Duration,
-        /// Where the context goes; '-' is stdout [default: NAME.toml]
+        /// Output file for the context, or '-' for stdout [default: NAME.toml]
         #[arg(long, value_name = "FILE")]
         out: Option<std::path::PathBuf>,
     },
-    /// List them
+    /// List users
     List,
-    /// Take users out; their certificates end at once
+    /// Remove users and revoke their certificates immediately
     #[command(after_help = "Example:\n  musterctl user remove alice")]
     Remove {
-        /// Which
+        /// User names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
@@ -455,26 +456,26 @@ pub enum UserVerb {
 /// What a user may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// Look at everything that is no secret
+    /// Read everything that is not secret
     Viewer,
-    /// Also run services and look after nodes
+    /// Also manage services and nodes
     Operator,
-    /// Also decide who belongs
+    /// Also manage membership and access: tokens, users, certificates
     Admin,
 }
 
 /// `raft …`
 #[derive(Debug, Subcommand)]
 pub enum RaftVerb {
-    /// Members, leader and how far they are
+    /// Show the Raft members, the leader and replication progress
     #[command(after_help = "Examples:
   musterctl raft status
-  musterctl raft status --stale --endpoint n2:7420    as n2 sees it")]
+  musterctl raft status --stale --endpoint n2:7420    show n2's local view")]
     Status,
-    /// Hand the leadership over
+    /// Transfer leadership to another node
     #[command(after_help = "Example:\n  musterctl raft transfer-leader --to n2")]
     TransferLeader {
-        /// To which node [default: the best follower]
+        /// Target node [default: the best follower]
         #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
         to: Option<String>,
     },

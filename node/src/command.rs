@@ -23,11 +23,13 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 #[command(
     name = "muster",
     version = muster_guard::version::get(),
-    about = "Keeps services running on a group of hosts: about one second after a host dies they run elsewhere, \
-             and an exclusive one never runs twice",
-    after_help = "Try it:\n  muster dev --tour          play a failover on this machine\n  muster dev                 \
-                  a cluster of three agents to play with\n\nA real cluster:\n  muster init                first \
-                  host\n  muster join HOST:PORT      on the others; asks for the token\n  muster agent               on every host"
+    about = "Keep services running on a cluster of hosts: they fail over about one second after a host fails, \
+             and an exclusive service never runs twice at the same time",
+    after_help = "Try it:\n  muster dev --tour          demonstrate a failover on this machine\n  \
+                  muster dev                 run a test cluster of three agents\n\nCreate a real cluster:\n  \
+                  muster init                on the first host\n  \
+                  muster join HOST:PORT      on the other hosts; prompts for the token\n  \
+                  muster agent               on every host"
 )]
 pub struct Cli {
     /// What to do.
@@ -38,27 +40,27 @@ pub struct Cli {
 /// What `muster` can do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a cluster: this host is its first node
+    /// Create a cluster with this host as its first node
     #[command(
         after_help = "Example:\n  muster init && muster agent\n  muster init --now       # with systemd"
     )]
     Init(Init),
     /// Join this host to a cluster
     #[command(
-        after_help = "Example:\n  muster join 10.0.0.1:7420 && muster agent      # asks for the token\n  muster join \
+        after_help = "Example:\n  muster join 10.0.0.1:7420 && muster agent      # prompts for the token\n  muster join \
                                   10.0.0.1:7420 < token-file"
     )]
     Join(Join),
-    /// Run the agent, for ever
+    /// Run the agent until it is stopped
     Agent(Agent),
-    /// Leave the cluster for good: drains this host, stops its guard, removes the node
+    /// Leave the cluster permanently: drain this host, stop its guard and remove the node
     Leave(Leave),
-    /// Run a whole cluster of real agents on this machine, for trying things out
+    /// Run a test cluster of real agents on this machine
     #[command(
-        after_help = "Examples:\n  muster dev --tour                          play the main job and end\n  \
+        after_help = "Examples:\n  muster dev --tour                          demonstrate a failover and exit\n  \
                       muster dev --nodes 5 --dir /tmp/play --keep\n  \
-                      sudo muster dev --netns                    every node a host of its own\n  \
-                      sudo muster dev cut n1                     ... whose cable can be pulled\n  \
+                      sudo muster dev --netns                    give each node its own network namespace\n  \
+                      sudo muster dev cut n1                     disconnect n1 from the network\n  \
                       sudo muster dev heal n1\n  \
                       sudo muster dev --tour --netns"
     )]
@@ -70,10 +72,10 @@ pub enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     #[command(after_help = "Example:\n  muster completion bash > /etc/bash_completion.d/muster")]
     Completion {
-        /// Which shell
+        /// Target shell
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
@@ -155,7 +157,7 @@ pub enum Command {
 /// Where the configuration is.
 #[derive(Clone, Debug, Args)]
 pub struct ConfigPath {
-    /// The configuration [default: /etc/muster/agent.toml, if it exists]
+    /// Configuration file [default: /etc/muster/agent.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
@@ -176,10 +178,11 @@ pub struct Init {
     /// Configuration.
     #[command(flatten)]
     pub config: ConfigPath,
-    /// The cluster's name
+    /// Cluster name
     #[arg(long, default_value = "muster")]
     pub name: String,
-    /// Write a missing configuration, enable and start the systemd units, wait until the node is in
+    /// Write the configuration if it is missing, enable and start the systemd units, and wait until the node
+    /// has joined
     #[arg(long)]
     pub now: bool,
 }
@@ -190,14 +193,15 @@ pub struct Join {
     /// Configuration.
     #[command(flatten)]
     pub config: ConfigPath,
-    /// From 'musterctl token create' or 'muster init' [default: asked for, or read from standard input; arguments are
-    /// shown by 'ps']
+    /// Join token from 'musterctl token create' or 'muster init'; note that arguments are visible in 'ps'
+    /// [default: prompt for it, or read it from stdin]
     #[arg(long, env = "MUSTER_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// Agents of the cluster; the first that answers is used
+    /// Addresses of agents in the cluster; the first that responds is used
     #[arg(required = true, value_name = "HOST:PORT", value_parser = agent_address)]
     pub agents: Vec<String>,
-    /// Write a missing configuration, enable and start the systemd units, wait until the node is in
+    /// Write the configuration if it is missing, enable and start the systemd units, and wait until the node
+    /// has joined
     #[arg(long)]
     pub now: bool,
 }
@@ -208,7 +212,7 @@ pub struct Agent {
     /// Configuration.
     #[command(flatten)]
     pub config: ConfigPath,
-    /// When to start a guard if none answers
+    /// Whether to start a guard if none responds
     #[arg(long, value_enum, default_value_t = StartGuard::Auto)]
     pub start_guard: StartGuard,
 }
@@ -216,11 +220,11 @@ pub struct Agent {
 /// Who starts the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StartGuard {
-    /// The agent, unless systemd started it
+    /// Start a guard unless systemd started the agent
     Auto,
-    /// The agent
+    /// Always start a guard
     Always,
-    /// Somebody else
+    /// Never start a guard; it must be started separately
     Never,
 }
 
@@ -230,7 +234,7 @@ pub struct Leave {
     /// Configuration.
     #[command(flatten)]
     pub config: ConfigPath,
-    /// Give up after this many seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 120)]
     pub timeout: u64,
 }
@@ -242,19 +246,19 @@ pub struct Dev {
     /// An act on the cluster that runs.
     #[command(subcommand)]
     pub act: Option<CableAct>,
-    /// How many agents
+    /// Number of agents
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub nodes: u16,
-    /// Where their files go [default: a new directory under the system's temporary one]
+    /// Directory for the agents' files [default: a new directory in the system's temporary directory]
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Keep the directory at the end
+    /// Keep the directory on exit
     #[arg(long)]
     pub keep: bool,
-    /// Play the main job by itself, print the measured gaps, and end
+    /// Run an automated failover demonstration, print the measured downtimes, and exit
     #[arg(long)]
     pub tour: bool,
-    /// Make each node a network namespace of its own, so that it can be cut off (root)
+    /// Run each node in its own network namespace so that it can be disconnected (requires root)
     #[arg(long)]
     pub netns: bool,
 }
@@ -262,10 +266,10 @@ pub struct Dev {
 /// What `muster dev` does to the cable of a node.
 #[derive(Debug, Subcommand)]
 pub enum CableAct {
-    /// Pull a node's cable out: nothing reaches it, and it reaches nobody (root; for 'muster dev --netns')
+    /// Disconnect a node from the network in both directions (requires root and 'muster dev --netns')
     #[command(after_help = "Example:\n  sudo muster dev cut n1")]
     Cut(Cable),
-    /// Plug a node's cable in again
+    /// Reconnect a node to the network
     #[command(after_help = "Example:\n  sudo muster dev heal n1")]
     Heal(Cable),
 }
@@ -273,9 +277,9 @@ pub enum CableAct {
 /// Which cable.
 #[derive(Debug, Args)]
 pub struct Cable {
-    /// The node
+    /// Node name
     pub node: String,
-    /// The cluster with its files there [default: the one that was started last]
+    /// Directory of the cluster [default: that of the most recently started cluster]
     #[arg(long)]
     pub dir: Option<PathBuf>,
 }

@@ -11,58 +11,58 @@ use crate::when::parse_duration;
 /// `node …`
 #[derive(Debug, Subcommand)]
 pub enum NodeVerb {
-    /// All nodes
+    /// List all nodes
     List,
-    /// Nodes one by one, and what runs on them
+    /// Show node details and the instances on each node
     #[command(after_help = "Example:\n  musterctl node show n1")]
     Show(Nodes),
-    /// Set labels, or remove them with a trailing '-'
+    /// Set node labels, or remove them with a trailing '-'
     #[command(after_help = "Examples:
   musterctl node label n1 zone=a disk=ssd
   musterctl node label n1 n2 disk-")]
     Label {
-        /// Which
+        /// Node name
         #[arg(add = ArgValueCandidates::new(complete::nodes))]
         node: String,
-        /// More nodes, then KEY=VALUE sets, KEY- removes
+        /// Additional nodes, if any, then KEY=VALUE to set a label or KEY- to remove one
         #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
         labels: Vec<String>,
     },
-    /// Place nothing new there; what runs there stays
+    /// Stop scheduling new instances on a node; existing instances keep running
     #[command(after_help = "Example:\n  musterctl node cordon n1 n2")]
     Cordon(Nodes),
-    /// Allow new instances again
+    /// Allow new instances on a node again
     #[command(after_help = "Example:\n  musterctl node uncordon n1")]
     Uncordon(Nodes),
-    /// Leave what runs there running, but do not touch it
+    /// Turn maintenance mode on or off; in this mode, instances keep running and Muster does not change them
     #[command(after_help = "Examples:
   musterctl node maintenance on n1
   musterctl node maintenance off n1")]
     Maintenance {
-        /// on or off
+        /// New setting: on or off
         #[arg(value_name = "on|off")]
         switch: String,
-        /// Which
+        /// Node names
         #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
         nodes: Vec<String>,
     },
-    /// Remove a node for good; drain it and stop its agent and guard first
+    /// Remove a node permanently; drain it and stop its agent and guard first
     #[command(
-        after_help = "A host that was cut off may still run what is not exclusive. What that is, is named, and the question
-is whether its host is off; --yes and --host-is-off both answer it.
+        after_help = "A partitioned host may still be running non-exclusive instances. The command lists them and asks
+whether the host is powered off; either --yes or --host-is-off confirms that it is.
 
 Examples:
   musterctl node remove n1
   musterctl node remove n1 --host-is-off --yes"
     )]
     Remove {
-        /// Which
+        /// Node names
         #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
         nodes: Vec<String>,
-        /// Its host is off or will never come back: nothing runs there any more
+        /// Confirm that the host is powered off or will never return, so nothing runs on it
         #[arg(long)]
         host_is_off: bool,
-        /// Do not wait until it is gone
+        /// Do not wait until the node is removed
         #[arg(long)]
         detach: bool,
     },
@@ -71,7 +71,7 @@ Examples:
 /// Nodes.
 #[derive(Debug, Args)]
 pub struct Nodes {
-    /// Which
+    /// Node names
     #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub nodes: Vec<String>,
 }
@@ -79,32 +79,32 @@ pub struct Nodes {
 /// `drain …`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Waits until the node is empty, at most --timeout (default: --deadline and 30s more, else 10m).
+    after_help = "Waits up to --timeout for the node to empty (default: --deadline plus 30s, otherwise 10m).
 
 Examples:
   musterctl drain n1 --dry-run
-  musterctl drain n1 n2                           nothing moves from one to the other
+  musterctl drain n1 n2                           drain both; no instance moves between them
   musterctl drain n1 --deadline 1h --max-parallel 2
   musterctl drain n1 --detach
-  musterctl drain n1 --deadline 60s --while-moving      at a shutdown"
+  musterctl drain n1 --deadline 60s --while-moving      drain during a host shutdown"
 )]
 pub struct DrainArgs {
-    /// Which
+    /// Node names
     #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub nodes: Vec<String>,
-    /// After that long, stop what could not be moved [default: it keeps running]
+    /// Stop instances that could not be moved after this time [default: they keep running]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub deadline: Option<Duration>,
-    /// Move at most so many instances at once [default: no limit]
+    /// Maximum number of instances to move at once [default: no limit]
     #[arg(long, value_name = "N")]
     pub max_parallel: Option<u32>,
-    /// Only show what would move
+    /// Show the planned moves without making them
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not wait
+    /// Do not wait until the node is empty
     #[arg(long)]
     pub detach: bool,
-    /// Wait no longer than anything moves: not for what has nowhere to go, nor without a quorum
+    /// Stop waiting once no instance can be moved, because no node can take it or there is no quorum
     #[arg(long, conflicts_with = "detach")]
     pub while_moving: bool,
 }

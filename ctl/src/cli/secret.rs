@@ -7,53 +7,54 @@ use clap::Subcommand;
 /// What to do with secrets.
 #[derive(Debug, Subcommand)]
 pub enum SecretVerb {
-    /// Make one: the value comes from a file or from stdin, and is never shown
-    #[command(after_help = "One line end at the end of the value is left out. At most 32 KiB of UTF-8 text.
+    /// Create a secret from a file or stdin; its value is never shown
+    #[command(after_help = "The value must be UTF-8 text of at most 32 KiB. One trailing newline is removed.
 
 Examples:
   musterctl secret create db-password --from-file password.txt
   pwgen 32 1 | musterctl secret create db-password")]
     Create {
-        /// Its name
+        /// Secret name
         name: String,
-        /// Where the value is [default: stdin]
+        /// File to read the value from [default: stdin]
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
     },
-    /// Give one another value, which services see from their next start on
+    /// Change a secret's value; services receive it at their next start
     #[command(after_help = "Examples:
   musterctl secret set db-password --from-file password.txt
   pwgen 32 1 | musterctl secret set db-password --restart")]
     Set {
-        /// Its name
+        /// Secret name
         name: String,
-        /// Where the value is [default: stdin]
+        /// File to read the value from [default: stdin]
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
-        /// Restart all services that use it, and wait until they run
+        /// Restart all services that use the secret and wait until they run
         #[arg(long)]
         restart: bool,
-        /// Do not wait until they run again
+        /// Do not wait for the services to restart
         #[arg(long, requires = "restart")]
         detach: bool,
     },
-    /// List them: names and who uses them, never values
+    /// List secrets and the services that use them; values are never shown
     List,
     /// Remove secrets
     #[command(after_help = "Examples:
   musterctl secret remove db-password
-  musterctl secret remove db-password --force --yes    although a service uses it, which can't start anew then")]
+  musterctl secret remove db-password --force --yes    remove it even if a service uses it")]
     Remove {
-        /// Which
+        /// Secret names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// Although a service uses it
+        /// Remove the secret even if a service uses it; that service then cannot restart
         #[arg(long)]
         force: bool,
     },
-    /// Encrypt all of them with a new key, and forget the old one
+    /// Re-encrypt all secrets with a new key and discard the old key
     #[command(
-        after_help = "Services don't notice. Do it once a member of the control plane is not trusted any more and was removed.
+        after_help = "Services are not affected. Rotate the key after you remove a control plane member that is no
+longer trusted.
 
 Example:\n  musterctl secret rotate-key"
     )]

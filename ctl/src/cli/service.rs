@@ -10,48 +10,48 @@ use super::calls::{ExecArgs, ReloadArgs, SignalArgs};
 /// `service …`
 #[derive(Debug, Subcommand)]
 pub enum ServiceVerb {
-    /// All services
+    /// List all services
     List,
-    /// Services one by one: state, instances, declaration
-    #[command(after_help = "What -o json and -o yaml print is taken by 'apply -f' too.
+    /// Show service details: state, instances and spec
+    #[command(after_help = "The output of -o json and -o yaml is valid input for 'apply -f'.
 
 Examples:
   musterctl service show orders-db
   musterctl service show orders-db -o json")]
     Show {
-        /// Which
+        /// Service names
         #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
         services: Vec<String>,
     },
-    /// Print declarations as a service file, for 'apply -f'
+    /// Print service specs as a service file for 'apply -f'
     #[command(after_help = "Examples:
-  musterctl service export > all.toml               every service of the cluster
+  musterctl service export > all.toml               export every service in the cluster
   musterctl service export orders-db web -o yaml")]
     Export {
-        /// Which [default: all]
+        /// Service names [default: all]
         #[arg(value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
         services: Vec<String>,
     },
-    /// Print a service file to begin with
+    /// Print a starter service file
     #[command(after_help = "Example:\n  musterctl service init exec > orders.toml")]
     Init {
-        /// What runs the service: exec (a process), unit (a unit of systemd's), ocf (a resource agent), or vip (a
-        /// process and the address it is found at)
+        /// Driver: exec (a process), unit (a systemd unit), ocf (a resource agent), or vip (a process with a
+        /// virtual IP)
         #[arg(value_name = "DRIVER")]
         driver: String,
-        /// The service's name
+        /// Service name
         #[arg(default_value = "orders")]
         name: String,
     },
-    /// Print a service file made of systemd units, compose files or Procfiles
+    /// Convert systemd units, Compose files or Procfiles to a service file and print it
     #[command(
-        after_help = "What Muster can't express stands in the file as comments, with the reasons, and so does the command \
-that ends the old life of the service. Needs no cluster.
+        after_help = "Unsupported settings appear in the file as comments, with the reasons. Another comment gives the
+command that stops the original service. No cluster is required.
 
 Examples:
-  musterctl service import nginx.service > nginx.toml      a unit of this host with its drop-ins, or a file
+  musterctl service import nginx.service > nginx.toml      import an installed unit and its drop-ins, or a file
   musterctl service import app.service worker.service > app.toml
-  musterctl service import compose.yaml > shop.toml        containers
+  musterctl service import compose.yaml > shop.toml        import containers
   musterctl service import ./Procfile > app.toml"
     )]
     Import {
@@ -59,35 +59,36 @@ Examples:
         #[arg(required = true, value_name = "SOURCE", value_hint = ValueHint::AnyPath)]
         sources: Vec<String>,
     },
-    /// Check service files without a cluster
+    /// Validate service files without a cluster
     #[command(after_help = "Examples:
   musterctl service validate -f orders.toml
   musterctl service validate -f services/*.toml")]
     Validate(FileArgs),
-    /// Declare services; those that are there already are changed
-    #[command(after_help = "Applying the same file twice changes nothing. Waits until the services run.
+    /// Create services from service files, or update existing ones
+    #[command(after_help = "Applying the same file twice changes nothing.
+The command waits until the services run.
 
 Examples:
   musterctl service apply -f orders.toml
   musterctl service apply -f a.toml b.toml --detach
-  musterctl service apply -f services/ --prune               all files of a folder, and nothing else
+  musterctl service apply -f services/ --prune               apply a directory and remove all other services
   musterctl service apply -f - < orders.toml
-  musterctl service apply -f orders.toml --if-revision 42    only if nobody changed them since")]
+  musterctl service apply -f orders.toml --if-revision 42    apply only if unchanged since revision 42")]
     Apply {
         /// The files.
         #[command(flatten)]
         files: FileArgs,
-        /// Refuse if a service was changed after this revision (of 'plan')
+        /// Fail if a service was changed after this revision (as shown by 'plan')
         #[arg(long, value_name = "REVISION")]
         if_revision: Option<u64>,
-        /// Remove all services of the cluster that are in none of the files
+        /// Remove all services in the cluster that none of the files define
         #[arg(long)]
         prune: bool,
         /// Do not wait until the services run
         #[arg(long)]
         detach: bool,
     },
-    /// Show what 'apply' would do: exit status 0 nothing, 2 changes
+    /// Show the changes that 'apply' would make (exit status: 0 no changes, 2 changes)
     #[command(after_help = "Examples:
   musterctl service plan -f orders.toml
   musterctl service plan -f services/ --prune")]
@@ -95,92 +96,92 @@ Examples:
         /// The files.
         #[command(flatten)]
         files: FileArgs,
-        /// As with 'apply'
+        /// Include the removals that 'apply --prune' would make
         #[arg(long)]
         prune: bool,
     },
-    /// Change a service's declaration in an editor (VISUAL or EDITOR)
+    /// Edit a service's spec in an editor (VISUAL or EDITOR)
     #[command(after_help = "Example:\n  EDITOR=vim musterctl service edit orders-db")]
     Edit(WaitingArgs),
-    /// Go back to the declaration before; once more: to the one before that
+    /// Roll back to the previous spec; repeat to go back one more version
     #[command(after_help = "Examples:
   musterctl service rollback orders-db
-  musterctl service history orders-db             which declarations there were, and what they changed
-  musterctl service rollback orders-db --to 42    the one that revision 42 made")]
+  musterctl service history orders-db             list the previous specs and their changes
+  musterctl service rollback orders-db --to 42    restore the spec created at revision 42")]
     Rollback {
         /// Which, and whether to wait.
         #[command(flatten)]
         which: WaitingArgs,
-        /// To the declaration that this revision made
+        /// Restore the spec created at this revision
         #[arg(long, value_name = "REVISION")]
         to: Option<u64>,
     },
-    /// How a change comes to the instances: look, go on, go back
+    /// Manage rolling updates: show status, resume, revert
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Rollout {
         /// What to do.
         #[command(subcommand)]
         verb: RolloutVerb,
     },
-    /// Stop services and forget them
+    /// Stop services and remove them from the cluster
     #[command(after_help = "Examples:
   musterctl service remove orders-db web --yes
-  musterctl service remove -f orders.toml         the services that the file declares")]
+  musterctl service remove -f orders.toml         remove the services that the file defines")]
     Remove(RemoveArgs),
     /// Start a stopped service
     #[command(after_help = "Example:\n  musterctl service start orders-db")]
     Start(WaitingArgs),
-    /// Stop a service; its declaration stays
+    /// Stop a service and keep its spec
     #[command(after_help = "Example:\n  musterctl service stop orders-db")]
     Stop(WaitingArgs),
-    /// Start all instances anew, and forget their failures
+    /// Restart all instances and clear their recorded failures
     #[command(after_help = "Example:\n  musterctl service restart web")]
     Restart(WaitingArgs),
     /// Change the number of instances of replicated services
     #[command(after_help = "Examples:\n  musterctl service scale web 5\n  musterctl service scale web api 3")]
     Scale {
-        /// Which, and at last how many instances each of them gets
+        /// Service names, followed by the number of instances for each
         // One list, as of 'signal'.
         #[arg(required = true, value_name = "SERVICE… COUNT", add = ArgValueCandidates::new(complete::services))]
         names: Vec<String>,
-        /// Do not wait
+        /// Do not wait for scaling to finish
         #[arg(long)]
         detach: bool,
     },
-    /// What the tasks wrote
+    /// Show a service's logs
     #[command(after_help = "Examples:
   musterctl service logs orders-db
   musterctl service logs web/2 --task server -f --tail 10
-  musterctl service logs orders-db web -f           of several, as it is written
+  musterctl service logs orders-db web -f           follow the logs of several services
   musterctl service logs orders-db --since 15m
-  musterctl service logs orders-db --all-hosts      also where it ran before a failover")]
+  musterctl service logs orders-db --all-hosts      include hosts where it ran before a failover")]
     Logs {
         /// SERVICE or SERVICE/INSTANCE
         #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
         instances: Vec<String>,
-        /// Only this task
+        /// Show only this task's logs
         #[arg(long)]
         task: Option<String>,
-        /// Go on with new lines, wherever it runs
+        /// Stream new lines, following the instance across nodes
         #[arg(short, long)]
         follow: bool,
-        /// Also from hosts where it ran before, as far as they are alive
+        /// Include hosts where the instance ran before, if they are alive
         #[arg(long)]
         all_hosts: bool,
-        /// So many last lines of each task [default: 100; with --since all]
+        /// Number of most recent lines to show per task [default: 100; all with --since]
         #[arg(long, value_name = "N")]
         tail: Option<u32>,
-        /// Only what was written since then: how long ago, or when (ISO 8601, UTC)
+        /// Start point: a duration before now, or a time (ISO 8601, UTC)
         #[arg(long, value_name = "SINCE")]
         since: Option<String>,
     },
-    /// Run a command beside a task
+    /// Run a command in a task's environment
     Exec(ExecArgs),
-    /// Have tasks read their configuration anew, without a restart
+    /// Reload the configuration of tasks without restarting them
     Reload(ReloadArgs),
-    /// Send a signal to what runs
+    /// Send a signal to running tasks
     Signal(SignalArgs),
-    /// Why it runs where it does, and what every other node says
+    /// Explain an instance's placement and how every other node was evaluated
     #[command(
         after_help = "Examples:\n  musterctl service explain orders-db\n  musterctl service explain web/2 web/3"
     )]
@@ -189,25 +190,25 @@ Examples:
         #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
         instances: Vec<String>,
     },
-    /// What happened to it, and what its declarations changed
+    /// Show a service's events and spec changes
     #[command(after_help = "Example:\n  musterctl service history orders-db")]
     History {
-        /// Which
+        /// Service names
         #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
         services: Vec<String>,
-        /// At most so many events
+        /// Maximum number of events
         #[arg(long, default_value_t = 1000, value_name = "N")]
         limit: u32,
     },
-    /// Set notes on a service, or remove them with a trailing '-'
+    /// Set annotations on a service, or remove them with a trailing '-'
     #[command(after_help = "Examples:
   musterctl service annotate orders-db owner=shop-team
   musterctl service annotate orders-db web owner-")]
     Annotate {
-        /// Which
+        /// Service name
         #[arg(add = ArgValueCandidates::new(complete::services))]
         service: String,
-        /// More services, then KEY=VALUE sets, KEY- removes
+        /// Additional services, if any, then KEY=VALUE to set an annotation or KEY- to remove one
         #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
         annotations: Vec<String>,
     },
@@ -216,17 +217,17 @@ Examples:
 /// `service rollout …`
 #[derive(Debug, Subcommand)]
 pub enum RolloutVerb {
-    /// How far it is: exit status 0 done or going on, 2 it waits for you or was taken back
+    /// Show a rollout's progress (exit status: 0 complete or in progress, 2 waiting for you or reverted)
     #[command(after_help = "Example:\n  musterctl service rollout status web")]
     Status {
-        /// Which
+        /// Service names
         #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
         services: Vec<String>,
     },
-    /// Go on: after a look at the first instances, or after a failure
+    /// Resume a rollout after you have checked the first instances, or after a failure
     #[command(after_help = "Example:\n  musterctl service rollout resume web")]
     Resume(WaitingArgs),
-    /// Go back to the declaration before; instances that still run it are not touched
+    /// Revert to the previous spec; instances that still run it are not affected
     #[command(after_help = "Example:\n  musterctl service rollout revert web")]
     Revert(WaitingArgs),
 }
@@ -234,7 +235,7 @@ pub enum RolloutVerb {
 /// Files with services.
 #[derive(Debug, Args)]
 pub struct FileArgs {
-    /// TOML, JSON or YAML files with services, or folders of them; '-' reads stdin
+    /// Service files (TOML, JSON or YAML) or directories of them; '-' reads stdin
     #[arg(short, long = "file", required = true, num_args = 1.., value_name = "FILE", value_hint = ValueHint::AnyPath)]
     pub files: Vec<String>,
 }
@@ -242,10 +243,10 @@ pub struct FileArgs {
 /// Services, and whether to wait.
 #[derive(Debug, Args)]
 pub struct WaitingArgs {
-    /// Which
+    /// Service names
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
     pub services: Vec<String>,
-    /// Do not wait until it is done
+    /// Do not wait for the operation to finish
     #[arg(long)]
     pub detach: bool,
 }
@@ -253,13 +254,13 @@ pub struct WaitingArgs {
 /// `service remove …`
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// Which
+    /// Service names
     #[arg(required_unless_present = "files", value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
     pub services: Vec<String>,
-    /// Those that these files declare, as far as they are there
+    /// Remove the services that these files define, skipping any that do not exist
     #[arg(short, long = "file", num_args = 1.., value_name = "FILE", value_hint = ValueHint::AnyPath)]
     pub files: Vec<String>,
-    /// Do not wait until they are gone
+    /// Do not wait until the services are removed
     #[arg(long)]
     pub detach: bool,
 }
@@ -273,17 +274,17 @@ pub struct MoveArgs {
     /// SERVICE or SERVICE/INSTANCE
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
-    /// To which node
+    /// Target node
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub to: String,
-    /// Do not wait until it runs there
+    /// Do not wait until the instance runs on the target node
     #[arg(long)]
     pub detach: bool,
 }
 
 /// `failover …`
 #[derive(Debug, Args)]
-#[command(after_help = "The old copy is always known to be dead first.
+#[command(after_help = "The new instance starts only after the old one is known to have stopped.
 
 Examples:
   musterctl failover orders-db
@@ -292,10 +293,10 @@ pub struct FailoverArgs {
     /// SERVICE or SERVICE/INSTANCE
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
-    /// To which node [default: the best one]
+    /// Target node [default: the best node]
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub to: Option<String>,
-    /// Do not wait until it runs
+    /// Do not wait until the instance runs
     #[arg(long)]
     pub detach: bool,
 }

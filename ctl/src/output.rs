@@ -16,16 +16,16 @@ pub use table::{Paint, Table};
 /// How data is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people, 80 columns wide.
+    /// A table, 80 columns wide.
     #[default]
     Table,
-    /// For people, with all columns.
+    /// A table with all columns.
     Wide,
-    /// One JSON document; streams: one object a line.
+    /// One JSON document; for streams, one object per line.
     Json,
-    /// The same as YAML.
+    /// The JSON output as YAML.
     Yaml,
-    /// Names only, one a line.
+    /// Names only, one per line.
     Name,
 }
 

@@ -250,6 +250,11 @@ async fn perform(
             let id = TaskId { slot: slot.clone(), task: task.clone() };
             StepResult::Stop(task, driver.kill(id).await)
         }
+        Step::Explain { task, description } => {
+            let id = TaskId { slot: slot.clone(), task: task.clone() };
+            let explained = driver.explain(id, description.clone()).await;
+            StepResult::Explain(task, explained.map(|explained| (description, explained)))
+        }
         Step::Revoke => {
             let result = guard.order(Request::Revoke { slot: slot.clone(), generation }, REVOKE_TIME).await;
             if result.is_ok() {

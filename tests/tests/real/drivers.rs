@@ -28,7 +28,7 @@ use crate::stage::{Played, Stage};
 const QUIET: Duration = Duration::from_millis(500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    vec![
+    let cases = vec![
         stage.shared("drivers::exec", |cluster| play(cluster, &exec::Process)),
         stage.shared("drivers::ocf", |cluster| play(cluster, &ocf::Agent)),
         stage.needing(&ocf::PROGRAMS).shared("drivers::ocf_redis", ocf::redis),
@@ -69,7 +69,8 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
         stage.shared("drivers::vip_of_somebody_else", vip::is_taken),
-    ]
+    ];
+    cases.into_iter().chain(container::restarts::trials(stage)).collect()
 }
 
 /// One start of a task, as seen from outside.

@@ -11,6 +11,8 @@ use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
 use tokio::time::Instant;
 
+use crate::driver::under_guard::reason;
+
 /// Who ends with status 0 so soon, and leaves itself running, has gone to the background.
 const AT_ONCE: Duration = Duration::from_secs(5);
 /// Why a container without a check of its own is not healthy yet.
@@ -57,6 +59,10 @@ pub(super) struct Known {
     pub unhealthy: Option<String>,
     /// What of its last run had to be killed, because it did not stop in time.
     killed: Option<String>,
+    /// The description of its last exit status, while the cause has still to be read from its log.
+    pub unexplained: Option<String>,
+    /// That description, and the one with the cause that replaces it in messages.
+    pub explained: Option<(String, String)>,
 }
 
 impl Life {
@@ -222,6 +228,8 @@ impl Life {
             ExitHow::Code(status) => self.spec.tasks[task].driver.meaning(status),
             ExitHow::Signal(_) => None,
         });
+        let known = &mut self.tasks[task];
+        (known.unexplained, known.explained) = (why.clone().filter(|why| reason::is_in_log(why)), None);
         let exit = why.map_or_else(|| exit_of(how), Exit::NotStarted);
         self.on(Happened::Exited(task, exit), now);
     }
@@ -295,9 +303,13 @@ impl Life {
         Some(told.collect::<Vec<_>>().join("; ")).filter(|told| !told.is_empty())
     }
 
-    /// A message of the life cycle, with what the health check said where it is about health.
-    pub fn detailed(&self, message: String) -> String {
+    /// A message of the life cycle, with what the health check said where it is about health, and with the cause of a failed start.
+    pub fn detailed(&self, mut message: String) -> String {
         for (spec, known) in self.spec.tasks.iter().zip(&self.tasks) {
+            if let Some((bare, explained)) = &known.explained {
+                let failure = |why: &str| format!("task {} {}", spec.name, Exit::NotStarted(why.to_owned()));
+                message = message.replace(&failure(bare), &failure(explained));
+            }
             let judgement = format!("task {} is unhealthy", spec.name);
             if let (Some(why), Some(rest)) = (&known.unhealthy, message.strip_prefix(&judgement)) {
                 return format!("{judgement} ({why}){rest}");

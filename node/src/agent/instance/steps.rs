@@ -40,6 +40,8 @@ pub(in crate::agent) enum Step {
     Stop { task: TaskName, grace: Duration },
     /// Kill a task.
     Kill { task: TaskName },
+    /// Read from its log why a task could not start.
+    Explain { task: TaskName, description: String },
     /// End what is left of the slot up to the generation, for good (R10).
     Revoke,
 }
@@ -49,6 +51,8 @@ pub(in crate::agent) enum Step {
 pub(in crate::agent) enum StepResult {
     Start(TaskName, Result<(), DriverError>),
     Stop(TaskName, Result<(), DriverError>),
+    /// The description of the exit status, without and with the cause.
+    Explain(TaskName, Option<(String, String)>),
     Revoke(Result<(), GuardError>),
 }
 
@@ -95,6 +99,12 @@ impl Instance {
         loop {
             let Some(life) = &mut self.life else { return Next::Wait };
             let spec = life.spec.clone();
+            let mut tasks = spec.tasks.iter().zip(&mut life.tasks);
+            if let Some((task, description)) =
+                tasks.find_map(|(task, known)| Some((task, known.unexplained.take()?)))
+            {
+                return self.begin(Step::Explain { task: task.name.clone(), description });
+            }
             let action = life.cycle.step(Desired { spec: &spec, run }, life.at(now));
             match action {
                 Action::Idle => return Next::Wait,
@@ -184,6 +194,11 @@ impl Instance {
             // The life cycle kills what does not stop.
             StepResult::Stop(task, Err(error)) => {
                 tracing::warn!(instance = %self.slot, %task, "not stopped: {error}");
+            }
+            StepResult::Explain(task, explained) => {
+                if let Some(index) = life.index_of(&task) {
+                    life.tasks[index].explained = explained;
+                }
             }
             StepResult::Revoke(Ok(())) => life.is_revoked = true,
             StepResult::Revoke(Err(error)) => {

@@ -1,5 +1,7 @@
 //! A container that stamps the clock, run by a real engine.
 
+pub mod restarts;
+
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

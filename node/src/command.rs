@@ -87,13 +87,7 @@ pub enum Command {
     },
     /// Hold an address of the LAN and answer for it (what the driver vip runs)
     #[command(hide = true)]
-    HoldAddress {
-        /// The address
-        address: std::net::IpAddr,
-        /// The interface of its network [default: the one that has an address there]
-        #[arg(long)]
-        interface: Option<String>,
-    },
+    HoldAddress(crate::held_address::VipArgs),
     /// Have a resource agent do its verbs (what the driver ocf runs)
     #[command(hide = true)]
     RunResourceAgent {

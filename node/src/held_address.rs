@@ -4,19 +4,22 @@
 //! settings of the host such as `arp_ignore` don't matter, IPv6 needs none, and nothing is left behind (decision 31).
 
 mod device;
-mod frame;
+mod holder;
+mod interfaces;
 mod link;
 
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use muster_core::spec::driver::vip::{NO_NETWORK, OWN, TAKEN};
+use muster_core::spec::VipSpec;
+use muster_core::spec::driver::vip as status;
+use muster_guard::lan::frame::{self, Heard, Mac};
 use nix::sys::signal::{SigSet, Signal};
 
-use self::device::Device;
-use self::frame::{Heard, Mac};
-use self::link::Link;
+use self::holder::Holder;
+pub(crate) use self::interfaces::Interfaces;
+use self::link::{Link, Received};
 use crate::{clock, notify};
 
 /// What an orderly stop sends.
@@ -24,26 +27,35 @@ const STOP: Signal = Signal::SIGTERM;
 /// Neighbours are asked so often whether somebody has the address, and have so long to say so. On a LAN that takes them less than a
 /// millisecond; every failover takes all of it.
 const ANSWER_TIMES: [Duration; 2] = [Duration::from_millis(8); 2];
-/// Who answers later than that, but within this time, had it before, too.
-const LATE_ANSWER: Duration = Duration::from_secs(1);
 /// Who was killed has the address until the kernel has taken its device down. So long that is waited for,
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 /// and looked for this often.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
-/// When neighbours are told. One that learned something within the last second may ignore the first times.
-const TOLD_AT: [Duration; 7] = [
-    Duration::ZERO,
-    Duration::from_millis(100),
-    Duration::from_millis(300),
-    Duration::from_millis(1100),
-    Duration::from_millis(2500),
-    Duration::from_secs(5),
-    Duration::from_secs(10),
-];
-/// And for ever after that: a switch may have forgotten.
-const TOLD_EVERY: Duration = Duration::from_secs(30);
-/// Against another one that claims the address the neighbours are told this often at most, so that two don't shout at each other.
-const DEFENDED_EVERY: Duration = Duration::from_secs(10);
+
+/// The address to hold.
+#[derive(Clone, Debug, clap::Args)]
+pub struct VipArgs {
+    /// The address
+    address: IpAddr,
+    /// The interface of its network [default: the one that has an address there]
+    #[arg(long)]
+    interface: Option<String>,
+    /// Add a route to the address's subnet of this prefix length
+    #[arg(long)]
+    prefix_length: Option<u32>,
+    /// Exit when this neighbour stops answering
+    #[arg(long)]
+    gateway: Option<IpAddr>,
+    /// Take the address even if another machine answers for it
+    #[arg(long)]
+    skip_conflict_check: bool,
+}
+
+impl From<VipArgs> for VipSpec {
+    fn from(VipArgs { address, interface, prefix_length, gateway, skip_conflict_check }: VipArgs) -> Self {
+        Self { address, interface, prefix_length, gateway, conflict_check: !skip_conflict_check }
+    }
+}
 
 /// Why an address can't be held.
 #[derive(Debug, thiserror::Error)]
@@ -65,14 +77,43 @@ pub enum HoldError {
         interface: String,
     },
     /// This host has no link to its network.
-    #[error("no interface of this host has an address in the network of {0}; name one: interface = \"eth0\"")]
+    #[error(
+        "no interface of this host has an address in the network of {0}; set interface and prefix_length"
+    )]
     NoNetwork(IpAddr),
     /// The interface is not there, or has no neighbours.
     #[error("the host has no interface {0} with a hardware address")]
     NoInterface(String),
-    /// The interface is not the one any more on which the address was held.
-    #[error("the interface {0} was removed or made anew")]
-    Replaced(String),
+    /// The interface is administratively down.
+    #[error("{0} is down")]
+    Down(String),
+    /// The interface has no link.
+    #[error("{0} has no carrier")]
+    NoCarrier(String),
+    /// Replies would not reach clients in the subnet of the address.
+    #[error(
+        "{interface} is not in the subnet of {address}, and the host has no route to it; set prefix_length"
+    )]
+    NoRoute {
+        /// The address.
+        address: IpAddr,
+        /// The interface that was named.
+        interface: String,
+    },
+    /// The interface does not even have a link-local IPv6 address.
+    #[error("IPv6 is disabled on {0}")]
+    NoIpv6(String),
+    /// The gateway is silent.
+    #[error("the gateway {gateway} does not answer on {interface}")]
+    NoGateway {
+        /// Its address.
+        gateway: IpAddr,
+        /// Where it was probed.
+        interface: String,
+    },
+    /// The device for the address cannot be created.
+    #[error("cannot create a TUN device with /dev/net/tun: {0}")]
+    NoTun(#[source] io::Error),
     /// It is told to stop.
     #[error("it was stopped")]
     Stopped,
@@ -91,10 +132,21 @@ impl HoldError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         let status = match self {
-            Self::Taken { .. } => TAKEN,
-            Self::Own { .. } => OWN,
-            Self::NoNetwork(_) | Self::NoInterface(_) => NO_NETWORK,
-            Self::Replaced(_) | Self::Stopped | Self::System { .. } => 1,
+            Self::Taken { .. } => status::TAKEN,
+            Self::Own { .. } => status::OWN,
+            Self::NoNetwork(_) | Self::NoInterface(_) => status::NO_NETWORK,
+            Self::Down(_) => status::DOWN,
+            Self::NoCarrier(_) => status::NO_CARRIER,
+            Self::NoRoute { .. } => status::NO_ROUTE,
+            Self::NoIpv6(_) => status::NO_IPV6,
+            Self::NoGateway { .. } => status::NO_GATEWAY,
+            Self::NoTun(source) | Self::System { source, .. }
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                status::NOT_PERMITTED
+            }
+            Self::NoTun(_) => status::NO_TUN,
+            Self::Stopped | Self::System { .. } => 1,
         };
         u8::try_from(status).unwrap_or(1)
     }
@@ -108,19 +160,25 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
 ///
 /// # Errors
 /// [`HoldError`].
-pub fn run(address: IpAddr, interface: Option<&str>, said: impl Fn(&str)) -> Result<(), HoldError> {
-    let link = Link::find(address, interface)?;
-    until_free(GONE_WITHIN, || is_free(&link, address), || pass(&link, address, LOOKED_EVERY))?;
-    // It is there while this lives.
-    let device = Device::with(address)?;
-    said(&format!("{address} is held on {}, as {}", link.name, device.name));
+pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
+    let (interfaces, address) = (Interfaces::read()?, vip.address);
+    let link = Link::open(vip, interfaces.check(vip)?, interfaces.macs())?;
+    if vip.prefix_length.is_none() && !interfaces.is_on_link(&link.interface.name, address) {
+        said(&format!(
+            "{} is not in the subnet of {address}: replies follow the host's other routes; set prefix_length to \
+             reach that subnet directly",
+            link.interface.name
+        ));
+    }
+    until_free(GONE_WITHIN, || is_free(&link, vip), || pass(&link, LOOKED_EVERY))?;
+    let mut holder = Holder::take(vip, link, &said)?;
     notify::ready();
     let stop = SigSet::from(STOP);
     stop.thread_block().map_err(failed("hear signals"))?;
-    let ended = answer(&link, address, said);
+    let ended = holder.serve();
     if matches!(ended, Err(HoldError::Stopped)) {
         // The kernel takes 10 ms and more to close the socket: clients are served meanwhile. Then the signal ends this process.
-        drop(link);
+        let _device = holder.into_device();
         stop.thread_unblock().map_err(failed("stop"))?;
     }
     ended
@@ -142,62 +200,36 @@ fn until_free(
 }
 
 /// Lets time pass. Answers that come meanwhile are about what was.
-fn pass(link: &Link, address: IpAddr, time: Duration) -> Result<(), HoldError> {
+fn pass(link: &Link, time: Duration) -> Result<(), HoldError> {
     let begin = clock::monotonic();
-    while link.hear(address, time.saturating_sub(begin.elapsed()))?.is_some() {}
+    while link.receive(time.saturating_sub(begin.elapsed()))?.is_some() {}
     Ok(())
 }
 
-fn is_free(link: &Link, address: IpAddr) -> Result<(), HoldError> {
-    if let Some(interface) = link::own_interface(address)? {
-        return Err(HoldError::Own { address, interface });
+fn is_free(link: &Link, vip: &VipSpec) -> Result<(), HoldError> {
+    let address = vip.address;
+    if let Some(interface) = Interfaces::read()?.owners(address).next() {
+        return Err(HoldError::Own { address, interface: interface.to_owned() });
+    }
+    if !vip.conflict_check {
+        return Ok(());
     }
     for time in ANSWER_TIMES {
         let begin = clock::monotonic();
-        link.send(&frame::question(address, link.mac))?;
-        while let Some(heard) = link.hear(address, time.saturating_sub(begin.elapsed()))? {
-            if let Heard::Claim { by } = heard {
+        link.send(&frame::question(address, link.interface.mac))?;
+        while let Some(received) = link.receive(time.saturating_sub(begin.elapsed()))? {
+            if let Received::Vip(Heard::Claim { by }) = received {
                 return Err(HoldError::Taken { address, by });
             }
         }
     }
     Ok(())
-}
-
-fn answer(link: &Link, address: IpAddr, said: impl Fn(&str)) -> Result<(), HoldError> {
-    let begin = clock::monotonic();
-    let (mut told, mut next, mut defended) = (0, Duration::ZERO, None);
-    loop {
-        if begin.elapsed() >= next {
-            link.send(&frame::claim(address, link.mac))?;
-            told += 1;
-            next = TOLD_AT.get(told).copied().unwrap_or_else(|| begin.elapsed() + TOLD_EVERY);
-        }
-        match link.hear(address, next.saturating_sub(begin.elapsed()))? {
-            None => {}
-            Some(Heard::Question { by, from }) => {
-                link.send(&frame::answer(address, link.mac, by, from))?;
-            }
-            Some(Heard::Claim { by }) if begin.elapsed() < LATE_ANSWER => {
-                return Err(HoldError::Taken { address, by });
-            }
-            Some(Heard::Claim { by }) => {
-                let now = begin.elapsed();
-                if defended.is_none_or(|last| now.saturating_sub(last) >= DEFENDED_EVERY) {
-                    said(&format!("{} claims {address} as well", frame::text(by)));
-                    link.send(&frame::claim(address, link.mac))?;
-                    defended = Some(now);
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
-    use muster_core::spec::VipSpec;
     use muster_core::spec::driver::DriverTable;
 
     use super::*;
@@ -238,7 +270,7 @@ mod tests {
     #[test]
     fn operators_are_told_what_was_in_the_way() {
         let told = |interface: Option<&str>, error: HoldError| {
-            let vip = VipSpec { address: address(), interface: interface.map(str::to_owned) };
+            let vip = VipSpec { interface: interface.map(str::to_owned), ..VipSpec::new(address()) };
             vip.meaning(error.exit_status().into()).unwrap()
         };
         assert!(told(None, own()).starts_with("the host itself has 10.0.0.50, use a free one"));
@@ -247,5 +279,11 @@ mod tests {
         assert_eq!(told(None, elsewhere), "the host is in no network with 10.0.0.50");
         let misnamed = HoldError::NoInterface("eth9".to_owned());
         assert_eq!(told(Some("eth9"), misnamed), "the host has no interface eth9 with a hardware address");
+        let eth1 = || "eth1".to_owned();
+        assert_eq!(told(Some("eth1"), HoldError::Down(eth1())), "eth1 is down");
+        assert_eq!(told(None, HoldError::NoCarrier(eth1())), "the interface of 10.0.0.50 has no carrier");
+        let no_tun = |kind: io::ErrorKind| told(None, HoldError::NoTun(kind.into()));
+        assert!(no_tun(io::ErrorKind::NotFound).contains("/dev/net/tun"));
+        assert!(no_tun(io::ErrorKind::PermissionDenied).contains("CAP_NET_ADMIN"));
     }
 }

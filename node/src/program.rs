@@ -75,9 +75,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         },
         Command::Completion { shell } => manual::print_completion(shell),
         Command::Man { directory } => manual::write_pages(&directory),
-        Command::HoldAddress { address, interface } => {
-            Ok(held_address::run(address, interface.as_deref(), command::say)?)
-        }
+        Command::HoldAddress(vip) => Ok(held_address::run(&vip.into(), command::say)?),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
             Ok(foreground::run_resource_agent(

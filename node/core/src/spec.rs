@@ -263,6 +263,19 @@ impl ServiceSpec {
             .chain(folders.chain(images).map(Cow::Owned))
     }
 
+    /// Its virtual IPs. They are not among [`Self::needs`], on which rules of `apply` depend at older feature levels.
+    pub fn vips(&self) -> impl Iterator<Item = &VipSpec> {
+        self.tasks
+            .iter()
+            .filter_map(|task| if let Driver::Vip(vip) = &task.driver { Some(vip) } else { None })
+    }
+
+    /// Whether a host can report something that rules it out: a need, or a virtual IP.
+    #[must_use]
+    pub fn depends_on_host(&self) -> bool {
+        self.needs().next().is_some() || self.vips().next().is_some()
+    }
+
     /// Its containers.
     pub fn containers(&self) -> impl Iterator<Item = &ContainerSpec> {
         self.tasks.iter().filter_map(|task| task.driver.as_container())

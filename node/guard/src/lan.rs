@@ -1,11 +1,17 @@
 //! System calls without a safe wrapper for whoever holds an address of the LAN: a device that ends with its holder, and a socket
 //! that hears what neighbours ask.
 
+pub mod frame;
+mod gateway;
+
 use std::fs::File;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use nix::errno::Errno;
+
+pub use self::gateway::GatewayProbe;
 
 const TUN_DEVICE: &str = "/dev/net/tun";
 /// The kernel puts the first free number in place of `%d`.
@@ -21,6 +27,20 @@ pub enum Neighbours {
     V4,
     /// Neighbour solicitations and advertisements of ICMPv6.
     V6,
+}
+
+impl Neighbours {
+    /// The protocol for the family of this address.
+    #[must_use]
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+}
+
+/// Whether an interface has a name that [`make_device`] gives.
+#[must_use]
+pub fn is_holder_device(name: &str) -> bool {
+    name.strip_prefix("muster").is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Makes a TUN device; its name. It is gone when the last descriptor of it is closed, whatever closes it.

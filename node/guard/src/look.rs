@@ -6,6 +6,7 @@ use std::path::Path;
 use muster_core::spec::HostPath;
 use muster_foreign::unit::{claim, load};
 
+use crate::lan::GatewayProbe;
 use crate::protocol::LOOK_PATHS_MAX;
 
 /// A bit for each path that is missing, the first the lowest.
@@ -22,8 +23,9 @@ fn is_there(path: &HostPath, mounts: &str) -> bool {
         HostPath::Exists(path) => Path::new(path).exists(),
         HostPath::Unit(name) => load::find(name).is_ok(),
         HostPath::FreeUnit(name) => !claim::is_claimed(name),
-        // Agents check these themselves.
-        HostPath::Image(_) | HostPath::Vip(_) => false,
+        // Agents ask the engine, not the guard.
+        HostPath::Image(_) => false,
+        HostPath::Vip(probe) => !GatewayProbe::finds_silence(probe),
         HostPath::Mounted(path) => {
             let Ok(path) = fs::canonicalize(path) else { return false };
             mounts.lines().filter_map(mount_point).any(|mounted| Path::new(&mounted) == path)

@@ -1,6 +1,8 @@
 //! What tasks need on their host, such as a file system that is mounted late: looked for before each start, and now and then
 //! for the cluster, which places nothing where it is missing.
 
+mod vips;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,15 +10,16 @@ use std::time::Duration;
 
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, SessionId};
-use muster_core::spec::HostPath;
+use muster_core::spec::{HostPath, VipSpec};
 use muster_core::state::{State, features};
 use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Refusal, Reply, Request};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::vips::VipChecks;
 use super::images::{self, Images, Wishes};
 use crate::clock;
-use crate::driver::LookError;
+use crate::driver::{LookError, StartOrder};
 use crate::engine::Sockets;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::submit::Submit;
@@ -45,18 +48,19 @@ pub(super) struct HostPaths {
     /// Somebody found something missing.
     found: Arc<Notify>,
     images: Images,
+    vips: Arc<VipChecks>,
 }
 
 impl HostPaths {
     pub fn new(guard: GuardLink) -> Self {
         let found = Arc::default();
-        Self { guard, images: Images::new(Arc::clone(&found), Sockets::USUAL), found }
+        Self { guard, images: Images::new(Arc::clone(&found), Sockets::USUAL), found, vips: Arc::default() }
     }
 
-    /// Whether a task that needs these may be started now.
-    pub async fn check(&self, needs: &BTreeSet<HostPath>) -> Result<(), LookError> {
-        match self.missing(needs).await?.pop_first() {
-            None => Ok(()),
+    /// Whether the host has all that the task needs to start now.
+    pub async fn check(&self, order: &StartOrder) -> Result<(), LookError> {
+        match self.missing(&order.spec.all_needs()).await?.pop_first() {
+            None => self.check_vips(order).await,
             Some(path) => {
                 self.found.notify_one();
                 Err(LookError::Missing(path))
@@ -100,12 +104,25 @@ impl HostPaths {
     }
 }
 
-/// Tells the cluster what is missing here, for as long as something is declared that needs a path.
+/// Tells the cluster what is missing here, for as long as something is declared that needs a path or a virtual IP.
 pub(super) async fn watch(
     node: NodeId,
     paths: HostPaths,
-    mut state: watch::Receiver<Arc<State>>,
+    state: watch::Receiver<Arc<State>>,
     submit: Arc<dyn Submit>,
+) {
+    tokio::select! {
+        biased;
+        () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
+        () = report_needs(node, &paths, state, submit.as_ref()) => {}
+    }
+}
+
+async fn report_needs(
+    node: NodeId,
+    paths: &HostPaths,
+    mut state: watch::Receiver<Arc<State>>,
+    submit: &dyn Submit,
 ) {
     let (mut wanted, mut manners) = (Wanted::default(), Manners::default());
     let mut look_at = clock::monotonic();
@@ -115,14 +132,17 @@ pub(super) async fn watch(
         }
         if let Some(session) = wanted.session.filter(|_| clock::monotonic() >= look_at) {
             let images = paths.images.missing(&wanted.images).await;
-            let (missing, looked) = match paths.missing(&wanted.needs).await {
-                Ok(missing) => (missing.into_iter().chain(images).take(TOLD_MAX).collect(), wanted.declared),
+            let missing_paths = paths.missing(&wanted.needs).await;
+            // Last, so that the result is not stale when the other checks were slow.
+            let others = paths.unusable_vips(&wanted.vips).await.into_iter().chain(images);
+            let (missing, looked) = match missing_paths {
+                Ok(missing) => (missing.into_iter().chain(others).take(TOLD_MAX).collect(), wanted.declared),
                 // Where nobody can look no task that needs a path is started.
                 Err(error @ LookError::GuardTooOld) => {
                     if wanted.declared > wanted.looked {
                         tracing::warn!("nothing that requires a path can be started here: {error}");
                     }
-                    let all = wanted.needs.iter().cloned().chain(images);
+                    let all = wanted.needs.iter().cloned().chain(others);
                     (all.take(TOLD_MAX).collect(), wanted.declared)
                 }
                 Err(error) => {
@@ -160,6 +180,8 @@ struct Wanted {
     needs: BTreeSet<HostPath>,
     /// Images, and by whom and when they are to be fetched.
     images: Wishes,
+    /// The virtual IPs that the host must be able to serve.
+    vips: Vec<VipSpec>,
     /// The newest declaration that needs any of it.
     declared: Revision,
     /// The session under which it is told; none while nothing is needed and nothing recorded as missing.
@@ -176,23 +198,27 @@ impl Wanted {
         if self.seen.replace(state.topology) == Some(state.topology) {
             return false;
         }
-        let services = || state.services.values().filter(|service| service.spec.needs().next().is_some());
+        let services = || state.services.values().filter(|service| state.checks_hosts_for(&service.spec));
         let is_path = |need: &HostPath| !matches!(need, HostPath::Image(_));
         let all = services().flat_map(|service| service.spec.needs());
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
-        let images = images::wishes(state, node);
+        let (images, vips) = (images::wishes(state, node), vips::declared(state));
         // Older agents don't note what was looked for.
         let declared = services().filter(|_| state.has_features(features::LOOKS));
         let declared = declared.map(|service| service.declared).max().unwrap_or_default();
         let session = state.session_of(node).filter(|_| state.has_features(features::PROGRAMS));
-        let session =
-            session.filter(|session| !(needs.is_empty() && images.is_empty() && session.missing.is_empty()));
+        let needs_nothing = needs.is_empty() && images.is_empty() && vips.is_empty();
+        let session = session.filter(|session| !(needs_nothing && session.missing.is_empty()));
         self.missing = session.map(|session| session.missing.clone()).unwrap_or_default();
         self.looked = session.map(|session| session.looked).unwrap_or_default();
         let session = session.map(|session| session.id);
-        let is_news =
-            self.needs != needs || self.images != images || self.session != session || declared > self.looked;
+        let is_news = self.needs != needs
+            || self.images != images
+            || self.vips != vips
+            || self.session != session
+            || declared > self.looked;
         (self.needs, self.images, self.session, self.declared) = (needs, images, session, declared);
+        self.vips = vips;
         is_news
     }
 }

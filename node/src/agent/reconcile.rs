@@ -232,7 +232,7 @@ async fn perform(
     match step {
         Step::Start(order) => {
             let task = order.id.task.clone();
-            if let Err(error) = paths.check(&order.spec.all_needs()).await {
+            if let Err(error) = paths.check(&order).await {
                 return StepResult::Start(task, Err(DriverError::NoPath(error)));
             }
             let result = driver.start(*order).await;

@@ -343,7 +343,7 @@ mod tests {
         let addresses = vec!["10.0.0.1:7420".to_owned(), "n1:7420".to_owned(), "[fd00::1]:7420".to_owned()];
         let state = fixture::founded(Stamp(0), NodeDescription { addresses, ..NodeDescription::default() });
         let check = |address: &str| {
-            let vip = VipSpec { address: address.parse().unwrap(), interface: None };
+            let vip = VipSpec::new(address.parse().unwrap());
             let task = TaskSpec::new(muster_core::id::TaskName::new("address").unwrap(), Driver::Vip(vip));
             let name = ServiceName::new("front").unwrap();
             check_addresses(&state, &ServiceSpec::with_defaults(name, Mode::Exclusive, vec![task]))

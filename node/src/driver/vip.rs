@@ -10,13 +10,15 @@ use super::under_guard::environment;
 
 /// What the guard is told to run; `muster`: this host's program.
 pub(super) fn work(vip: &VipSpec, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
-    let interface = vip.interface.iter().flat_map(|name| ["--interface".to_owned(), name.clone()]);
-    let argv = [muster.display().to_string(), "hold-address".to_owned(), vip.address.to_string()];
-    guard::TaskSpec {
-        argv: argv.into_iter().chain(interface).collect(),
-        env: environment(order, std::iter::empty()),
-        ..guard::TaskSpec::default()
-    }
+    let mut argv = vec![muster.display().to_string(), "hold-address".to_owned(), vip.address.to_string()];
+    let options = [
+        ("--interface", vip.interface.clone()),
+        ("--prefix-length", vip.prefix_length.map(|length| length.to_string())),
+        ("--gateway", vip.gateway.map(|gateway| gateway.to_string())),
+    ];
+    argv.extend(options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?])).flatten());
+    argv.extend((!vip.conflict_check).then(|| "--skip-conflict-check".to_owned()));
+    guard::TaskSpec { argv, env: environment(order, std::iter::empty()), ..guard::TaskSpec::default() }
 }
 
 #[cfg(test)]
@@ -29,7 +31,7 @@ mod tests {
 
     #[test]
     fn its_guard_is_one_that_hears_that_the_address_is_there() {
-        let vip = VipSpec { address: "10.0.0.50".parse().unwrap(), interface: None };
+        let vip = VipSpec::new("10.0.0.50".parse().unwrap());
         let task = TaskSpec::new(TaskName::new("address").unwrap(), Driver::Vip(vip));
         assert_eq!(needed_version(&task), HEEDS_ALL);
     }

@@ -1,10 +1,11 @@
-//! The device that has the address. It ends with this process, however that ends.
+//! The device that has the address, and the route to its subnet. They end with this process, however that ends.
 
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use muster_core::spec::VipSpec;
 use muster_guard::lan;
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
@@ -18,6 +19,20 @@ const NEW_LINK: u16 = 16;
 const NEW_ADDRESS: u16 = 20;
 /// It is a request, and is to be acknowledged.
 const FLAGS: u16 = 1 | 4;
+const NEW_ROUTE: u16 = 24;
+/// `NLM_F_CREATE | NLM_F_APPEND`: other holders may have routes to the same subnet.
+const APPEND: u16 = 0x400 | 0x800;
+/// Of `rtmsg`: the main table, a static route, on the link, unicast.
+const ON_LINK: [u8; 4] = [254, 4, 253, 1];
+const DESTINATION: u16 = 1;
+const INTERFACE: u16 = 4;
+const METRIC: u16 = 6;
+const SOURCE: u16 = 7;
+const EXPIRES: u16 = 23;
+/// Higher than the defaults of the kernel and of network managers, so that the host's own routes win.
+const ROUTE_METRIC: u32 = 4096;
+/// The lifetime of an IPv6 route in seconds. The holder renews it several times a second.
+const ROUTE_LIFETIME_S: u32 = 10;
 const UP: u32 = 1;
 const IPV4: u8 = 2;
 const IPV6: u8 = 10;
@@ -39,31 +54,66 @@ pub struct Device {
 impl Device {
     /// One that is up and has the address, alone in its network.
     pub fn with(address: IpAddr) -> Result<Self, HoldError> {
-        let (file, name) = lan::make_device().map_err(failed("make a TUN device"))?;
+        let (file, name) = lan::make_device().map_err(HoldError::NoTun)?;
         let index = if_nametoindex(name.as_str()).map_err(failed("find the TUN device"))?;
         let kernel = Kernel::open().map_err(failed("reach the kernel's network"))?;
-        kernel.ask(NEW_ADDRESS, &new_address(address, index)).map_err(failed("set the address"))?;
+        kernel.ask(NEW_ADDRESS, 0, &new_address(address, index)).map_err(failed("set the address"))?;
         let up = [&[0; 4][..], &index.to_ne_bytes(), &UP.to_ne_bytes(), &UP.to_ne_bytes()].concat();
-        kernel.ask(NEW_LINK, &up).map_err(failed("switch the TUN device on"))?;
+        kernel.ask(NEW_LINK, 0, &up).map_err(failed("switch the TUN device on"))?;
         Ok(Self { name, _file: file })
+    }
+}
+
+/// Adds the route to the subnet given by `prefix_length` through the interface with this index, unless it exists.
+///
+/// The kernel removes an IPv4 route together with its source address. It does not for IPv6, so that route expires.
+pub fn ensure_route(vip: &VipSpec, interface: u32) -> Result<(), HoldError> {
+    let (family, address) = family_and_bytes(vip.address);
+    let length = vip.prefix_length.and_then(|length| u8::try_from(length).ok());
+    let Some(length) = length.filter(|length| usize::from(*length) < address.len() * 8) else {
+        return Ok(());
+    };
+    let masked = |(at, byte): (usize, &u8)| {
+        let kept_bits = usize::from(length).saturating_sub(at * 8);
+        if kept_bits >= 8 { *byte } else { byte & !(0xff >> kept_bits) }
+    };
+    let subnet: Vec<u8> = address.iter().enumerate().map(masked).collect();
+    let message = [
+        [[family, length, 0, 0], ON_LINK, [0; 4]].concat(),
+        attribute(DESTINATION, &subnet),
+        attribute(INTERFACE, &interface.to_ne_bytes()),
+        attribute(METRIC, &ROUTE_METRIC.to_ne_bytes()),
+        match vip.address {
+            IpAddr::V4(_) => attribute(SOURCE, &address),
+            IpAddr::V6(_) => attribute(EXPIRES, &ROUTE_LIFETIME_S.to_ne_bytes()),
+        },
+    ];
+    match Kernel::open().and_then(|kernel| kernel.ask(NEW_ROUTE, APPEND, &message.concat())) {
+        // The lifetime is renewed all the same.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        added => added.map_err(failed("add the route to the subnet")),
     }
 }
 
 /// `ifaddrmsg` and its attributes.
 fn new_address(address: IpAddr, index: u32) -> Vec<u8> {
-    let (family, bytes) = match address {
+    let (family, bytes) = family_and_bytes(address);
+    let whole = u8::try_from(bytes.len() * 8).unwrap_or(u8::MAX);
+    let head = [[family, whole, NO_QUESTIONS, 0], index.to_ne_bytes()].concat();
+    [head, attribute(LOCAL, &bytes), attribute(REMOTE, &bytes)].concat()
+}
+
+fn family_and_bytes(address: IpAddr) -> (u8, Vec<u8>) {
+    match address {
         IpAddr::V4(v4) => (IPV4, v4.octets().to_vec()),
         IpAddr::V6(v6) => (IPV6, v6.octets().to_vec()),
-    };
-    let whole = u8::try_from(bytes.len() * 8).unwrap_or(u8::MAX);
-    let mut message = vec![family, whole, NO_QUESTIONS, 0];
-    message.extend(index.to_ne_bytes());
-    for kind in [LOCAL, REMOTE] {
-        message.extend(u16::try_from(4 + bytes.len()).unwrap_or(u16::MAX).to_ne_bytes());
-        message.extend(kind.to_ne_bytes());
-        message.extend(&bytes);
     }
-    message
+}
+
+/// `rtattr`. The length of the value must be a multiple of 4.
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(4 + value.len()).unwrap_or(u16::MAX);
+    [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat()
 }
 
 /// The kernel's side of the network (rtnetlink).
@@ -76,10 +126,10 @@ impl Kernel {
     }
 
     /// Asks for one thing, and waits until it is done.
-    fn ask(&self, what: u16, body: &[u8]) -> io::Result<()> {
+    fn ask(&self, what: u16, flags: u16, body: &[u8]) -> io::Result<()> {
         let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
         let header: [&[u8]; 5] =
-            [&length.to_ne_bytes(), &what.to_ne_bytes(), &FLAGS.to_ne_bytes(), &[0; 8], body];
+            [&length.to_ne_bytes(), &what.to_ne_bytes(), &(FLAGS | flags).to_ne_bytes(), &[0; 8], body];
         sendto(self.0.as_raw_fd(), &header.concat(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         let mut answer = [0; 256];
         let length = recv(self.0.as_raw_fd(), &mut answer, MsgFlags::empty())?;

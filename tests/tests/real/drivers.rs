@@ -9,6 +9,7 @@ mod ocf;
 mod registry;
 mod unit;
 mod vip;
+mod vip_faults;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -67,6 +68,9 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
             container::with(Brand::Docker, c, registry::is_asked_beforehand)
         }),
         stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
+        stage.own("drivers::vip_follows_the_carrier", 3, vip_faults::follows_the_carrier),
+        stage.own("drivers::vip_follows_the_gateway", 3, vip_faults::follows_the_gateway),
+        stage.own("drivers::vip_repairs_itself", 1, vip_faults::repairs_itself),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
         stage.shared("drivers::vip_of_somebody_else", vip::is_taken),
     ];

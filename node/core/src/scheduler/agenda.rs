@@ -91,7 +91,7 @@ fn is_at_rest(service: &Service, slot: &Slot, draining: &BTreeSet<NodeId>) -> bo
         && slot.wish.is_none()
         && !draining.contains(&only.node)
         && !service.is_outdated(only)
-        && (is_up(only) || service.spec.needs().next().is_none())
+        && (is_up(only) || !service.spec.depends_on_host())
 }
 
 /// Whether an instance found what it needs of its host.

@@ -37,7 +37,7 @@ const OWN: [(Matters, Filter); 14] = [
     (|question| !question.spec().ports.is_empty(), |question, site| question.fit.ports(site, Counting::Near)),
     (|question| question.spec().resources != Resources::default(), |question, site| question.fit.room(site)),
     (|question| question.desk.keeps_any(), kept),
-    (|question| question.version.spec.needs().next().is_some(), paths),
+    (|question| question.version.spec.depends_on_host(), paths),
     (|question| question.pending.is_some(), pending::filter),
     (|question| question.fit.entry.is_some_and(|entry| !entry.failures.is_empty()), failures),
 ];

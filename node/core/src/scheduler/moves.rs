@@ -35,7 +35,7 @@ pub(super) fn ask(desk: &Desk<'_>, slot: &SlotId, purpose: Purpose) -> Option<Ch
 pub(super) fn has_looked(desk: &Desk<'_>, node: NodeId, service: &Service) -> bool {
     // Older agents don't say what they have looked for.
     let is_told = desk.state.has_features(features::LOOKS);
-    !is_told || desk.state.session_of(node).is_some_and(|session| session.has_looked_for(service))
+    !is_told || desk.state.session_of(node).is_some_and(|session| desk.state.has_checked(session, service))
 }
 
 /// Moves an instance: an exclusive one, or one that is started anew in place, is stopped first; of any other a
@@ -183,9 +183,8 @@ fn violated(desk: &Desk<'_>) -> Vec<(SlotId, bool)> {
 /// own end or health check says.
 pub(super) fn leave_missing(desk: &mut Desk<'_>) {
     for slot in desk.agenda.by_importance(desk, false) {
-        let may_wait = |service: &Arc<Service>| {
-            service.spec.mode != Mode::Everywhere && service.spec.needs().next().is_some()
-        };
+        let may_wait =
+            |service: &Arc<Service>| service.spec.mode != Mode::Everywhere && service.spec.depends_on_host();
         let Some(service) = desk.service(&slot.service).filter(may_wait) else { continue };
         let Some(from) = settled(desk, &slot).filter(|from| !is_up(from)) else { continue };
         let version = service.version_of(&from);

@@ -60,7 +60,7 @@ fn asks_the_same(desk: &Desk<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> 
         placement.with.is_empty()
             && placement.max_per_node.is_none()
             && desk.occupancy.apart(&refused.name).next().is_none()
-            && refused.needs().next().is_none()
+            && !refused.depends_on_host()
             && !desk.keeps_any()
             && !desk.state.guards_secrets(refused)
     };

@@ -19,7 +19,8 @@ pub enum HostPath {
     /// The container engine must have this image. A host that lacks it says behind its name how much of it is fetched, such as
     /// `40%`, or why it can't be.
     Image(String),
-    /// The host's network must be able to serve this virtual IP. A host that cannot appends a space and the reason.
+    /// The host's network must be able to serve this virtual IP. A host that cannot appends a space and the reason. In a
+    /// request to the guard the text describes a gateway probe instead.
     Vip(String),
 }
 

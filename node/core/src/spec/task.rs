@@ -84,10 +84,10 @@ impl TaskSpec {
     #[must_use]
     pub fn features(&self) -> u32 {
         if self.lends_mounts() {
-            return features::CONTAINER_MOUNTS;
+            return self.driver.features().max(features::CONTAINER_MOUNTS);
         }
         if !self.mounts.is_empty() || self.on_failure != OnTaskFailure::Restart {
-            return features::DRIVERS;
+            return self.driver.features().max(features::DRIVERS);
         }
         let is_plain = self.needs.is_empty()
             && self.restart == Restart::Always

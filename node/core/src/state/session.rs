@@ -1,5 +1,6 @@
 //! Open sessions.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use crate::id::{BootId, NodeId, Reopens, Revision, SessionId};
 use crate::spec::{Enforcement, HostPath, ServiceSpec};
 use crate::state::image::{Version, is_about};
 use crate::state::service::Service;
+use crate::state::{State, features};
 use crate::time::{Stamp, Timing, closing_age_ms};
 
 /// One uninterrupted tenure of a node.
@@ -74,7 +76,26 @@ impl Session {
     /// What the service needs and the host lacks, as far as that is known.
     pub fn lacks<'a>(&'a self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a HostPath> {
         // Most hosts lack nothing.
-        let needs = (!self.missing.is_empty()).then(|| spec.needs());
+        let vips = || spec.vips().map(|vip| Cow::Owned(vip.need()));
+        let needs = (!self.missing.is_empty()).then(|| spec.needs().chain(vips()));
         needs.into_iter().flatten().filter_map(|need| self.missing.iter().find(|path| path.concerns(&need)))
+    }
+}
+
+impl State {
+    /// Whether agents report if their host can run this service. For virtual IPs they do from [`features::VIP_CHECKS`] on.
+    #[must_use]
+    pub fn checks_hosts_for(&self, spec: &ServiceSpec) -> bool {
+        if self.has_features(features::VIP_CHECKS) {
+            spec.depends_on_host()
+        } else {
+            spec.needs().next().is_some()
+        }
+    }
+
+    /// Whether the session's agent has checked its host for the current spec of the service. Only updates wait for that.
+    #[must_use]
+    pub fn has_checked(&self, session: &Session, service: &Service) -> bool {
+        session.looked >= service.declared || !self.checks_hosts_for(&service.spec)
     }
 }

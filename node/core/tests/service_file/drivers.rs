@@ -17,6 +17,20 @@ fn an_address_is_read_and_printed() {
 }
 
 #[test]
+fn the_network_keys_of_a_vip_are_printed_and_need_their_feature_level() {
+    for keys in ["interface = 'eth1'\nprefix_length = 24", "gateway = '10.0.0.1'", "conflict_check = false"] {
+        // A task key of a lower level must not hide the driver's.
+        let file = ADDRESS.replace("name = 't'", "name = 't'\non_failure = 'move'") + keys;
+        let specs = read(&file).unwrap();
+        assert_eq!(specs[0].features(), features::VIP_CHECKS, "{keys}");
+        assert_eq!(specs[0].needs().count(), 0, "rules of older levels depend on the needs");
+        let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
+        assert!(printed.contains(&keys.replace('\'', "\"")), "{printed}");
+        assert_eq!(read(&printed), Ok(specs));
+    }
+}
+
+#[test]
 fn an_address_that_can_not_be_held_is_named() {
     for (from, to, message) in [
         ("address = '10.0.0.50'", "", "task.t.vip.address: is missing; add address"),
@@ -24,6 +38,11 @@ fn an_address_that_can_not_be_held_is_named() {
         ("10.0.0.50", "127.0.0.1", "vip.address: 127.0.0.1 is no address that others reach a host at"),
         ("10.0.0.50", "fe80::1", "vip.address: fe80::1 is no address that others"),
         ("10.0.0.50'", "10.0.0.50'\ninterface = 'eth 0'", "vip.interface: 'eth 0' is no name"),
+        ("50'", "50'\nprefix_length = 24", "vip.prefix_length: needs an interface"),
+        ("50'", "50'\nprefix_length = 33", "vip.prefix_length: 33 is out of range; use 1 to 32"),
+        ("50'", "50'\ngateway = 'router'", "vip.gateway: 'router' is no address"),
+        ("50'", "50'\ngateway = 'fe80::1'", "vip.gateway: fe80::1 is not of the same IP version"),
+        ("50'", "50'\ngateway = '10.0.0.50'", "vip.gateway: 10.0.0.50 is the virtual IP itself"),
         ("name = 'a'", "name = 'a'\nmode = 'replicated'", "task.t.vip: is for exclusive services"),
         (
             "[service.task.vip]",

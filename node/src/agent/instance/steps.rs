@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use muster_core::id::{Generation, NodeName, SessionId, TaskName};
 use muster_core::lifecycle::{Action, Desired, Exit, Happened, Report as Seen};
+use muster_core::spec::HostPath;
 use muster_core::state::slot::InstanceState;
 use tokio::time::Instant;
 
 use super::Instance;
 use super::life::Life;
 use crate::agent::view::GuardView;
-use crate::driver::{DriverError, StartOrder, TaskId};
+use crate::driver::{DriverError, LookError, StartOrder, TaskId};
 use crate::guard_link::GuardError;
 
 /// A refusal that has to do with the moment is asked again after this time.
@@ -238,7 +239,9 @@ impl Instance {
             DriverError::NoPath(why) => {
                 let since = *self.waits_since.get_or_insert(now);
                 // Where its first task can start an instance may go elsewhere. A later one may wait for the work of another.
-                if (index > 0 || on_trial) && now - since >= PATH_PATIENCE {
+                // Failing would not bring a network back, and would stop the earlier tasks.
+                let is_network = matches!(why, LookError::Missing(HostPath::Vip(_)));
+                if ((index > 0 && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
                     self.waits_since = None;
                     let exit = Exit::NotStarted(format!("its host did not get ready: {why}"));
                     return life.on(Happened::Exited(index, exit), now);

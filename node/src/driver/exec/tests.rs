@@ -233,6 +233,7 @@ fn units_resource_agents_and_addresses_are_held_by_this_hosts_program() {
         ["1", "db-2-server"]
     );
 
-    let vip = spec::VipSpec { address: "192.0.2.1".parse().unwrap(), interface: Some("eth1".into()) };
+    let vip =
+        spec::VipSpec { interface: Some("eth1".into()), ..spec::VipSpec::new("192.0.2.1".parse().unwrap()) };
     assert_eq!(work(spec::Driver::Vip(vip)).0, "muster hold-address 192.0.2.1 --interface eth1");
 }

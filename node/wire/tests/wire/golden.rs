@@ -143,7 +143,8 @@ fn with_mount() -> ServiceSpec {
 fn with_address() -> ServiceSpec {
     let mut spec = spec();
     let address = "10.0.0.50".parse().expect("an address");
-    spec.tasks[0].driver = Driver::Vip(VipSpec { address, interface: Some("eth0".to_owned()) });
+    spec.tasks[0].driver =
+        Driver::Vip(VipSpec { interface: Some("eth0".to_owned()), ..VipSpec::new(address) });
     spec
 }
 

@@ -221,8 +221,12 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
 
 fn task() -> impl Strategy<Value = TaskSpec> {
     let restart = select(vec![Restart::Always, Restart::OnFailure, Restart::Never, Restart::Once]);
-    let vip = (any::<std::net::IpAddr>(), option::of(text()))
-        .prop_map(|(address, interface)| Driver::Vip(VipSpec { address, interface }));
+    let ip = any::<std::net::IpAddr>;
+    let vip = (ip(), option::of(text()), any::<Option<u32>>(), option::of(ip()), any::<bool>()).prop_map(
+        |(address, interface, prefix_length, gateway, conflict_check)| {
+            Driver::Vip(VipSpec { address, interface, prefix_length, gateway, conflict_check })
+        },
+    );
     let unit = text().prop_map(|name| Driver::Unit(UnitSpec::new(name)));
     let ocf = (text(), text_map(), option::of(time()))
         .prop_map(|(agent, parameters, interval)| Driver::Ocf(OcfSpec::new(agent, parameters, interval)));

@@ -85,7 +85,7 @@ pub fn holder(host: &Host, service: &str) -> Result<Option<Pid>, HarnessError> {
 }
 
 /// Whether a host answers there to a client in that namespace.
-fn answers(namespace: &str, address: &str) -> Result<(), String> {
+pub fn answers(namespace: &str, address: &str) -> Result<(), String> {
     let namespace = namespace.to_owned();
     let address: IpAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
     let asking = std::thread::spawn(move || {
@@ -150,7 +150,8 @@ pub fn moves(cluster: &mut Cluster) -> Played {
     cluster.api().remove_service(SERVICE)
 }
 
-/// What somebody else has is left to them, and the operator is told who that is.
+/// What somebody else has is left to them, and the operator is told who that is. Without the conflict check it is taken,
+/// as it must be where the network answers for a failed host.
 pub fn is_taken(cluster: &mut Cluster) -> Played {
     const SERVICE: &str = "taken";
     let switch = cluster.network().switch();
@@ -164,7 +165,11 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
         })?;
         let owner = word_behind("link/ether", &["-n", &switch, "-o", "link", "show", "sw0"]);
         let owner = owner.map_err(HarnessError::broken)?;
-        says(&cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])?, 0, &[&owner])
+        says(&cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])?, 0, &[&owner])?;
+        cluster.api().remove_service(SERVICE)?;
+        cluster.api().apply(&format!("{file}conflict_check = false\n"))?;
+        let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
+        comes_to_say(START_TIMEOUT, &["10.77.0.50 is held on eth0"], logs)
     });
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
     cluster.api().remove_service(SERVICE)?;

@@ -7,7 +7,7 @@ use crate::spec::file::TaskEntry;
 use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
 use crate::spec::validate::{SpecError, wrong};
-use crate::spec::{Enforcement, HealthSpec, Mode, Restart, TaskSpec};
+use crate::spec::{Enforcement, HealthSpec, HostPath, Mode, Restart, TaskSpec};
 use crate::state::features;
 
 /// How long the name of an interface may be.
@@ -18,6 +18,20 @@ pub const TAKEN: i32 = 98;
 pub const NO_NETWORK: i32 = 99;
 /// With this one when the host itself has the address, by other means or for another task.
 pub const OWN: i32 = 100;
+/// Exit status: the interface is administratively down. (101 is the status of a panic.)
+pub const DOWN: i32 = 110;
+/// Exit status: the interface has no carrier.
+pub const NO_CARRIER: i32 = 111;
+/// Exit status: the host has no route for replies to the address's subnet.
+pub const NO_ROUTE: i32 = 112;
+/// Exit status: IPv6 is disabled on the interface.
+pub const NO_IPV6: i32 = 113;
+/// Exit status: the gateway does not answer.
+pub const NO_GATEWAY: i32 = 114;
+/// Exit status: no TUN device can be created.
+pub const NO_TUN: i32 = 115;
+/// Exit status: the task lacks a capability.
+pub const NOT_PERMITTED: i32 = 116;
 
 /// An address of the network that its host is in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +40,12 @@ pub struct VipSpec {
     pub address: IpAddr,
     /// The interface of its network; none: the one that has an address of the same network.
     pub interface: Option<String>,
+    /// The prefix length of its subnet, for which the holder adds a route; none: the host has its own route.
+    pub prefix_length: Option<u32>,
+    /// A neighbour that must answer ARP requests or neighbour solicitations.
+    pub gateway: Option<IpAddr>,
+    /// Whether the address is left to another machine that answers for it.
+    pub conflict_check: bool,
 }
 
 table!(
@@ -35,6 +55,12 @@ table!(
         address: Option<String>,
         /// Default: the one that has an address of the same network.
         interface: Option<String>,
+        /// Default: none.
+        prefix_length: Option<u32>,
+        /// Default: none.
+        gateway: Option<String>,
+        /// Default: true.
+        conflict_check: Option<bool>,
     }
 );
 
@@ -43,13 +69,66 @@ impl VipEntry {
     pub(in crate::spec) fn read(self, path: &str) -> Result<VipSpec, SpecError> {
         let at = format!("{path}.address");
         let text = self.address.ok_or_else(|| missing(&*at, "add address = \"10.0.0.50\""))?;
-        let not_one =
-            |_| wrong(at, format!("'{text}' is no address"), "write it alone, such as \"10.0.0.50\"");
-        Ok(VipSpec { address: text.parse().map_err(not_one)?, interface: self.interface })
+        let remedy = "write it alone, such as \"10.0.0.50\"";
+        let parse = |key: &str, text: &str, remedy: &'static str| {
+            text.parse::<IpAddr>()
+                .map_err(|_| wrong(format!("{path}.{key}"), format!("'{text}' is no address"), remedy))
+        };
+        let with_prefix = "write it alone; a prefix length goes into prefix_length";
+        Ok(VipSpec {
+            address: parse("address", &text, if text.contains('/') { with_prefix } else { remedy })?,
+            interface: self.interface,
+            prefix_length: self.prefix_length,
+            gateway: self.gateway.map(|text| parse("gateway", &text, remedy)).transpose()?,
+            conflict_check: self.conflict_check.unwrap_or(true),
+        })
     }
 }
 
 impl VipSpec {
+    /// This address, with defaults for all other keys.
+    #[must_use]
+    pub fn new(address: IpAddr) -> Self {
+        Self { address, interface: None, prefix_length: None, gateway: None, conflict_check: true }
+    }
+
+    /// The need that a host reports as missing when it cannot serve the address.
+    #[must_use]
+    pub fn need(&self) -> HostPath {
+        HostPath::Vip(self.address.to_string())
+    }
+
+    fn check_prefix_length(&self, at: &str) -> Result<(), SpecError> {
+        let Some(length) = self.prefix_length else { return Ok(()) };
+        let (at, longest) = (format!("{at}.prefix_length"), if self.address.is_ipv4() { 32 } else { 128 });
+        if !(1..=longest).contains(&length) {
+            return Err(wrong(
+                at,
+                format!("{length} is out of range"),
+                "use 1 to 32 for IPv4, or 1 to 128 for IPv6",
+            ));
+        }
+        if self.interface.is_none() {
+            return Err(wrong(at, "needs an interface for the subnet's route", "add interface = \"eth1\""));
+        }
+        Ok(())
+    }
+
+    fn check_gateway(&self, at: &str) -> Result<(), SpecError> {
+        let Some(gateway) = self.gateway else { return Ok(()) };
+        let problem = if gateway.is_ipv4() != self.address.is_ipv4() {
+            "is not of the same IP version as the address"
+        } else if gateway == self.address {
+            "is the virtual IP itself"
+        } else if gateway.is_unspecified() || gateway.is_loopback() || gateway.is_multicast() {
+            "is not the address of a neighbour"
+        } else {
+            return Ok(());
+        };
+        let remedy = "use the address of a router on the same link";
+        Err(wrong(format!("{at}.gateway"), format!("{gateway} {problem}"), remedy))
+    }
+
     /// Whether neighbours can reach somebody at it.
     fn is_usable(&self) -> bool {
         let is_special = match self.address {
@@ -73,12 +152,18 @@ impl DriverTable for VipSpec {
     }
 
     fn features(&self) -> u32 {
-        features::DRIVERS
+        let has_new_keys = self.prefix_length.is_some() || self.gateway.is_some() || !self.conflict_check;
+        if has_new_keys { features::VIP_CHECKS } else { features::DRIVERS }
     }
 
     fn print(&self, task: &mut TaskEntry) {
-        let address = Some(self.address.to_string());
-        task.vip = Some(VipEntry { address, interface: self.interface.clone() });
+        task.vip = Some(VipEntry {
+            address: Some(self.address.to_string()),
+            interface: self.interface.clone(),
+            prefix_length: self.prefix_length,
+            gateway: self.gateway.map(|gateway| gateway.to_string()),
+            conflict_check: (!self.conflict_check).then_some(false),
+        });
     }
 
     fn check(&self, at: &str) -> Result<(), SpecError> {
@@ -86,6 +171,8 @@ impl DriverTable for VipSpec {
             let problem = format!("{} is no address that others reach a host at", self.address);
             return Err(wrong(format!("{at}.address"), problem, "use a free one of the hosts' network"));
         }
+        self.check_prefix_length(at)?;
+        self.check_gateway(at)?;
         let is_name = |name: &str| {
             (1..=MAX_INTERFACE_BYTES).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/')
@@ -118,8 +205,23 @@ impl DriverTable for VipSpec {
 
     fn meaning(&self, status: i32) -> Option<String> {
         let address = self.address;
+        let interface = self.interface.clone().unwrap_or_else(|| format!("the interface of {address}"));
         match status {
-            TAKEN => Some(format!("another machine has {address}: 'musterctl service logs' tells which")),
+            TAKEN => Some(format!(
+                "another machine has {address}: 'musterctl service logs' tells which; if the network answers for a \
+                 failed host, set conflict_check = false"
+            )),
+            DOWN => Some(format!("{interface} is down")),
+            NO_CARRIER => Some(format!("{interface} has no carrier")),
+            NO_ROUTE => Some(format!("the host has no route to the subnet of {address}; set prefix_length")),
+            NO_IPV6 => Some(format!("IPv6 is disabled on {interface}")),
+            NO_GATEWAY => {
+                self.gateway.map(|gateway| format!("the gateway {gateway} does not answer on {interface}"))
+            }
+            NO_TUN => Some("the host cannot create a TUN device; it needs /dev/net/tun".to_owned()),
+            NOT_PERMITTED => Some(
+                "the guard may not configure the network; it needs CAP_NET_ADMIN and CAP_NET_RAW".to_owned(),
+            ),
             NO_NETWORK => Some(match &self.interface {
                 Some(name) => format!("the host has no interface {name} with a hardware address"),
                 None => format!("the host is in no network with {address}"),

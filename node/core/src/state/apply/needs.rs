@@ -14,7 +14,7 @@ impl State {
     pub(super) fn judge_needs(&mut self, events: &mut Vec<Event>) -> bool {
         let depends = |service: &&Service| {
             let goes_on = service.wanted && !service.is_paused();
-            goes_on && service.spec.needs().next().is_some() && self.has_outdated(service)
+            goes_on && self.checks_hosts_for(&service.spec) && self.has_outdated(service)
         };
         let services = self.services.values().map(|service| &**service).filter(depends);
         let names: Vec<ServiceName> = services.map(|service| service.spec.name.clone()).collect();
@@ -29,7 +29,7 @@ impl State {
     pub(super) fn judge_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let service = self.services.get(name).filter(|s| s.wanted && !s.is_paused());
         let Some(service) = service.filter(|_| self.has_features(features::LOOKS)) else { return };
-        if service.spec.needs().next().is_none() {
+        if !self.checks_hosts_for(&service.spec) {
             return;
         }
         let current = self.slots_of(name).filter_map(|(id, slot)| Some((id, slot.current()?)));
@@ -43,7 +43,7 @@ impl State {
     /// Why none of these instances can be started anew anywhere, if every host that could take one has looked for what it needs.
     fn lacks_all(&self, service: &Service, left: &[(&SlotId, &Placement)]) -> Option<String> {
         let lacking = |node: NodeId| {
-            let session = self.session_of(node).filter(|session| session.has_looked_for(service))?;
+            let session = self.session_of(node).filter(|session| self.has_checked(session, service))?;
             // An image is on its way.
             session.lacks(&service.spec).find(|path| !matches!(path, HostPath::Image(_)))
         };

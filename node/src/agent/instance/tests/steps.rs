@@ -111,7 +111,7 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
 fn what_comes_after_an_address_is_started_once_that_is_there() {
     let now = Instant::now();
     let (mut spec, name) = (declared("/bin/server"), TaskName::new("address").unwrap());
-    let vip = VipSpec { address: "10.0.0.50".parse().unwrap(), interface: None };
+    let vip = VipSpec::new("10.0.0.50".parse().unwrap());
     spec.tasks.insert(0, TaskSpec::new(name.clone(), Driver::Vip(vip)));
     let mut instance = new(placed(spec));
     assert_eq!(starts(&mut instance, now, Ok(())), name);

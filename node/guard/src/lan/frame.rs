@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// A hardware address.
 pub type Mac = [u8; 6];
 
+/// Longer than any frame that is meant here.
+pub const BYTES_MAX: usize = 256;
+
 const EVERYBODY: Mac = [0xff; 6];
 const NOBODY: Mac = [0; 6];
 const ARP: [u8; 2] = [0x08, 0x06];
@@ -22,6 +25,8 @@ const ADVERTISEMENT: u8 = 136;
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 const OWN_MAC: [u8; 2] = [2, 1];
+/// The option of a solicitation that carries the sender's MAC address.
+const SOURCE_MAC: [u8; 2] = [1, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// What somebody said about an address.
@@ -97,6 +102,18 @@ pub fn question(address: IpAddr, own: Mac) -> Vec<u8> {
             let group = group_of(address);
             ndp((own, Ipv6Addr::UNSPECIFIED), (mac_of(group), group), &solicitation(address))
         }
+    }
+}
+
+/// Resolves `target`, with `source` as the sender's address. Both must be of one family.
+pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
+    match (target, source) {
+        (IpAddr::V4(target), IpAddr::V4(source)) => arp(EVERYBODY, REQUEST, (own, source), (NOBODY, target)),
+        (IpAddr::V6(target), IpAddr::V6(source)) => {
+            let (group, body) = (group_of(target), [&solicitation(target)[..], &SOURCE_MAC, &own].concat());
+            ndp((own, source), (mac_of(group), group), &body)
+        }
+        _ => question(target, own),
     }
 }
 

@@ -201,6 +201,9 @@ impl Wanted {
         let services = || state.services.values().filter(|service| state.checks_hosts_for(&service.spec));
         let is_path = |need: &HostPath| !matches!(need, HostPath::Image(_));
         let all = services().flat_map(|service| service.spec.needs());
+        // Replacements run the previous version while a rollout waits.
+        let previous = state.services.values().filter_map(|service| service.fallback());
+        let all = all.chain(previous.flat_map(|version| version.spec.needs()));
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
         let (images, vips) = (images::wishes(state, node), vips::declared(state));
         // Older agents don't note what was looked for.

@@ -183,8 +183,10 @@ fn violated(desk: &Desk<'_>) -> Vec<(SlotId, bool)> {
 /// own end or health check says.
 pub(super) fn leave_missing(desk: &mut Desk<'_>) {
     for slot in desk.agenda.by_importance(desk, false) {
-        let may_wait =
-            |service: &Arc<Service>| service.spec.mode != Mode::Everywhere && service.spec.depends_on_host();
+        let may_wait = |service: &Arc<Service>| {
+            service.spec.mode != Mode::Everywhere
+                && (service.spec.depends_on_host() || service.fallback().is_some())
+        };
         let Some(service) = desk.service(&slot.service).filter(may_wait) else { continue };
         let Some(from) = settled(desk, &slot).filter(|from| !is_up(from)) else { continue };
         let version = service.version_of(&from);

@@ -18,13 +18,14 @@ mod session;
 mod unclean;
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
 use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, SessionId};
+use muster_core::spec::HostPath;
 use muster_core::state::State;
 use muster_guard::protocol::{LeaseStatus, Reply, Request};
 use tokio::sync::{mpsc, watch};
@@ -40,7 +41,7 @@ use self::report::Reporter;
 use self::session::SessionKeeper;
 pub use self::view::GuardView;
 use crate::driver::under_guard::{Logs, UnderGuard};
-use crate::driver::{Driver, SecretSource};
+use crate::driver::{Driver, LookError, SecretSource};
 use crate::guard_link::door::GuardDoor;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::submit::Submit;
@@ -116,7 +117,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         health_reports,
         guard: guard.clone(),
         driver: Arc::clone(&driver),
-        paths,
+        paths: paths.clone(),
         health: HealthChecks::new(driver, health_sender),
         reporter: reporter.clone(),
         view: view_sender,
@@ -139,13 +140,14 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
     parts.close();
-    AgentHandle { guard, view, local, data_dir: options.data_dir, run_dir, stop, parts }
+    AgentHandle { guard, paths, view, local, data_dir: options.data_dir, run_dir, stop, parts }
 }
 
 /// A handle to the agent's own part; cheap to clone.
 #[derive(Clone)]
 pub struct AgentHandle {
     guard: GuardLink,
+    paths: HostPaths,
     view: watch::Receiver<GuardView>,
     local: watch::Receiver<Arc<Vec<LocalInstance>>>,
     data_dir: PathBuf,
@@ -180,6 +182,19 @@ impl AgentHandle {
     #[must_use]
     pub fn local_instances(&self) -> Arc<Vec<LocalInstance>> {
         Arc::clone(&self.local.borrow())
+    }
+
+    /// Returns those of the directories that contain files or do not respond. The guard checks, because the agent has no
+    /// permission to read other users' directories.
+    ///
+    /// # Errors
+    /// If the guard does not answer or is too old.
+    pub async fn non_empty(
+        &self,
+        directories: impl Iterator<Item = String>,
+    ) -> Result<BTreeSet<String>, LookError> {
+        let found = self.paths.missing(&directories.map(HostPath::Empty).collect()).await?;
+        Ok(found.iter().map(|directory| directory.path().to_owned()).collect())
     }
 
     /// Reads the logs of tasks that run or ran on this host.

@@ -66,6 +66,7 @@ enum Probe {
     Cluster,
     Restarts,
     Services,
+    Mounts,
     Failover,
 }
 

@@ -20,6 +20,7 @@ pub(crate) fn missing(paths: &[HostPath]) -> u8 {
 
 fn is_there(path: &HostPath, mounts: &str) -> bool {
     match path {
+        HostPath::Empty(path) => fs::read_dir(path).map_or(true, |mut entries| entries.next().is_none()),
         HostPath::Exists(path) => Path::new(path).exists(),
         HostPath::Unit(name) => load::find(name).is_ok(),
         HostPath::FreeUnit(name) => !claim::is_claimed(name),

@@ -68,7 +68,7 @@ impl HostPaths {
         }
     }
 
-    async fn missing(&self, needs: &BTreeSet<HostPath>) -> Result<BTreeSet<HostPath>, LookError> {
+    pub async fn missing(&self, needs: &BTreeSet<HostPath>) -> Result<BTreeSet<HostPath>, LookError> {
         let needs: Vec<HostPath> = needs.iter().cloned().collect();
         let mut missing = BTreeSet::new();
         let mut groups: Vec<&[HostPath]> = needs.chunks(LOOK_PATHS_MAX).collect();

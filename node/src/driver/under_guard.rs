@@ -231,7 +231,8 @@ impl Driver for UnderGuard {
 fn mount_point(need: &spec::HostPath) -> Option<String> {
     match need {
         spec::HostPath::Mounted(path) => Some(path.clone()),
-        spec::HostPath::Exists(_)
+        spec::HostPath::Empty(_)
+        | spec::HostPath::Exists(_)
         | spec::HostPath::Unit(_)
         | spec::HostPath::FreeUnit(_)
         | spec::HostPath::Image(_)

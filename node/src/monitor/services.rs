@@ -1,8 +1,5 @@
 //! Looks for conflicts between services and this host: units that systemd also runs, hidden data, replaced executables.
 
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
 use muster_core::id::{NodeId, NodeName, Revision};
@@ -21,6 +18,23 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Monitor {
+    async fn hidden_data(&self, state: &State) -> Option<Vec<Problem>> {
+        let specs = eligible(state, self.me).into_iter();
+        let mounts: Vec<_> =
+            specs.flat_map(|spec| mount_points(spec).map(move |path| (&spec.name, path))).collect();
+        let paths: Vec<String> = mounts.iter().map(|(_, path)| (*path).clone()).collect();
+        let non_empty = self.agent.non_empty(paths.into_iter()).await.ok()?;
+        let problem = |(service, path)| {
+            let message = format!(
+                "{path} on {} is not empty: service {service} sees its own file system there, while backups and commands \
+                 on the host see these other files; move them away",
+                self.name
+            );
+            Problem::new(kind::HIDDEN_DATA, message).of(service)
+        };
+        Some(mounts.into_iter().filter(|(_, path)| non_empty.contains(*path)).map(problem).collect())
+    }
+
     pub(super) async fn watch_services(&self, findings: &Findings) {
         let not_inspected = |why: &str| {
             let message =
@@ -31,6 +45,10 @@ impl Monitor {
             let (state, instances) = (self.state(), self.agent.local_instances());
             let (me, name, topology, specs) =
                 (self.me, self.name.clone(), state.topology, newest_spec(&state));
+            // Without a guard the last findings stand. Its absence is reported as the loss of the node.
+            if let Some(found) = self.hidden_data(&state).await {
+                record(findings, Probe::Mounts, found);
+            }
             let on_hang =
                 || record(findings, Probe::Services, not_inspected("a file system does not respond"));
             let found = off_thread(move || inspect(&state, me, &name, &instances), on_hang).await;
@@ -60,18 +78,17 @@ fn newest_spec(state: &State) -> (Option<Revision>, usize) {
     (wanted().map(|service| service.declared).max(), wanted().count())
 }
 
-fn inspect(state: &State, me: NodeId, name: &NodeName, instances: &[LocalInstance]) -> Vec<Problem> {
+/// Returns the services that may run on a node. On any other host the same unit or path is unrelated.
+fn eligible(state: &State, me: NodeId) -> Vec<&ServiceSpec> {
     let Some(node) = state.nodes.get(&me) else { return Vec::new() };
-    let labels = node.all_labels();
-    let mut problems = Vec::new();
-    // On a host that a service can never run on, the same unit or path is unrelated.
-    for spec in state.services.values().filter(|service| service.wanted).map(|service| &service.spec) {
-        if suits(node, &labels, false, spec) {
-            problems.extend(
-                claimed_units(name, spec).chain(hidden_data(name, spec)).map(|found| found.of(&spec.name)),
-            );
-        }
-    }
+    let (labels, wanted) = (node.all_labels(), state.services.values().filter(|service| service.wanted));
+    wanted.map(|service| &*service.spec).filter(|spec| suits(node, &labels, false, spec)).collect()
+}
+
+fn inspect(state: &State, me: NodeId, name: &NodeName, instances: &[LocalInstance]) -> Vec<Problem> {
+    let units =
+        |spec: &ServiceSpec| Vec::from_iter(claimed_units(name, spec).map(|found| found.of(&spec.name)));
+    let mut problems: Vec<Problem> = eligible(state, me).into_iter().flat_map(units).collect();
     for instance in instances {
         let Some(service) = state.services.get(&instance.slot.service) else { continue };
         // The paths of a container's programs are not paths of the host.
@@ -109,27 +126,9 @@ fn claimed_units<'a>(node: &'a NodeName, spec: &'a ServiceSpec) -> impl Iterator
     })
 }
 
-fn hidden_data<'a>(node: &'a NodeName, spec: &'a ServiceSpec) -> impl Iterator<Item = Problem> + 'a {
+/// Returns the host directories that a service's file systems cover.
+fn mount_points(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
     let tasks = spec.tasks.iter().filter(|task| task.driver.as_container().is_none());
     // A tmpfs holds no data that could be mistaken for the host's.
-    let mounts = tasks.flat_map(|task| &task.mounts).filter(|mount| mount.kind != "tmpfs");
-    mounts.filter(|mount| has_content(Path::new(&mount.path))).map(move |mount| {
-        let message = format!(
-            "{} on {node} is not empty: service {} sees its own file system there, while backups and commands on the host \
-             see these other files; move them away",
-            mount.path, spec.name
-        );
-        Problem::new(kind::HIDDEN_DATA, message)
-    })
-}
-
-fn has_content(directory: &Path) -> bool {
-    match directory.read_dir() {
-        Ok(mut entries) => entries.next().is_some(),
-        // The agent has no capabilities. The link count of another user's private directory still shows subdirectories.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            directory.metadata().is_ok_and(|meta| meta.nlink() > 2)
-        }
-        Err(_) => false,
-    }
+    tasks.flat_map(|task| &task.mounts).filter(|mount| mount.kind != "tmpfs").map(|mount| &mount.path)
 }

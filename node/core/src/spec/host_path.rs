@@ -22,6 +22,8 @@ pub enum HostPath {
     /// The host's network must be able to serve this virtual IP. A host that cannot appends a space and the reason. In a
     /// request to the guard the text describes a gateway probe instead.
     Vip(String),
+    /// This directory must be empty or absent. Agents ask their guard; no service requires it, so it is never stored.
+    Empty(String),
 }
 
 impl HostPath {
@@ -29,7 +31,11 @@ impl HostPath {
     #[must_use]
     pub fn path(&self) -> &str {
         match self {
-            Self::Exists(path) | Self::Mounted(path) | Self::Unit(path) | Self::FreeUnit(path) => path,
+            Self::Empty(path)
+            | Self::Exists(path)
+            | Self::Mounted(path)
+            | Self::Unit(path)
+            | Self::FreeUnit(path) => path,
             Self::Image(text) | Self::Vip(text) => text.split(' ').next().unwrap_or_default(),
         }
     }
@@ -47,6 +53,7 @@ impl HostPath {
 impl fmt::Display for HostPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Empty(path) => write!(f, "has files in {path}"),
             Self::Exists(path) => write!(f, "has no {path}"),
             Self::Mounted(path) => write!(f, "has nothing mounted at {path}"),
             Self::Unit(name) => write!(f, "has no unit {name}"),

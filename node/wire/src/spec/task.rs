@@ -100,6 +100,7 @@ impl From<&BTreeSet<HostPath>> for Paths {
                     all.vips.push(vip.clone());
                     continue;
                 }
+                HostPath::Empty(_) => continue,
                 HostPath::Exists(_) => &mut all.exist,
                 HostPath::Mounted(_) => &mut all.mounted,
                 HostPath::Unit(_) => &mut all.units,

@@ -211,8 +211,11 @@ impl Service {
         if screen.wide || text.chars().count() <= REASON_CHARS {
             return text;
         }
-        let kept: String = text.chars().take(REASON_CHARS).collect();
-        format!("{}… ('service explain {}')", kept.trim_end(), self.name)
+        // The start names the instance, and the end has the cause.
+        let (head, skipped) = (REASON_CHARS / 3, text.chars().count() - REASON_CHARS);
+        let (start, end): (String, String) =
+            (text.chars().take(head).collect(), text.chars().skip(head + skipped).collect());
+        format!("{start}…{end} ('service explain {}')", self.name)
     }
 
     fn since(&self, now_ms: u64) -> String {

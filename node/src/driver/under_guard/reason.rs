@@ -37,6 +37,8 @@ const HEAD_CHARS: usize = 100;
 const TAIL_CHARS: usize = 250;
 /// The value of `NAME=VALUE` is hidden if the name contains one of these.
 const CREDENTIALS: [&str; 5] = ["pass", "pwd", "secret", "token", "key"];
+/// Settings of a unit whose whole value is hidden. An error quotes one as `KEY=VALUE: reason`.
+const PRIVATE_SETTINGS: [&str; 3] = ["Environment=", "SetCredential", "Exec"];
 
 /// Whether this description of an exit status leaves the cause to the log.
 #[must_use]
@@ -71,8 +73,19 @@ fn explained(description: &str, lines: &[String]) -> Option<String> {
     if let Some(reason) = this_run.find_map(|line| line.strip_prefix(OCF_REASON)) {
         cause = format!("{cause}: {reason}");
     }
-    let cause = shortened(&cleaned(&cause));
+    let cause = shortened(&cleaned(&without_private_setting(&cause)));
     Some(if cause.contains(summary) { cause } else { format!("{summary}: {cause}") })
+}
+
+/// Hides the value of a quoted unit setting that may hold a password.
+fn without_private_setting(text: &str) -> String {
+    let is_private = |at: &usize| {
+        let key = text[..=*at].rsplit([' ', '\t']).next().unwrap_or_default();
+        PRIVATE_SETTINGS.iter().any(|name| key.starts_with(name))
+    };
+    let Some(at) = text.match_indices('=').map(|(at, _)| at).find(is_private) else { return text.to_owned() };
+    let reason = text[at..].find(": ").map_or("", |end| &text[at + end..]);
+    format!("{}=***{reason}", &text[..at])
 }
 
 /// One line without credentials, and without characters that a terminal obeys or that reorder text.
@@ -80,11 +93,17 @@ fn cleaned(text: &str) -> String {
     let is_gap = |c: char| {
         c.is_whitespace() || c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    let hidden = |option: &str| match option.split_once('=') {
-        Some((name, _)) if CREDENTIALS.iter().any(|word| name.to_lowercase().contains(word)) => {
-            format!("{name}=***")
+    let hidden = |option: &str| {
+        let is_credential =
+            |at: &usize| CREDENTIALS.iter().any(|word| option[..*at].to_lowercase().contains(word));
+        if let Some(at) = option.match_indices('=').map(|(at, _)| at).find(is_credential) {
+            return format!("{}=***", &option[..at]);
         }
-        _ => option.to_owned(),
+        let url = option.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
+        match url.filter(|(_, (user, _))| !user.contains('/')) {
+            Some((scheme, (_, host))) => format!("{scheme}://***@{host}"),
+            None => option.to_owned(),
+        }
     };
     let words = text.split(is_gap).filter(|word| !word.is_empty());
     words.map(|word| word.split(',').map(hidden).collect::<Vec<_>>().join(",")).collect::<Vec<_>>().join(" ")
@@ -136,6 +155,14 @@ mod tests {
     fn a_cause_is_short_and_has_no_credentials_or_control_characters() {
         let log = "error: -o user=me,Password=s3cret,ro\u{1b}[2J\u{202e}\u{9b}x";
         assert_eq!(told("refused", log).unwrap(), "refused: -o user=me,Password=***,ro [2J x");
+        for (error, shown) in [
+            ("a.service: SetCredential=db:s3cret: unsupported", "a.service: SetCredential=***: unsupported"),
+            ("Environment=A=1 B=s3cret%z: unknown specifier", "Environment=***: unknown specifier"),
+            ("ExecStart=/bin/db -p 's3cret: a quote is open", "ExecStart=***: a quote is open"),
+            ("--opt=password=s3cret at https://me:s3cret@host/x", "--opt=password=*** at https://***@host/x"),
+        ] {
+            assert_eq!(told("refused", &format!("error: {error}")).unwrap(), format!("refused: {shown}"));
+        }
         let long = told("refused", &format!("error: {} the cause", "ü".repeat(9000))).unwrap();
         assert!(long.chars().count() < 400 && long.ends_with(" the cause"), "{long}");
     }

@@ -72,6 +72,12 @@ pub enum HoldError {
     /// The engine started it elsewhere, where nothing would end it in time.
     #[error("{} did not start it in the namespace of its task, so it was removed", .0.name())]
     Astray(Kind),
+    /// A volume of the image would cover a part of the service's mounts with local storage.
+    #[error(
+        "the image's VOLUME {0} would be stored on this host, not on the mount above it, and would not fail over; create \
+         that directory on the mount and list it in 'volumes'"
+    )]
+    VolumeOverMount(String),
 }
 
 impl HoldError {
@@ -97,7 +103,7 @@ impl HoldError {
             Self::Engine(EngineError::Refused { .. } | EngineError::Broken { .. }) | Self::Astray(_) => {
                 REFUSED
             }
-            Self::System { .. } => NOT_PREPARED,
+            Self::System { .. } | Self::VolumeOverMount(_) => NOT_PREPARED,
         }
     }
 

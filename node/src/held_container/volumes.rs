@@ -30,6 +30,9 @@ pub(super) async fn provide(engine: &Engine, order: &mut Order) -> Result<(), Ho
     };
     let task = order.container["Labels"][TASK_LABEL].as_str().unwrap_or_default().to_owned();
     for path in undeclared(&known, &order.container) {
+        if order.loan.as_ref().is_some_and(|loan| is_on_mount(&path, &loan.folder, &order.container)) {
+            return Err(HoldError::VolumeOverMount(path));
+        }
         let name = name_of(&order.name, &task, &path);
         let volume = json!({ "Name": name, "Labels": { TASK_LABEL: task, PATH_LABEL: path } });
         // Both engines answer with the existing volume if there is one.
@@ -57,6 +60,17 @@ fn undeclared(image: &Value, container: &Value) -> BTreeSet<String> {
         binds.filter_map(|bind| bind.as_str()?.split(':').nth(1)).map(normalized).collect();
     let paths = image["Config"]["Volumes"].as_object().into_iter().flatten();
     paths.map(|(path, _)| normalized(path)).filter(|path| !declared.contains(path)).collect()
+}
+
+/// Returns whether the innermost declared volume above `path` is one of the service's mounts, which are lent in `folder`.
+fn is_on_mount(path: &str, folder: &Path, container: &Value) -> bool {
+    let binds = container["HostConfig"]["Binds"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let binds = binds.filter_map(|bind| bind.split_once(':'));
+    let targets = binds.map(|(source, rest)| (source, normalized(rest.split(':').next().unwrap_or(rest))));
+    let innermost = targets
+        .filter(|(_, target)| Path::new(path).starts_with(target))
+        .max_by_key(|(_, target)| target.len());
+    innermost.is_some_and(|(source, _)| Path::new(source).starts_with(folder))
 }
 
 fn normalized(path: &str) -> String {
@@ -91,6 +105,17 @@ mod tests {
         let found = undeclared(&json!({ "Config": { "Volumes": paths } }), &container);
         assert_eq!(Vec::from_iter(found), ["/data/db", "/var/log"]);
         assert!(undeclared(&json!({ "Config": { "Volumes": null } }), &container).is_empty());
+    }
+
+    #[test]
+    fn a_volume_below_a_mount_is_recognized() {
+        let container =
+            json!({ "HostConfig": { "Binds": ["/run/lent/1:/var/lib/db:rw", "cache:/var/lib/db/tmp"] } });
+        let paths = ["/var/lib/db/data", "/var/lib/db/tmp/x", "/var/lib/dbx"];
+        assert_eq!(
+            paths.map(|path| is_on_mount(path, Path::new("/run/lent"), &container)),
+            [true, false, false]
+        );
     }
 
     #[test]

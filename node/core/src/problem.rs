@@ -31,6 +31,8 @@ pub mod kind {
     pub const HIDDEN_DATA: &str = "hidden_data";
     /// A task runs an executable that has since been replaced.
     pub const PROGRAM_REPLACED: &str = "program_replaced";
+    /// A running instance has a virtual IP that its host cannot serve.
+    pub const VIP_UNREACHABLE: &str = "vip_unreachable";
     /// A check of the host could not be completed.
     pub const NOT_INSPECTED: &str = "not_inspected";
     /// An agent or client of another cluster keeps connecting.

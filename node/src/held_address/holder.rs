@@ -19,7 +19,8 @@ const FAULT_GRACE: Duration = Duration::from_secs(1);
 /// A gateway that answers is probed this often; one that does not, at every check.
 const PROBE_EVERY: Duration = Duration::from_millis(450);
 /// This many unanswered probes in a row end the task. They are counted, so that a stalled holder does not blame the gateway.
-const PROBES_LOST_MAX: u32 = 4;
+/// They last longer than the agents' own probes, so the scheduler knows by then if every host has lost the gateway.
+const PROBES_LOST_MAX: u32 = 6;
 /// Who answers later than the conflict check, but within this time, had the address before, too.
 const LATE_ANSWER: Duration = Duration::from_secs(1);
 /// When neighbours are told. One that learned something within the last second may ignore the first times.

@@ -24,7 +24,7 @@ use crate::{blocking, clock};
 /// the scheduler knows that a move would not help.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long the result of a gateway probe is reused: each one costs a process.
-const PROBE_VALID: Duration = Duration::from_secs(1);
+const PROBE_VALID: Duration = Duration::from_millis(500);
 
 /// The state shared by the periodic check and the check before a start.
 #[derive(Default)]
@@ -45,19 +45,22 @@ impl VipChecks {
     }
 }
 
-/// The virtual IPs of all services, and those that an instance still has from a previous revision.
+/// The virtual IPs of all started services, and those that an instance still has from a previous revision.
 pub(super) fn declared(state: &State) -> Vec<VipSpec> {
     let mut all: Vec<VipSpec> = Vec::new();
     if !state.has_features(features::VIP_CHECKS) {
         return all;
     }
-    let services = || state.services.values().filter(|service| service.spec.mode.is_exclusive());
+    let services =
+        || state.services.values().filter(|service| service.wanted && service.spec.mode.is_exclusive());
+    // Reports name only the address. While a rollout is paused, failovers run the previous version, so its keys decide.
+    let next = services().map(|service| service.fallback().unwrap_or(service.current()).spec);
     let running = services().flat_map(|service| {
         let placements = state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
         placements.map(move |placement| service.declaration_of(placement))
     });
     let mut addresses = BTreeSet::new();
-    for spec in services().map(|service| &service.spec).chain(running) {
+    for spec in next.chain(running) {
         all.extend(spec.vips().filter(|vip| addresses.insert(vip.address)).cloned());
     }
     all

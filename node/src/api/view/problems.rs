@@ -3,6 +3,7 @@
 use muster_core::id::NodeId;
 use muster_core::problem::{HostReport, Problem, kind};
 use muster_core::scheduler;
+use muster_core::spec::HostPath;
 use muster_core::state::node::Node;
 use muster_proto::v1;
 
@@ -16,10 +17,11 @@ impl View<'_> {
     pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
         // The last report of a lost node is outdated.
         let nodes = self.state.nodes.values().filter(|node| node.session.is_some());
-        let mut all = nodes.flat_map(|node| {
+        let reported = nodes.flat_map(|node| {
             let own = self.report_of(node).problems.iter().cloned();
             own.chain(self.stalled_log(node)).map(|problem| (node.id, problem))
         });
+        let mut all = reported.chain(self.unreachable_vips());
         let listed = all.by_ref().take(MAX_LISTED).map(|(node, problem)| v1::Problem {
             advisory: problem.is_advisory(),
             kind: problem.kind,
@@ -51,6 +53,22 @@ impl View<'_> {
     pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
         let own = self.sight.own_report.as_ref().filter(|(id, _)| *id == node.id);
         own.map_or(&node.report, |(_, report)| report)
+    }
+
+    /// A virtual IP task that version 0.1.0 started does not notice such a fault, and keeps running.
+    fn unreachable_vips(&self) -> impl Iterator<Item = (NodeId, Problem)> + '_ {
+        self.state.slots.iter().filter_map(|(id, slot)| {
+            let placement = slot.current().filter(|placement| placement.is_running())?;
+            let session =
+                self.state.session_of(placement.node).filter(|session| !session.missing.is_empty())?;
+            let service =
+                self.state.services.get(&id.service).filter(|service| !service.is_outdated(placement))?;
+            let fault = session.lacks(&service.spec).find(|need| matches!(need, HostPath::Vip(_)))?;
+            let node = self.state.name_of(placement.node);
+            let message =
+                format!("{id} runs on {node}, which {fault}; fix the network or run 'musterctl move {id}'");
+            Some((placement.node, Problem::new(kind::VIP_UNREACHABLE, message).of(&id.service)))
+        })
     }
 
     /// Returns the leader's finding that a node does not follow the log, unless the node reports a cause itself.

@@ -73,22 +73,31 @@ pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Resu
 /// loaded on the host. `is_fresh`: it has just come from the registry.
 pub(super) async fn resolve(engine: Engine, name: &str, is_fresh: bool) -> Option<String> {
     let repository = repository_and_tag(name).0;
-    let digest = local_digest(engine, name).await.filter(|_| !repository.starts_with("localhost/"))?;
-    // This also names the image by its digest. Podman would otherwise forget the digest when the tag moves.
-    let pinned = format!("{repository}@{digest}");
-    let confirmed = tokio::time::timeout(CONFIRM_TIME, pull(engine, &pinned, |_| ())).await;
-    (is_fresh || matches!(confirmed, Ok(Ok(())))).then_some(digest)
+    let digests = local_digests(engine, name).await.filter(|_| !repository.starts_with("localhost/"))?;
+    // An image that was built here and pushed also has the digest of its local manifest, which no registry serves.
+    let is_unambiguous = digests.len() == 1;
+    for digest in digests {
+        // This also names the image by its digest. Podman would otherwise forget the digest when the tag moves.
+        let pinned = format!("{repository}@{digest}");
+        match tokio::time::timeout(CONFIRM_TIME, pull(engine, &pinned, |_| ())).await {
+            Ok(Ok(())) => return Some(digest),
+            Ok(Err(_)) if !is_unambiguous => {}
+            _ => return (is_fresh && is_unambiguous).then_some(digest),
+        }
+    }
+    None
 }
 
-async fn local_digest(engine: Engine, name: &str) -> Option<String> {
+/// The digests that the engine lists for the image, the preferred one first.
+async fn local_digests(engine: Engine, name: &str) -> Option<Vec<String>> {
     let image = inspect(engine, &format!("/images/{name}/json")).await.ok()?;
-    let digests = digests_of(&image, repository_and_tag(name).0);
+    let mut digests = digests_of(&image, repository_and_tag(name).0);
     if digests.len() > 1 && engine.kind == Kind::Podman {
         // Podman lists a multi-platform index next to this platform's manifest. Only its own API says which one was pulled.
         let own = inspect(engine, &format!("/libpod/images/{name}/json")).await.ok()?;
-        return own["Digest"].as_str().filter(|digest| digests.contains(digest)).map(str::to_owned);
+        digests.sort_by_key(|digest| own["Digest"].as_str() != Some(*digest));
     }
-    digests.first().map(|digest| (*digest).to_owned())
+    Some(digests.into_iter().map(str::to_owned).collect())
 }
 
 /// The digests of an image in one repository. Engines add or omit the default registry.

@@ -40,7 +40,7 @@ impl Docker {
         let uri = uri.to_string();
         match uri.split(['/', '=', '&']).collect::<Vec<_>>()[1..] {
             ["_ping"] => ().into_response(),
-            ["images", "create?fromImage", name, ..] if name.contains("unknown") => {
+            ["images", "create?fromImage", name, ..] if name.contains("unknown") || name.ends_with("000") => {
                 r#"{"error":"manifest unknown"}"#.into_response()
             }
             ["images", "create?fromImage", name, ..] => {
@@ -49,6 +49,10 @@ impl Docker {
                     |come| serde_json::json!({"id": "a", "progressDetail": {"current": come, "total": 100}});
                 let lines = [5, 30, 35, 10, 100].map(|come| Ok::<_, Infallible>(format!("{}\n", told(come))));
                 Body::from_stream(futures::stream::iter(lines)).into_response()
+            }
+            ["images", name, "json"] if name.starts_with("pushed") => {
+                let digests = [format!("pushed@sha256:{}", "0".repeat(64)), format!("pushed@{}", digest())];
+                serde_json::json!({ "RepoDigests": digests }).to_string().into_response()
             }
             ["images", "broken", "json"] => (StatusCode::INTERNAL_SERVER_ERROR, "bad disk").into_response(),
             ["images", "hangs", "json"] => {
@@ -199,6 +203,12 @@ async fn pauses_between_failed_pulls_grow_until_the_service_changes() {
 
 fn digest() -> String {
     format!("sha256:{}", "a".repeat(64))
+}
+
+#[tokio::test]
+async fn a_digest_that_the_registry_does_not_serve_is_not_pinned() {
+    let engine = Engine::find_at(Docker::start().1.sockets, Wanted::Docker).await.unwrap();
+    assert_eq!(resolve(engine, "pushed", true).await, Some(digest()));
 }
 
 #[test]

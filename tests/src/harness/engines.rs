@@ -42,6 +42,8 @@ while IFS=: read -r _ names path; do
 done < /proc/self/cgroup
 rmdir $all
 mountpoint -q /sys/fs/cgroup/devices || mount -t cgroup2 none /sys/fs/cgroup";
+/// The Docker of an earlier case leaves the policy `DROP`, which blocks the ports that Podman publishes.
+const RESET_FORWARDING: &str = "! command -v iptables || iptables -P FORWARD ACCEPT";
 /// What dockerd writes outside of its folders.
 const DOCKERS_PLACES: &str = "for place in /etc/docker /opt; do mkdir -p $place; mountpoint -q $place || mount -t tmpfs none $place; done";
 
@@ -113,6 +115,7 @@ impl Installed {
         host.machine().run(Path::new("sh"), &["-c", CONTROL_GROUPS, "sh", &group()])?.success()?;
         let start = match brand {
             Brand::Podman => {
+                host.machine().run(Path::new("sh"), &["-c", RESET_FORWARDING])?.success()?;
                 host.write("containers.conf", PODMAN_CONF)?;
                 let registries = host.write(
                     "registries.conf",

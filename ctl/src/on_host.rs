@@ -63,7 +63,7 @@ pub fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
     spec.tasks.iter().filter(|_| delegate::applies_to(spec)).filter_map(of_task).collect()
 }
 
-/// What is lost of it, a line for each task, and [`outliving_work`].
+/// The settings that are ignored, one line for each task, followed by [`outliving_work`].
 pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
     [lines(spec, |work| work.left_out.join(", ")), outliving_work(spec)].concat()
 }

@@ -17,9 +17,9 @@ mod on_host;
 mod out;
 mod output;
 mod progress;
+mod render;
 mod run;
 mod terminal;
-mod view;
 mod wait;
 mod when;
 

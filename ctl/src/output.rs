@@ -212,7 +212,7 @@ mod tests {
 
     use super::*;
     use crate::file::parse_bytes;
-    use crate::view::service::Exported;
+    use crate::render::service::Exported;
 
     /// With many of the characters that mean something to one format or another.
     fn text() -> impl Strategy<Value = String> {

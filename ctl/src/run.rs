@@ -4,12 +4,12 @@ use std::io::BufRead;
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::outcome::{Outcome, Outcomes};
 
 use crate::client::Client;
 use crate::context::nearest_name;
 use crate::failure::Failure;
 use crate::output::{self, Printer};
-use crate::view::outcome::{Outcome, Outcomes};
 
 /// How long a command tries and waits, unless told otherwise.
 pub const TIMEOUT: Duration = Duration::from_secs(30);

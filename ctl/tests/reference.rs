@@ -115,7 +115,7 @@ fn row(field: &Field) -> String {
 
 /// The objects that verbs print, and all that these consist of.
 fn fields() -> String {
-    let source = sources(repository().join("ctl/src"));
+    let source = ["node/view/src", "ctl/src"].map(|directory| sources(repository().join(directory))).concat();
     let known = objects(&source);
     let printed = source.lines().filter_map(|line| line.strip_prefix("impl View for ")?.strip_suffix(" {"));
     let mut left: Vec<&str> = printed.collect();

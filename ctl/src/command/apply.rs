@@ -5,6 +5,9 @@ use std::time::Duration;
 use muster_core::id::ServiceName;
 use muster_core::spec::ServiceSpec;
 use muster_proto::v1 as pb;
+use muster_view::outcome::{Applied, AppliedService};
+use muster_view::plan::{Item, Plan};
+use muster_view::service::Service;
 use tokio::time::sleep;
 
 use super::service::acts;
@@ -15,9 +18,6 @@ use crate::editor::Edited;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::file::Declared;
-use crate::view::outcome::{Applied, AppliedService};
-use crate::view::plan::{Item, Plan};
-use crate::view::service::Service;
 use crate::wait::Verdict;
 use crate::wait::service::{Running, gone};
 use crate::{editor, file, on_host, wait};
@@ -204,7 +204,7 @@ async fn declare(
         run.out.warn(&problem.message);
     }
     let statuses = || applied.services.iter().filter_map(|service| service.status.as_ref());
-    for service in statuses().filter(|service| service.awaits_look()) {
+    for service in statuses().filter(|service| service.awaits_approval()) {
         run.out.note(&format!(
             "the first new instances of {} run; 'musterctl service rollout resume {0}' updates the others",
             service.name

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::audit::Record;
 
 use super::Run;
 use super::events::parse_since;
@@ -10,7 +11,6 @@ use crate::cli::AuditArgs;
 use crate::clock;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::audit::Record;
 
 /// So many past records, where nothing is said.
 const LAST: u32 = 100;

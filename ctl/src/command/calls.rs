@@ -1,13 +1,14 @@
 //! What is asked of instances that run.
 
 use muster_proto::v1 as pb;
+use muster_view::calls::Called;
 
 use super::placing::check_names;
 use super::{Run, each_once, names_and_last};
 use crate::cli::calls::{ReloadArgs, SignalArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::calls::Called;
+use crate::render::calls::CallReport;
 use crate::wait::service::Instance;
 
 const SIGNALLED: &str = "has the signal";
@@ -82,11 +83,11 @@ fn told(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exi
             task.instance, task.node, task.task
         ));
     }
-    let called = Called::new(pb::CallReply { tasks }, done);
-    if called.is_done() {
-        run.out.show_outcome(&called)?;
+    let report = CallReport { called: Called::from(pb::CallReply { tasks }), done };
+    if report.called.is_done() {
+        run.out.show_outcome(&report)?;
         return Ok(Exit::Done);
     }
-    run.out.show(&called)?;
+    run.out.show(&report)?;
     Ok(Exit::Failed)
 }

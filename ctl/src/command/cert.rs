@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use muster_proto::v1 as pb;
 use muster_tls::{KeyPair, Subject};
+use muster_view::cert::Certificates;
+use muster_view::outcome::Outcome;
 use pb::revoke_certificates_request::Holder;
 
 use super::{Run, each_once, listed, user};
 use crate::cli::CertVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::cert::Certificates;
-use crate::view::outcome::Outcome;
 
 /// Between two looks at who has renewed.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

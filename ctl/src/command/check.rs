@@ -2,12 +2,12 @@
 
 use muster_core::problem::kind;
 use muster_proto::v1 as pb;
+use muster_view::plan::{Item, Plan};
+use muster_view::status::Status;
 
 use super::Run;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::plan::{Item, Plan};
-use crate::view::status::Status;
 
 /// The agents' code for what did not end in time.
 const TIMED_OUT: &str = "MU2010";
@@ -119,8 +119,8 @@ fn of_nodes(status: &Status) -> Vec<Item> {
 }
 
 fn of_services(status: &Status) -> Vec<Item> {
-    let not_as_wished = status.services.iter().filter(|service| !service.is_as_wished());
-    not_as_wished
+    let degraded = status.services.iter().filter(|service| !service.is_in_desired_state());
+    degraded
         .map(|service| {
             let counts = || format!("{} of {} instances run", service.running, service.wanted);
             let reason = service.reason.clone().unwrap_or_else(counts);

@@ -2,13 +2,13 @@
 
 use muster_core::time::Timing;
 use muster_proto::v1 as pb;
+use muster_view::status::{ClusterDetail, Status};
 
 use super::Run;
 use crate::cli::ClusterVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::status::{ClusterDetail, Status};
 
 const KEYS: [&str; 6] = [
     "timing.profile",

@@ -1,12 +1,12 @@
 //! `events`, and the history of one service.
 
 use muster_proto::v1 as pb;
+use muster_view::event::Event;
 
 use super::{Run, each_once};
 use crate::cli::EventsArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::event::Event;
 use crate::{clock, when};
 
 /// So many past events, where nothing is said.

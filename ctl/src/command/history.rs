@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use muster_core::spec::file::ServiceEntry;
 use muster_proto::v1 as pb;
+use muster_view::change::{Change, changes};
+use muster_view::event::Event;
 
 use super::service::declared::to_spec;
 use super::{Run, each_once, events, find_service};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::change::{Change, changes};
-use crate::view::event::Event;
 
 /// The events that declare something, and that change a count alone.
 const APPLIED: &str = "ServiceApplied";

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use futures::future::try_join_all;
 use muster_proto::v1 as pb;
+use muster_view::event::LogLine;
 
 use super::service::declared;
 use super::{Run, each_once};
@@ -12,7 +13,6 @@ use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::view::event::LogLine;
 use crate::wait::service::Instance;
 use crate::{clock, when};
 
@@ -59,7 +59,7 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
             let mut stream = run.client.logs(only.clone()).await?;
             let mut printed = 0;
             while let Some(line) = next(&mut stream, &mut run.client).await? {
-                run.out.show_item(&LogLine::new(&line, true))?;
+                run.out.show_item(&LogLine::from(&line))?;
                 printed += 1;
             }
             printed
@@ -68,7 +68,7 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
             let mut merged = Merged::default();
             let read = read(run, several, &mut merged).await;
             let lines = merged.in_order();
-            lines.iter().try_for_each(|line| run.out.show_item(&LogLine::new(line, true)))?;
+            lines.iter().try_for_each(|line| run.out.show_item(&LogLine::from(line)))?;
             read?;
             lines.len()
         }
@@ -95,7 +95,7 @@ async fn follow_all(run: &mut Run, requests: &[pb::LogsRequest]) -> Result<usize
 async fn follow(mut stream: LogStream, mut client: Client, out: Printer) -> Result<usize, Failure> {
     let mut printed = 0;
     while let Some(line) = stream.next(&mut client).await? {
-        out.show_item(&LogLine::new(&line, true))?;
+        out.show_item(&LogLine::from(&line))?;
         printed += 1;
     }
     Ok(printed)

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::node::{NodeDetail, NodeDetails, NodeList};
+use muster_view::outcome::{Outcome, Outcomes};
+use muster_view::plan::Plan;
+use muster_view::service::Instance;
+use muster_view::status::Status;
 use pb::act_on_node_request::Act;
 use tokio::time::{Instant, sleep};
 
@@ -10,11 +15,6 @@ use super::{Run, assignments, each_once, find_node, listed};
 use crate::cli::node::{DrainArgs, NodeVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::node::{NodeDetail, NodeDetails, NodeList};
-use crate::view::outcome::{Outcome, Outcomes};
-use crate::view::plan::Plan;
-use crate::view::service::Instance;
-use crate::view::status::Status;
 use crate::wait::{self, Verdict};
 use crate::when;
 

@@ -1,14 +1,14 @@
 //! `move`, `failover`, `simulate`, `rebalance`: where things run.
 
 use muster_proto::v1 as pb;
+use muster_view::outcome::Outcome;
+use muster_view::plan::Plan;
 
 use super::{Run, each_once, find_service};
 use crate::cli::SimulateArgs;
 use crate::cli::service::{FailoverArgs, MoveArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::outcome::Outcome;
-use crate::view::plan::Plan;
 use crate::wait;
 use crate::wait::service::Instance;
 

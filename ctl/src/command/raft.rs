@@ -1,12 +1,12 @@
 //! `raft …`.
 
 use muster_proto::v1 as pb;
+use muster_view::raft::Raft;
 
 use super::Run;
 use crate::cli::RaftVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::raft::Raft;
 
 /// Runs a verb on the control plane.
 ///

@@ -1,6 +1,7 @@
 //! `service rollout …`.
 
 use muster_proto::v1 as pb;
+use muster_view::rollout::Progress;
 use pb::RolloutDecision::{Resume, Revert};
 use pb::act_on_service_request::Act;
 
@@ -9,8 +10,7 @@ use super::{Run, each_once, find_service};
 use crate::cli::service::RolloutVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::Several;
-use crate::view::rollout::Progress;
+use crate::render::Several;
 
 /// Shows how a rollout goes, or decides on it.
 ///

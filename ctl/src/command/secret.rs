@@ -5,14 +5,14 @@ use std::path::Path;
 
 use muster_proto::v1 as pb;
 use muster_proto::v1::act_on_service_request::Act;
+use muster_view::outcome::Outcome;
+use muster_view::secret::{SecretList, SecretPut};
 use zeroize::Zeroizing;
 
 use super::{Run, each_once, listed};
 use crate::cli::secret::SecretVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::outcome::Outcome;
-use crate::view::secret::{SecretList, SecretPut};
 use crate::wait;
 use crate::wait::service::Running;
 

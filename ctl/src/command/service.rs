@@ -4,6 +4,10 @@ use muster_core::id::ServiceName;
 use muster_core::spec::file::ServiceFile;
 use muster_core::spec::futile;
 use muster_proto::v1 as pb;
+use muster_view::outcome::{Outcome, Outcomes, Validated, ValidatedService};
+use muster_view::plan::Plan;
+use muster_view::service::ServiceList;
+use muster_view::status::Status;
 use pb::act_on_service_request::Act;
 
 use super::template::{DRIVERS, template};
@@ -16,10 +20,8 @@ use crate::failure::Failure;
 use crate::file;
 use crate::on_host;
 use crate::output::Printer;
-use crate::view::outcome::{Outcome, Outcomes, Validated, ValidatedService};
-use crate::view::plan::Plan;
-use crate::view::service::{Exported, ServiceList};
-use crate::view::status::Status;
+use crate::render::plan::Explanation;
+use crate::render::service::Exported;
 use crate::wait::service::Instance;
 
 pub mod acts;
@@ -126,7 +128,7 @@ async fn explain(run: &mut Run, instances: &[String]) -> Result<Exit, Failure> {
     let instances: Vec<Instance> =
         instances.iter().map(|text| Instance::parse(text)).collect::<Result<_, _>>()?;
     let names: Vec<String> = instances.iter().map(|instance| instance.service.clone()).collect();
-    let mut all = Plan { explains: true, ..Plan::default() };
+    let mut all = Plan::default();
     for Instance { service, index } in instances {
         let request = pb::ExplainRequest { service, index, stale: run.stale };
         all.add(Plan::from(run.client.explain(request).await?));
@@ -137,7 +139,7 @@ async fn explain(run: &mut Run, instances: &[String]) -> Result<Exit, Failure> {
     // A declaration of a newer version may not be readable here.
     let specs = views.into_iter().filter_map(|view| declared::to_spec(view.spec?).ok());
     specs.flat_map(|spec| on_host::remarks_in_short(&spec)).for_each(|remark| run.out.note(&remark));
-    run.out.show(&all)?;
+    run.out.show(&Explanation(all))?;
     Ok(Exit::Done)
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::status::Status;
 
 use super::Run;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::status::Status;
 
 /// A status is wanted most when things are bad: after so long without an answer of the whole cluster, one
 /// agent's own copy is shown. An election is over by then.
@@ -68,5 +68,5 @@ fn needs_attention(status: &Status) -> bool {
         || status.cluster.leader.is_none()
         || !status.cluster.warnings.is_empty()
         || status.nodes.iter().any(|node| node_is_bad(&node.state, &node.agent))
-        || status.services.iter().any(|service| !service.is_as_wished())
+        || status.services.iter().any(|service| !service.is_in_desired_state())
 }

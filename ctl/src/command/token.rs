@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use muster_proto::v1 as pb;
+use muster_view::outcome::Outcome;
+use muster_view::token::{NewToken, TokenList};
 
 use super::{Run, each_once};
 use crate::cli::{TokenRole, TokenVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::outcome::Outcome;
-use crate::view::token::{NewToken, TokenList};
 use crate::{clock, when};
 
 /// A cluster that was made with the default configuration listens where no other host reaches it.

@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::event::Event;
+use muster_view::status::Status;
 use serde::Serialize;
 
 use super::{Run, status};
@@ -11,8 +13,7 @@ use crate::cli::TopArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Paint, Printer, Screen, View};
-use crate::view::event::Event;
-use crate::view::status::Status;
+use crate::render;
 use keys::Keys;
 
 mod keys;
@@ -60,14 +61,14 @@ async fn draw(run: &mut Run, full: &FullScreen, interval: Duration) -> Result<Ex
     }
 }
 
-/// `top`: one moment.
+/// `top`: one refresh.
 #[derive(Serialize)]
 struct Moment {
-    /// As of `status`; null: no answer.
+    /// The same as the output of `status`; null if no agent responded.
     status: Option<Status>,
-    /// Why this is only what one agent knows; null: it is not.
+    /// The error that prevented a read from the leader, in which case `status` is one agent's local state or null; otherwise null.
     unanswered: Option<String>,
-    /// The last ones, the newest at the end.
+    /// The most recent events, oldest first.
     events: Vec<Event>,
 }
 
@@ -106,7 +107,7 @@ async fn picture(run: &mut Run, lines: usize) -> Result<String, Failure> {
             if whole.lines().count() + EVENT_LINES < lines {
                 whole
             } else {
-                format!("{}{}", status.brief(&screen), why.unwrap_or_default())
+                format!("{}{}", render::status::brief(&status, &screen), why.unwrap_or_default())
             }
         }
         Err(failure) if failure.is_unanswered() => Paint::Bad.on(&failure.to_string(), &screen) + "\n",
@@ -115,7 +116,7 @@ async fn picture(run: &mut Run, lines: usize) -> Result<String, Failure> {
     let events = events(run).await.unwrap_or_default();
     let room = lines.saturating_sub(shown.lines().count() + 1);
     let newest = events.iter().skip(events.len().saturating_sub(room));
-    let events: String = newest.map(|event| event.short(&screen)).collect();
+    let events: String = newest.map(|event| render::event::short(event, &screen)).collect();
     Ok(format!("{shown}\n{events}"))
 }
 

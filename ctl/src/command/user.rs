@@ -4,14 +4,14 @@ use std::path::Path;
 
 use muster_proto::v1 as pb;
 use muster_tls::{Certificate, CertificateError, Credentials, KeyPair, Trust};
+use muster_view::cert::{Certificates, NewContext};
+use muster_view::outcome::Outcome;
 
 use super::{Run, each_once};
 use crate::cli::{Role, UserVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::out::Out;
-use crate::view::cert::{Certificates, NewContext};
-use crate::view::outcome::Outcome;
 use crate::when;
 
 /// Runs a verb on users.

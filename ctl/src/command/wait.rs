@@ -15,12 +15,12 @@ use crate::wait::{node, service, until};
 /// Unless told otherwise.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// `wait`: what came true.
+/// `wait`: the condition that was met.
 #[derive(Debug, Serialize)]
 struct Reached {
-    /// As it was given: `service/NAME`, `node/NAME` or `cluster`.
+    /// The object, as given: `service/NAME`, `node/NAME` or `cluster`.
     what: String,
-    /// What is so now.
+    /// The state that was reached.
     state: &'static str,
 }
 
@@ -37,7 +37,7 @@ impl View for Reached {
     }
 }
 
-/// `wait` for several.
+/// `wait` with several objects.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct AllReached(Vec<Reached>);

@@ -24,7 +24,7 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
 }
 
 /// Whether the first new instances run and an operator is to look at them.
-pub fn awaits_look(service: &pb::ServiceStatus) -> bool {
+pub fn awaits_approval(service: &pb::ServiceStatus) -> bool {
     service.rollout_status.as_ref().is_some_and(|rollout| rollout.state == "canary")
 }
 

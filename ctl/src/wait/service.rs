@@ -127,7 +127,7 @@ impl Running {
         }
         let since = self.since.max(service.rollout);
         let (mut missing, mut ended) = (Vec::<String>::new(), 0);
-        let awaits_look = rollout::awaits_look(service) && !self.patient;
+        let awaits_approval = rollout::awaits_approval(service) && !self.patient;
         for instance in service.instances.iter().filter(|instance| !instance.superseded) {
             let is_outdated = instance.outdated || instance.generation < since;
             let place = place(instance);
@@ -137,7 +137,7 @@ impl Running {
                 }
             } else if instance.node.is_empty() {
                 missing.push(format!("{place}{}", after_colon(&instance.message)));
-            } else if is_outdated && !awaits_look {
+            } else if is_outdated && !awaits_approval {
                 missing.push(format!("{place} to be replaced ({})", instance.state));
             } else if has_ended(instance) && !self.patient {
                 ended += 1;

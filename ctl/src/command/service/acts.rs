@@ -1,6 +1,7 @@
 //! What is done to services: to one after the other, and then it is waited for all of them.
 
 use muster_proto::v1 as pb;
+use muster_view::outcome::Outcome;
 use pb::act_on_service_request::Act;
 
 use super::declared;
@@ -9,7 +10,6 @@ use crate::command::{Run, each_once, find_service, listed, names_and_last};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::file;
-use crate::view::outcome::Outcome;
 use crate::wait::service::Running;
 use crate::wait::{self, Verdict};
 

@@ -4,12 +4,13 @@ use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::{ServiceEntry, ServiceFile};
 use muster_core::state::features;
 use muster_proto::v1 as pb;
+use muster_view::service::{Service, ServiceDetail};
 
 use crate::command::{Run, each_once, find_service, listed};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::view::Several;
-use crate::view::service::{Exported, Service, ServiceDetail};
+use crate::render::Several;
+use crate::render::service::Exported;
 use crate::when;
 
 /// A service's declaration and status, and its former declarations.

@@ -1,27 +1,24 @@
-//! The outcome of acts.
+//! Results of operations that change the cluster.
 
 use muster_core::id::ServiceName;
 use muster_proto::v1 as pb;
 use muster_proto::v1::declared_service::What;
 use serde::Serialize;
 
-use super::service::Service;
-use crate::output::plain::one_line;
-use crate::output::table::Cell;
-use crate::output::{Screen, Table, View};
+use crate::service::Service;
 
-/// `move`, `failover`, `node cordon`, `service stop` and whatever else changes one thing: what it did.
+/// `move`, `failover`, `node cordon`, `service stop` and other operations on one object.
 #[derive(Debug, Serialize)]
 pub struct Outcome {
-    /// The revision that it made.
+    /// The revision that the operation created.
     pub revision: u64,
-    /// Whether it changed anything.
+    /// Whether the operation changed anything.
     pub changed: bool,
-    /// In one sentence.
+    /// A one-sentence summary.
     pub message: String,
-    /// What the operator should know.
+    /// Warnings for the operator.
     pub warnings: Vec<String>,
-    /// What it was done to.
+    /// The object of the operation.
     pub subject: String,
 }
 
@@ -38,7 +35,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome of an act that was waited for: agents can only tell that it has begun.
+    /// The outcome of an operation that was awaited; the agent's own message says only that it has started.
     pub fn awaited(mut reply: pb::ActReply, subject: &str, message: &str) -> Self {
         if reply.changed {
             reply.message.clear();
@@ -47,50 +44,30 @@ impl Outcome {
     }
 }
 
-impl View for Outcome {
-    fn table(&self, _screen: &Screen) -> String {
-        format!("{}\n", one_line(&self.message))
-    }
-
-    fn names(&self) -> Vec<String> {
-        vec![self.subject.clone()]
-    }
-}
-
-/// `node label`, `service annotate`, and the others when they change several things.
+/// `node label`, `service annotate`, and other operations on several objects.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct Outcomes(pub Vec<Outcome>);
 
-impl View for Outcomes {
-    fn table(&self, screen: &Screen) -> String {
-        self.0.iter().map(|outcome| outcome.table(screen)).collect()
-    }
-
-    fn names(&self) -> Vec<String> {
-        self.0.iter().map(|outcome| outcome.subject.clone()).collect()
-    }
-}
-
 /// `service apply`, `service edit`.
 #[derive(Debug, Serialize)]
 pub struct Applied {
-    /// The revision that it made.
+    /// The revision that the operation created.
     pub revision: u64,
-    /// Each service.
+    /// One entry for each service.
     pub services: Vec<AppliedService>,
-    /// What was accepted but looks like a mistake.
+    /// Settings that were accepted but are probably mistakes.
     pub warnings: Vec<String>,
 }
 
-/// What `apply` did to one service.
+/// The result of `apply` for one service.
 #[derive(Debug, Serialize)]
 pub struct AppliedService {
-    /// Its name.
+    /// Service name.
     pub name: String,
     /// created, changed, unchanged or removed.
     pub result: &'static str,
-    /// How it is now; null: not waited for.
+    /// Current status; null if the command did not wait.
     pub status: Option<Service>,
 }
 
@@ -114,14 +91,14 @@ impl From<pb::ApplyReply> for Applied {
 }
 
 impl AppliedService {
-    /// One that is in none of the files.
+    /// A service that was pruned.
     pub fn removed(name: &str) -> Self {
         Self { name: name.to_owned(), result: "removed", status: None }
     }
 }
 
 impl Applied {
-    /// Services that were left as they are.
+    /// The result for services that were left unchanged.
     pub fn nothing<'a>(services: impl Iterator<Item = &'a ServiceName>, revision: u64) -> Self {
         let unchanged =
             |name: &ServiceName| AppliedService { name: name.to_string(), result: "unchanged", status: None };
@@ -129,44 +106,18 @@ impl Applied {
     }
 }
 
-impl View for Applied {
-    fn table(&self, screen: &Screen) -> String {
-        let mut table = Table::new().shrinks("").fixed("");
-        for service in &self.services {
-            table.row([service.name.as_str().into(), Cell::state(service.result)]);
-        }
-        table.draw(screen)
-    }
-
-    fn names(&self) -> Vec<String> {
-        self.services.iter().map(|service| service.name.clone()).collect()
-    }
-}
-
 /// `service validate`.
 #[derive(Debug, Serialize)]
 pub struct Validated {
-    /// Each service and the file it stands in.
+    /// One entry for each service.
     pub services: Vec<ValidatedService>,
 }
 
-/// A service that is as it should be.
+/// A valid service.
 #[derive(Debug, Serialize)]
 pub struct ValidatedService {
-    /// The file.
+    /// The file that defines the service.
     pub file: String,
-    /// The service.
+    /// Service name.
     pub name: String,
-}
-
-impl View for Validated {
-    fn table(&self, _screen: &Screen) -> String {
-        let line =
-            |service: &ValidatedService| format!("{}: service {} is valid\n", service.file, service.name);
-        self.services.iter().map(line).collect()
-    }
-
-    fn names(&self) -> Vec<String> {
-        self.services.iter().map(|service| service.name.clone()).collect()
-    }
 }

@@ -1,4 +1,4 @@
-//! What one declaration changes of another, key by key.
+//! Differences between two service specs, key by key.
 
 use std::collections::BTreeMap;
 
@@ -6,28 +6,18 @@ use muster_core::spec::file::ServiceEntry;
 use serde::Serialize;
 use serde_json::Value;
 
-/// One key that has another value.
+/// A key whose value differs between two service specs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Change {
-    /// As a dotted path inside the service; tasks by their names.
+    /// Dotted path within the service; tasks are identified by name.
     pub key: String,
-    /// What it was; null: it was not declared.
+    /// The old value; null if the key was not set.
     pub before: Option<Value>,
-    /// What it is; null: it is not declared any more.
+    /// The new value; null if the key was removed.
     pub after: Option<Value>,
 }
 
-impl Change {
-    /// As lines for people, without their indentation.
-    pub fn lines(&self) -> impl Iterator<Item = String> {
-        let line = |mark: &str, value: &Option<Value>| {
-            value.as_ref().map(|value| format!("{mark} {} = {value}", self.key))
-        };
-        [line("-", &self.before), line("+", &self.after)].into_iter().flatten()
-    }
-}
-
-/// What `after` changes of `before`.
+/// Returns the keys that differ between two service specs.
 pub fn changes(before: &ServiceEntry, after: &ServiceEntry) -> Vec<Change> {
     let (mut old, new) = (keys(before), keys(after));
     let mut all: Vec<Change> = Vec::new();
@@ -81,15 +71,12 @@ mod tests {
         let before = entry(&format!("name = \"a\"\npriority = 5\n{task}[\"/bin/a\", \"x y\"]\n"));
         let after = entry(&format!("name = \"a\"\ncount = 2\n{task}[\"/bin/b\"]\n"));
         let found = changes(&before, &after);
-        let lines: Vec<String> = found.iter().flat_map(Change::lines).collect();
-        let command = "task.main.exec.command";
-        let expected = [
-            "+ count = 2".to_owned(),
-            "- priority = 5".to_owned(),
-            format!("- {command} = [\"/bin/a\",\"x y\"]"),
-            format!("+ {command} = [\"/bin/b\"]"),
-        ];
-        assert_eq!(lines, expected);
+        let expected = serde_json::json!([
+            { "key": "count", "before": null, "after": 2 },
+            { "key": "priority", "before": 5, "after": null },
+            { "key": "task.main.exec.command", "before": ["/bin/a", "x y"], "after": ["/bin/b"] },
+        ]);
+        assert_eq!(serde_json::to_value(found).unwrap(), expected);
         assert_eq!(changes(&after, &after), []);
     }
 }

@@ -1,0 +1,57 @@
+//! Certificates and CAs as text.
+
+use muster_view::cert::{Certificates, NewContext};
+
+use crate::output::{Screen, Table, View};
+use crate::when;
+
+impl View for Certificates {
+    fn table(&self, screen: &Screen) -> String {
+        let mut text = String::new();
+        if !self.authorities.is_empty() {
+            let mut table = Table::new().fixed("CA").fixed("PIN").fixed("SIGNS").fixed("ENDS");
+            for authority in &self.authorities {
+                table.row([
+                    authority.id.to_string().as_str().into(),
+                    authority.pin.as_str().into(),
+                    if authority.signs { "yes" } else { "no" }.into(),
+                    when::relative(authority.ends_ms, screen.now_ms).into(),
+                ]);
+            }
+            text.push_str(&table.draw(screen));
+            text.push('\n');
+        }
+        if self.certificates.is_empty() {
+            return text + "no users; make one with: musterctl user create NAME --role ROLE\n";
+        }
+        let mut table = Table::new().fixed("HOLDER").fixed("ROLE").right("CERTIFICATE").fixed("ENDS");
+        for certificate in &self.certificates {
+            let ends = when::relative(certificate.ends_ms, screen.now_ms);
+            table.row([
+                format!("{}/{}", certificate.holder, certificate.name).into(),
+                certificate.role.as_deref().unwrap_or("-").into(),
+                certificate.id.to_string().into(),
+                if certificate.revoked { "revoked".to_owned() } else { ends }.into(),
+            ]);
+        }
+        text.push_str(&table.draw(screen));
+        if !self.old.is_empty() {
+            text.push_str(&format!("\nstill with a certificate of the old CA: {}\n", self.old.join(", ")));
+        }
+        text
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.certificates.iter().map(|c| format!("{}/{}", c.holder, c.name)).collect()
+    }
+}
+
+impl View for NewContext {
+    fn table(&self, _screen: &Screen) -> String {
+        self.context.as_ref().map(|path| format!("{path}\n")).unwrap_or_default()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.context.iter().cloned().collect()
+    }
+}

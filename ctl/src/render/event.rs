@@ -1,0 +1,51 @@
+//! Events and log lines as text.
+
+use muster_view::event::{Event, LogLine};
+
+use super::change;
+use crate::output::plain::{log_line, one_line};
+use crate::output::{Paint, Screen, View};
+
+/// On a narrow line: the time of day and what happened, in the colour of its kind.
+pub fn short(event: &Event, screen: &Screen) -> String {
+    let day = event.time.split_once('T').map_or(event.time.as_str(), |(_, time)| time);
+    let day = day.split('.').next().unwrap_or_default();
+    format!("{}  {}\n", Paint::Dim.on(day, screen), paint(event).on(&event.message, screen))
+}
+
+fn paint(event: &Event) -> Paint {
+    match event.kind.as_str() {
+        "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PlanRefused" => Paint::Bad,
+        "NodeAlive" | "AgentBack" | "InstanceRunning" => Paint::Good,
+        _ => Paint::Plain,
+    }
+}
+
+impl View for Event {
+    fn table(&self, screen: &Screen) -> String {
+        let time = Paint::Dim.on(&self.time, screen);
+        let kind = paint(self).on(&format!("{:<17}", self.kind), screen);
+        let mut text = format!("{time}  {kind}  {}\n", one_line(&self.message));
+        for line in self.changes.iter().flat_map(change::lines) {
+            let paint = if line.starts_with('+') { Paint::Good } else { Paint::Bad };
+            text.push_str(&format!("    {}\n", paint.on(&line, screen)));
+        }
+        text
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.revision.to_string()]
+    }
+}
+
+impl View for LogLine {
+    fn table(&self, screen: &Screen) -> String {
+        let time = self.time.iter().map(|time| format!("{time}  "));
+        let from = format!("{}{} {} on {}", time.collect::<String>(), self.instance, self.task, self.node);
+        format!("{}  {}\n", Paint::Dim.on(&from, screen), log_line(&self.line))
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.line.clone()]
+    }
+}

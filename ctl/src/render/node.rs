@@ -1,0 +1,171 @@
+//! Nodes as text.
+
+use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList};
+
+use crate::output::table::Cell;
+use crate::output::{Paint, Screen, Table, View};
+use crate::when;
+
+/// What is special about it, for people.
+fn flags(node: &Node) -> String {
+    let mut flags = Vec::new();
+    if let Some(drain) = &node.drain {
+        let left = drain.remaining;
+        flags.push(if left == 0 { "drained".to_owned() } else { format!("draining {left}") });
+    }
+    if node.cordoned {
+        flags.push("cordoned".to_owned());
+    }
+    if node.maintenance {
+        flags.push("maintenance".to_owned());
+    }
+    if node.enforcement.as_deref() == Some("user") {
+        flags.push("user-enforced".to_owned());
+    }
+    flags.join(", ")
+}
+
+/// Whether nobody has to look at it.
+pub fn is_fine(node: &Node) -> bool {
+    node.state == "alive" && node.agent == "up" && flags(node).is_empty() && !node.lease_is_short()
+}
+
+fn lease_cell(node: &Node) -> Cell {
+    let Some(left) = node.lease.headroom_ms else { return Cell::default() };
+    let paint = if node.lease_is_short() { Paint::Bad } else { Paint::Plain };
+    Cell::painted(format!("{left}/{} ms", node.lease.ttl_ms), paint)
+}
+
+fn state_cell(node: &Node, screen: &Screen) -> Cell {
+    match node.lost_since_ms {
+        Some(since) if node.state == "lost" => {
+            let text = format!("lost {}", when::relative(since, screen.now_ms));
+            Cell::painted(text, Paint::Bad)
+        }
+        _ => Cell::state(&node.state),
+    }
+}
+
+fn load(node: &Node) -> String {
+    if node.capacity.cpu_millis == 0 && node.capacity.memory_mib == 0 {
+        return String::new();
+    }
+    let (used, all) = (node.used, node.capacity);
+    format!("{}/{} m, {}/{} MiB", used.cpu_millis, all.cpu_millis, used.memory_mib, all.memory_mib)
+}
+
+fn labels(node: &Node) -> String {
+    let labels: Vec<String> = node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    labels.join(",")
+}
+
+/// A table of nodes; the leader's role is marked.
+pub fn table(nodes: &[Node], leader: &str, screen: &Screen) -> String {
+    draw(nodes, leader, screen, false)
+}
+
+fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> String {
+    let with_lease =
+        Table::new().shrinks("NODE").fixed("ROLE").fixed("STATE").wide("SESSION").fixed("LEASE LEFT");
+    // A lease that is about to end matters more than a long name.
+    let is_spare = !nodes.iter().any(Node::lease_is_short);
+    let table =
+        if is_spare { with_lease.spare() } else { with_lease }.fixed("AGENT").right("INST").wide("USED");
+    let table = if with_versions { table.fixed("VERSION").spare() } else { table.wide("VERSION") };
+    let table = table.wide("ADDRESSES").wide("LABELS");
+    // A guard that differs from its agent has not been upgraded yet.
+    let differs = |node: &Node| node.guard_version.as_ref().is_some_and(|guard| *guard != node.version);
+    let shows_guard = with_versions && nodes.iter().any(differs);
+    let mut table = if shows_guard { table.fixed("GUARD") } else { table.wide("GUARD") }.wraps("FLAGS");
+    for node in nodes {
+        let role = if node.name == leader { format!("{}, leader", node.role) } else { node.role.clone() };
+        table.row([
+            node.name.as_str().into(),
+            role.into(),
+            state_cell(node, screen),
+            node.session.map(|session| session.to_string()).unwrap_or_default().into(),
+            lease_cell(node),
+            Cell::state(&node.agent),
+            node.instances.to_string().into(),
+            load(node).into(),
+            node.version.as_str().into(),
+            node.addresses.join(",").into(),
+            labels(node).into(),
+            node.guard_version.clone().unwrap_or_default().into(),
+            Cell::painted(flags(node), Paint::Warn),
+        ]);
+    }
+    table.draw(screen)
+}
+
+impl View for NodeList {
+    fn table(&self, screen: &Screen) -> String {
+        if self.nodes.is_empty() {
+            return "no nodes yet; on the first host try: muster init\n".to_owned();
+        }
+        draw(&self.nodes, &self.leader, screen, true)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.name.clone()).collect()
+    }
+}
+
+impl View for NodeDetail {
+    fn table(&self, screen: &Screen) -> String {
+        let node = &self.node;
+        let mut table = Table::new().fixed("").wraps("");
+        let role = match &node.wanted_role {
+            Some(wanted) => format!("{} (wanted: {wanted})", node.role),
+            None => node.role.clone(),
+        };
+        table.row(["node".into(), Cell::painted(node.name.as_str(), Paint::Bold)]);
+        table.row(["state".into(), state_cell(node, screen)]);
+        table.row(["role".into(), role.into()]);
+        let session = node.session.map_or_else(|| "none".to_owned(), |session| session.to_string());
+        let enforcement = node.enforcement.as_ref().map(|e| format!(", {e} enforcement")).unwrap_or_default();
+        table.row(["session".into(), format!("{session}{enforcement}").into()]);
+        table.row(["lease left".into(), lease_cell(node)]);
+        table.row(["agent".into(), format!("{}, version {}", node.agent, node.version).into()]);
+        if let Some(version) = &node.guard_version {
+            table.row(["guard".into(), format!("version {version}").into()]);
+        }
+        table.row(["addresses".into(), node.addresses.join(", ").into()]);
+        table.row(["labels".into(), labels(node).into()]);
+        table.row(["used".into(), load(node).into()]);
+        table.row(["joined".into(), when::relative(node.joined_ms, screen.now_ms).into()]);
+        if node.certificate_ends_ms > 0 {
+            let ends = when::relative(node.certificate_ends_ms, screen.now_ms);
+            table.row(["certificate ends".into(), ends.into()]);
+        }
+        let flags = flags(node);
+        if !flags.is_empty() {
+            table.row(["flags".into(), Cell::painted(flags, Paint::Warn)]);
+        }
+        for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
+            table.row(["blocked".into(), format!("{}: {}", blocked.instance, blocked.reason).into()]);
+        }
+        let mut text = table.draw(screen);
+        text.push('\n');
+        if self.placements.is_empty() {
+            text.push_str("nothing runs there\n");
+        } else {
+            text.push_str(&super::service::instances_table(&self.placements, screen));
+        }
+        text
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.node.name.clone()]
+    }
+}
+
+impl View for NodeDetails {
+    fn table(&self, screen: &Screen) -> String {
+        self.0.iter().map(|detail| detail.table(screen)).collect::<Vec<_>>().join("\n")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.iter().flat_map(View::names).collect()
+    }
+}

@@ -1,0 +1,43 @@
+//! Rollout progress as text.
+
+use muster_view::rollout::Progress;
+
+use super::service::instances_table;
+use crate::output::table::Cell;
+use crate::output::{Paint, Screen, Table, View};
+
+fn next_step(progress: &Progress) -> Option<String> {
+    let name = &progress.name;
+    let (resume, revert) = (
+        format!("musterctl service rollout resume {name}"),
+        format!("musterctl service rollout revert {name}"),
+    );
+    match progress.rollout.state.as_str() {
+        "paused" => Some(format!("to go back: {revert}\nto go on:   {resume}")),
+        "canary" => Some(format!("to update the others: {resume}\nto go back:           {revert}")),
+        _ => None,
+    }
+}
+
+impl View for Progress {
+    fn table(&self, screen: &Screen) -> String {
+        let mut head = Table::new().fixed("").wraps("");
+        head.row(["service".into(), Cell::painted(self.name.as_str(), Paint::Bold)]);
+        let paint = if self.needs_attention() { Paint::Bad } else { Paint::Plain };
+        head.row(["rollout".into(), Cell::painted(self.rollout.state.as_str(), paint)]);
+        let counts = format!("{} new, {} to be replaced", self.rollout.updated, self.rollout.outdated);
+        head.row(["instances".into(), counts.into()]);
+        if let Some(why) = &self.rollout.message {
+            head.row(["reason".into(), why.as_str().into()]);
+        }
+        let mut text = format!("{}\n{}", head.draw(screen), instances_table(&self.instances, screen));
+        if let Some(steps) = next_step(self) {
+            text.push_str(&format!("\n{steps}\n"));
+        }
+        text
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.name.clone()]
+    }
+}

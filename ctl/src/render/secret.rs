@@ -1,0 +1,43 @@
+//! Secrets as text.
+
+use muster_view::secret::{SecretList, SecretPut};
+
+use crate::output::{Screen, Table, View};
+use crate::when;
+
+impl View for SecretPut {
+    fn table(&self, _screen: &Screen) -> String {
+        match self.restarted.as_slice() {
+            [] => format!("secret {} is {}\n", self.name, self.result),
+            services => {
+                format!("secret {} is {}; restarted: {}\n", self.name, self.result, services.join(", "))
+            }
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.name.clone()]
+    }
+}
+
+impl View for SecretList {
+    fn table(&self, screen: &Screen) -> String {
+        if self.secrets.is_empty() {
+            return "no secrets; to make one: musterctl secret create NAME --from-file FILE\n".to_owned();
+        }
+        let mut table = Table::new().fixed("SECRET").right("REVISION").fixed("CHANGED").shrinks("USED BY");
+        for secret in &self.secrets {
+            table.row([
+                secret.name.as_str().into(),
+                secret.revision.to_string().into(),
+                when::relative(secret.changed_ms, screen.now_ms).into(),
+                secret.used_by.join(", ").into(),
+            ]);
+        }
+        table.draw(screen)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.secrets.iter().map(|secret| secret.name.clone()).collect()
+    }
+}

@@ -1,0 +1,232 @@
+//! Services and their instances as text.
+
+use std::collections::BTreeSet;
+
+use muster_core::spec::file::ServiceFile;
+use muster_view::service::{Instance, Rollout, Service, ServiceDetail, ServiceList};
+use serde::Serialize;
+
+use crate::output::table::Cell;
+use crate::output::{Paint, Screen, Table, View};
+use crate::when;
+
+fn rollout_text(rollout: &Rollout) -> String {
+    let why = rollout.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("{}, {} new, {} to be replaced{why}", rollout.state, rollout.updated, rollout.outdated)
+}
+
+/// That of an only task; several have a table of their own.
+fn pid(instance: &Instance) -> String {
+    if let [only] = instance.processes.as_slice() { only.pid.to_string() } else { String::new() }
+}
+
+/// Where it is, and why not elsewhere or more: for people.
+fn place(service: &Service, screen: &Screen) -> String {
+    let current = service.instances.iter().filter(|i| !i.superseded && i.state != "lost");
+    let nodes: BTreeSet<&str> = current.filter_map(|i| i.node.as_deref()).collect();
+    let nodes: Vec<&str> = nodes.into_iter().collect();
+    let nodes = match nodes.as_slice() {
+        [] => String::new(),
+        [first, second, _, _, rest @ ..] if !rest.is_empty() => {
+            format!("on {first}, {second} and {} more", rest.len() + 2)
+        }
+        few => format!("on {}", few.join(", ")),
+    };
+    let why = service
+        .paused()
+        .or_else(|| service.reason.clone())
+        .or_else(|| service.instances.iter().find_map(|i| i.message.clone()));
+    let text = match why {
+        Some(why) if !service.is_in_desired_state() && !nodes.is_empty() => format!("{nodes}: {why}"),
+        Some(why) if !service.is_in_desired_state() => why,
+        _ => nodes,
+    };
+    if screen.wide || text.chars().count() <= REASON_CHARS {
+        return text;
+    }
+    // The start names the instance, and the end has the cause.
+    let (head, skipped) = (REASON_CHARS / 3, text.chars().count() - REASON_CHARS);
+    let (start, end): (String, String) =
+        (text.chars().take(head).collect(), text.chars().skip(head + skipped).collect());
+    format!("{start}…{end} ('service explain {}')", service.name)
+}
+
+fn since(service: &Service, now_ms: u64) -> String {
+    let latest = service.instances.iter().map(|instance| instance.since_ms).max().unwrap_or(0);
+    if latest == 0 { String::new() } else { when::relative(latest, now_ms) }
+}
+
+fn count(service: &Service) -> Cell {
+    let text = format!("{}/{}", service.running, service.wanted);
+    let paint = if service.running < service.wanted { Paint::Bad } else { Paint::Plain };
+    Cell::painted(text, paint)
+}
+
+/// Lists keep reasons to this length; `service explain` has all of it.
+const REASON_CHARS: usize = 120;
+
+/// A table of services.
+pub fn table<'a>(services: impl IntoIterator<Item = &'a Service>, screen: &Screen) -> String {
+    let mut table = Table::new()
+        .shrinks("SERVICE")
+        .fixed("MODE")
+        .spare()
+        .fixed("STATE")
+        .right("RUN")
+        .wide("HEALTHY")
+        .wide("PRIORITY")
+        .wide("REVISION")
+        .fixed("SINCE")
+        .spare()
+        .wraps("WHERE");
+    for service in services {
+        table.row([
+            service.name.as_str().into(),
+            service.mode.as_str().into(),
+            Cell::state(&service.state),
+            count(service),
+            service.healthy.to_string().into(),
+            service.priority.to_string().into(),
+            service.revision.to_string().into(),
+            since(service, screen.now_ms).into(),
+            place(service, screen).into(),
+        ]);
+    }
+    table.draw(screen)
+}
+
+/// A table of instances.
+pub fn instances_table(instances: &[Instance], screen: &Screen) -> String {
+    let mut table = Table::new()
+        .shrinks("INSTANCE")
+        .shrinks("NODE")
+        .fixed("STATE")
+        .right("GENERATION")
+        .spare()
+        .fixed("SINCE")
+        .right("RESTARTS")
+        .fixed("PID")
+        .wraps("REMARK");
+    for instance in instances {
+        let remark = match (&instance.message, &instance.reason) {
+            (Some(message), _) => message.clone(),
+            (None, Some(reason)) => reason.clone(),
+            (None, None) => String::new(),
+        };
+        let remark = if instance.outdated { format!("to be replaced; {remark}") } else { remark };
+        let remark = if instance.superseded { format!("being replaced; {remark}") } else { remark };
+        table.row([
+            instance.id.as_str().into(),
+            instance.node.clone().unwrap_or_default().into(),
+            Cell::state(&instance.state),
+            instance.generation.to_string().into(),
+            when::relative(instance.since_ms, screen.now_ms).into(),
+            instance.restarts.to_string().into(),
+            pid(instance).into(),
+            remark.trim_end_matches("; ").into(),
+        ]);
+    }
+    table.draw(screen)
+}
+
+/// The processes of instances with several tasks, a line each.
+fn processes_table(instances: &[Instance], screen: &Screen) -> String {
+    let mut table = Table::new().shrinks("INSTANCE").shrinks("NODE").shrinks("TASK").right("PID");
+    for instance in instances.iter().filter(|instance| instance.processes.len() > 1) {
+        for process in &instance.processes {
+            table.row([
+                instance.id.as_str().into(),
+                instance.node.clone().unwrap_or_default().into(),
+                process.task.as_str().into(),
+                process.pid.to_string().into(),
+            ]);
+        }
+    }
+    if table.is_empty() { String::new() } else { table.draw(screen) }
+}
+
+/// What to do when there are no services.
+pub const NO_SERVICES: &str = "no services yet; try: musterctl service init exec > orders.toml\n";
+
+impl View for ServiceList {
+    fn table(&self, screen: &Screen) -> String {
+        if self.services.is_empty() { NO_SERVICES.to_owned() } else { table(&self.services, screen) }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.services.iter().map(|service| service.name.clone()).collect()
+    }
+}
+
+impl View for ServiceDetail {
+    fn table(&self, screen: &Screen) -> String {
+        let service = &self.service;
+        let mut head = Table::new().fixed("").wraps("");
+        head.row(["service".into(), Cell::painted(service.name.as_str(), Paint::Bold)]);
+        head.row(["state".into(), Cell::state(&service.state)]);
+        if let Some(reason) = &service.reason {
+            head.row(["reason".into(), reason.as_str().into()]);
+        }
+        let counts =
+            format!("{} wanted, {} running, {} healthy", service.wanted, service.running, service.healthy);
+        head.row(["instances".into(), counts.into()]);
+        if let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") {
+            head.row(["rollout".into(), rollout_text(rollout).into()]);
+        }
+        let revision =
+            format!("{}, created {}", service.revision, self.created.as_deref().unwrap_or("before"));
+        head.row(["revision".into(), revision.into()]);
+        if !self.kept.is_empty() {
+            let kept: Vec<String> = self.kept.iter().map(ToString::to_string).collect();
+            let text =
+                format!("{} (musterctl service rollback {} --to REVISION)", kept.join(", "), service.name);
+            head.row(["former".into(), text.into()]);
+        } else if self.former > 0 {
+            let text = format!("{} (musterctl service rollback {})", self.former, service.name);
+            head.row(["former".into(), text.into()]);
+        }
+        for (key, value) in &self.annotations {
+            head.row(["annotation".into(), format!("{key} = {value}").into()]);
+        }
+        let mut text = head.draw(screen);
+        if !service.instances.is_empty() {
+            text.push('\n');
+            text.push_str(&instances_table(&service.instances, screen));
+        }
+        let processes = processes_table(&service.instances, screen);
+        if !processes.is_empty() {
+            text.push('\n');
+            text.push_str(&processes);
+        }
+        if !self.file.is_empty() {
+            text.push('\n');
+            text.push_str(&self.file);
+        }
+        text
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.service.name.clone()]
+    }
+}
+
+/// `service export`.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub struct Exported {
+    /// What `apply` reads.
+    pub file: ServiceFile,
+    /// The same as TOML.
+    #[serde(skip)]
+    pub text: String,
+}
+
+impl View for Exported {
+    fn table(&self, _screen: &Screen) -> String {
+        self.text.clone()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.file.service.iter().filter_map(|service| Some(service.name.as_ref()?.to_string())).collect()
+    }
+}

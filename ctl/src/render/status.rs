@@ -1,0 +1,158 @@
+//! Cluster status as text.
+
+use muster_view::node::Node;
+use muster_view::service::Service;
+use muster_view::status::{ClusterDetail, Quorum, Status};
+
+use super::node;
+use super::service::{self, NO_SERVICES};
+use crate::output::{Paint, Screen, View, table};
+
+/// So many services that are fine are listed one by one; more are summed up.
+const LISTED: usize = 12;
+
+/// The same where there is no room for it: what is fine is summed up.
+pub fn brief(status: &Status, screen: &Screen) -> String {
+    let mut text = format!("{}{}", headline(status, screen), remarks(status, screen));
+    let (fine, other): (Vec<&Node>, Vec<&Node>) = status.nodes.iter().partition(|node| node::is_fine(node));
+    if !other.is_empty() {
+        let other: Vec<Node> = other.into_iter().cloned().collect();
+        text.push_str(&node::table(&other, status.leader(), screen));
+    }
+    let nodes = format!("{} of {} nodes are alive and free to use", fine.len(), status.nodes.len());
+    text.push_str(&format!("{nodes}\n"));
+    let (fine, not): (Vec<&Service>, Vec<&Service>) =
+        status.services.iter().partition(|service| service.is_in_desired_state());
+    if !not.is_empty() {
+        text.push_str(&service::table(not, screen));
+    }
+    text.push_str(&format!("{} of {} services as wished\n", fine.len(), status.services.len()));
+    text
+}
+
+fn headline(status: &Status, screen: &Screen) -> String {
+    let cluster = &status.cluster;
+    let Quorum { voters, alive, margin } = cluster.quorum;
+    let (quorum, paint) = match margin {
+        ..0 => (format!("quorum LOST ({alive}/{voters} voters)"), Paint::Bad),
+        0 if voters > 1 => (format!("quorum {alive}/{voters}, none may fail"), Paint::Warn),
+        0 => ("1 voter, no redundancy".to_owned(), Paint::Warn),
+        1 => (format!("quorum {alive}/{voters}, 1 may fail"), Paint::Good),
+        more => (format!("quorum {alive}/{voters}, {more} may fail"), Paint::Good),
+    };
+    let leader = match &cluster.leader {
+        Some(leader) => format!("leader {leader}"),
+        None => Paint::Bad.on("no leader", screen),
+    };
+    let name = Paint::Bold.on(&cluster.name, screen);
+    let numbers = format!("term {}, revision {}", cluster.term, cluster.revision);
+    let line = format!("{name}: {}; {leader}; {numbers}\n", paint.on(&quorum, screen));
+    if line.chars().count() <= 80 || screen.colour {
+        line
+    } else {
+        format!("{name}\n  {}; {leader}; {numbers}\n", paint.on(&quorum, screen))
+    }
+}
+
+fn remarks(status: &Status, screen: &Screen) -> String {
+    let mut text = String::new();
+    if status.cluster.stale {
+        let by = status.cluster.answered_by.as_deref().unwrap_or("one agent");
+        let note = format!("this is {by}'s own copy; it may be old");
+        text.push_str(&format!("{}\n", Paint::Warn.on(&note, screen)));
+        if !status.has_quorum() {
+            let note = "exclusive services have stopped on every host whose lease ran out";
+            text.push_str(&format!("{}\n", Paint::Warn.on(note, screen)));
+        }
+    }
+    let warnings = status.cluster.warnings.iter().map(|warning| format!("warning: {warning}"));
+    let advice = status.cluster.problems.iter().filter(|problem| problem.advisory);
+    for remark in warnings.chain(advice.map(|problem| format!("note: {}", problem.message))) {
+        for line in table::wrap(&remark, 78) {
+            text.push_str(&format!("{}\n", Paint::Warn.on(&line, screen)));
+        }
+    }
+    text
+}
+
+fn services_text(status: &Status, screen: &Screen) -> String {
+    if status.services.is_empty() {
+        return NO_SERVICES.to_owned();
+    }
+    let (fine, not): (Vec<&Service>, Vec<&Service>) =
+        status.services.iter().partition(|s| s.is_in_desired_state());
+    let mut text = String::new();
+    if !not.is_empty() {
+        let title = format!("{} of {} services not as wished", not.len(), status.services.len());
+        text.push_str(&format!("{}\n", Paint::Bad.on(&title, screen)));
+        text.push_str(&service::table(not.iter().copied(), screen));
+    }
+    if !fine.is_empty() {
+        if !not.is_empty() {
+            text.push('\n');
+        }
+        text.push_str(&fine_text(&fine, screen));
+    }
+    text
+}
+
+fn fine_text(fine: &[&Service], screen: &Screen) -> String {
+    let stopped = fine.iter().filter(|service| service.state == "stopped").count();
+    let aside = if stopped == 0 { String::new() } else { format!(" ({stopped} of them stopped)") };
+    let noun = if fine.len() == 1 { "service" } else { "services" };
+    let title = format!("{} {noun} as wished{aside}", fine.len());
+    let title = Paint::Good.on(&title, screen);
+    if fine.len() <= LISTED {
+        format!("{title}\n{}", service::table(fine.iter().copied(), screen))
+    } else {
+        format!("{title}; 'musterctl service list' shows them\n")
+    }
+}
+
+impl View for Status {
+    fn table(&self, screen: &Screen) -> String {
+        let nodes = node::table(&self.nodes, self.leader(), screen);
+        format!(
+            "{}{}\n{nodes}\n{}",
+            headline(self, screen),
+            remarks(self, screen),
+            services_text(self, screen)
+        )
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.cluster.name.clone()]
+    }
+}
+
+impl View for ClusterDetail {
+    fn table(&self, screen: &Screen) -> String {
+        let cluster = &self.cluster;
+        let mut table = crate::output::Table::new().fixed("").wraps("");
+        table.row(["name".into(), table::Cell::painted(cluster.name.as_str(), Paint::Bold)]);
+        table.row(["id".into(), cluster.id.as_str().into()]);
+        table.row(["leader".into(), cluster.leader.clone().unwrap_or_else(|| "none".to_owned()).into()]);
+        let Quorum { voters, alive, margin } = cluster.quorum;
+        table.row(["voters".into(), format!("{alive} of {voters} alive, margin {margin}").into()]);
+        table.row(["term".into(), cluster.term.to_string().into()]);
+        table.row(["revision".into(), cluster.revision.to_string().into()]);
+        if let Some(timing) = cluster.timing {
+            let [min, max] = timing.raft_election_ms;
+            for (key, value) in [
+                ("timing.profile", timing.profile.to_owned()),
+                ("timing.heartbeat_ms", timing.heartbeat_ms.to_string()),
+                ("timing.lease_ttl_ms", timing.lease_ttl_ms.to_string()),
+                ("timing.kill_budget_ms", timing.kill_budget_ms.to_string()),
+                ("timing.raft_heartbeat_ms", timing.raft_heartbeat_ms.to_string()),
+                ("timing.raft_election_ms", format!("[{min}, {max}]")),
+            ] {
+                table.row([key.into(), value.into()]);
+            }
+        }
+        table.draw(screen)
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.cluster.name.clone()]
+    }
+}

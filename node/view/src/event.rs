@@ -1,0 +1,91 @@
+//! Events and log lines.
+
+use muster_proto::v1 as pb;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::change::Change;
+use crate::{iso, some, time};
+
+/// `events`, `service history`: one event.
+#[derive(Debug, Serialize)]
+pub struct Event {
+    /// The log entry that caused the event.
+    pub revision: u64,
+    /// Time of the event.
+    pub time: String,
+    /// The event kind.
+    pub kind: String,
+    /// The affected node.
+    pub node: Option<String>,
+    /// The affected service.
+    pub service: Option<String>,
+    /// A one-sentence description.
+    pub message: String,
+    /// `seq`: position among the events of the same revision; `instance`: SERVICE/INDEX of the affected instance, if any;
+    /// `changes` (`service history` only): the changed keys of the service spec, each with `key`, `before` and `after`.
+    pub detail: Map<String, Value>,
+    /// The changed keys of the service spec, if known.
+    #[serde(skip)]
+    pub changes: Vec<Change>,
+}
+
+impl From<pb::Event> for Event {
+    fn from(wire: pb::Event) -> Self {
+        let mut detail = Map::new();
+        if let Some(instance) = some(&wire.instance) {
+            detail.insert("instance".to_owned(), Value::String(instance));
+        }
+        detail.insert("seq".to_owned(), Value::from(wire.seq));
+        Self {
+            revision: wire.revision,
+            time: iso(wire.time_ms),
+            kind: wire.kind,
+            node: some(&wire.node),
+            service: some(&wire.service),
+            message: wire.message,
+            detail,
+            changes: Vec::new(),
+        }
+    }
+}
+
+impl Event {
+    /// Adds the changed keys of the service spec.
+    pub fn with_changes(mut self, changes: Vec<Change>) -> Self {
+        if let Some(value) = serde_json::to_value(&changes).ok().filter(|_| !changes.is_empty()) {
+            self.detail.insert("changes".to_owned(), value);
+        }
+        self.changes = changes;
+        self
+    }
+}
+
+/// `service logs`: one log line.
+#[derive(Debug, Serialize)]
+pub struct LogLine {
+    /// The node on which the task ran.
+    pub node: String,
+    /// SERVICE/INDEX.
+    pub instance: String,
+    /// The task's name.
+    pub task: String,
+    /// Time at which the line was written; null if unknown.
+    pub time: Option<String>,
+    /// The line, without the line break.
+    pub line: String,
+}
+
+/// Replaces bytes that are not UTF-8.
+impl From<&pb::LogLine> for LogLine {
+    fn from(wire: &pb::LogLine) -> Self {
+        Self {
+            node: wire.node.clone(),
+            instance: wire.instance.clone(),
+            task: wire.task.clone(),
+            // Agents and guards of earlier versions know no time.
+            time: time(wire.time_ms),
+            line: String::from_utf8_lossy(&wire.line).trim_end_matches(['\n', '\r']).to_owned(),
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Nodes.
+
+use std::collections::BTreeMap;
+
+use muster_proto::v1 as pb;
+use serde::Serialize;
+
+use crate::service::Instance;
+use crate::{Resources, some, time};
+
+/// A node.
+#[derive(Clone, Debug, Serialize)]
+pub struct Node {
+    /// Node name.
+    pub name: String,
+    /// Node ID.
+    pub id: String,
+    /// voter, standby, worker or witness.
+    pub role: String,
+    /// The role that its configuration requested when it joined: auto, worker or witness.
+    pub wanted_role: Option<String>,
+    /// joining, alive, suspect, lost or left.
+    pub state: String,
+    /// ID of the open session; null if there is none.
+    pub session: Option<u64>,
+    /// Whether the node is closed to new instances.
+    pub cordoned: bool,
+    /// Whether the node is in maintenance mode, in which Muster does not change its instances.
+    pub maintenance: bool,
+    /// Drain progress; null if the node is not being drained.
+    pub drain: Option<Drain>,
+    /// State of the agent: up, down or unknown.
+    pub agent: String,
+    /// Labels, by name.
+    pub labels: BTreeMap<String, String>,
+    /// The addresses at which other nodes reach the agent.
+    pub addresses: Vec<String>,
+    /// The agent's version and commit.
+    pub version: String,
+    /// The running guard's version and commit; null if not reported.
+    pub guard_version: Option<String>,
+    /// The node's lease.
+    pub lease: Lease,
+    /// Number of instances placed on the node.
+    pub instances: u32,
+    /// Total resources.
+    pub capacity: Resources,
+    /// Reserved resources.
+    pub used: Resources,
+    /// The mechanism that kills exclusive tasks before the lease expires: kernel or user; null without a session.
+    pub enforcement: Option<String>,
+    /// Time at which the node joined.
+    pub joined: Option<String>,
+    /// Expiration time of the node's certificate.
+    pub certificate_ends: Option<String>,
+    /// `certificate_ends` in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub certificate_ends_ms: u64,
+    /// Time at which the node was declared lost.
+    pub lost_since: Option<String>,
+    /// `joined` in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub joined_ms: u64,
+    /// `lost_since` in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub lost_since_ms: Option<u64>,
+}
+
+/// A node's lease.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Lease {
+    /// Time to live.
+    pub ttl_ms: u32,
+    /// Time remaining when the status was taken; null if the responding agent does not have this value.
+    pub headroom_ms: Option<i64>,
+    /// Lowest time remaining in the last ten minutes, as seen by the leader; null if the responding agent does not have this value.
+    pub least_ms: Option<i64>,
+}
+
+/// A drain in progress.
+#[derive(Clone, Debug, Serialize)]
+pub struct Drain {
+    /// Start time.
+    pub since: Option<String>,
+    /// Time at which the remaining instances are stopped; null if there is no deadline.
+    pub deadline: Option<String>,
+    /// Number of instances still on the node.
+    pub remaining: u32,
+    /// The instances that block the drain.
+    pub blocked: Vec<Blocked>,
+}
+
+/// An instance that cannot be moved off a draining node.
+#[derive(Clone, Debug, Serialize)]
+pub struct Blocked {
+    /// SERVICE/INDEX.
+    pub instance: String,
+    /// The reason why it cannot be moved.
+    pub reason: String,
+}
+
+impl From<pb::NodeStatus> for Node {
+    fn from(wire: pb::NodeStatus) -> Self {
+        Self {
+            name: wire.name,
+            id: wire.id,
+            role: wire.role,
+            wanted_role: some(&wire.wanted_role),
+            state: wire.state,
+            session: wire.session,
+            cordoned: wire.cordoned,
+            maintenance: wire.maintenance,
+            drain: wire.drain.map(Drain::from),
+            agent: wire.agent,
+            labels: wire.labels.into_iter().collect(),
+            addresses: wire.addresses,
+            version: wire.version,
+            guard_version: some(&wire.guard_version),
+            lease: Lease {
+                ttl_ms: wire.lease_ttl_ms,
+                headroom_ms: wire.lease_headroom_ms,
+                least_ms: wire.lease_least_ms,
+            },
+            instances: wire.instances,
+            capacity: wire.capacity.into(),
+            used: wire.used.into(),
+            enforcement: some(&wire.enforcement),
+            joined: time(wire.joined_ms),
+            certificate_ends: wire.certificate_ends_ms.and_then(time),
+            certificate_ends_ms: wire.certificate_ends_ms.unwrap_or_default(),
+            lost_since: wire.lost_since_ms.and_then(time),
+            joined_ms: wire.joined_ms,
+            lost_since_ms: wire.lost_since_ms,
+        }
+    }
+}
+
+impl From<pb::DrainStatus> for Drain {
+    fn from(wire: pb::DrainStatus) -> Self {
+        let blocked = |b: pb::BlockedInstance| Blocked { instance: b.instance, reason: b.reason };
+        Self {
+            since: time(wire.since_ms),
+            deadline: wire.deadline_ms.and_then(time),
+            remaining: wire.remaining,
+            blocked: wire.blocked.into_iter().map(blocked).collect(),
+        }
+    }
+}
+
+impl Node {
+    /// Returns whether less than a quarter of the lease remains.
+    pub fn lease_is_short(&self) -> bool {
+        self.is_short(self.lease.headroom_ms)
+    }
+
+    /// Returns whether less than a quarter of the lease remained at some time in the last ten minutes.
+    pub fn lease_was_short(&self) -> bool {
+        self.is_short(self.lease.least_ms)
+    }
+
+    fn is_short(&self, left_ms: Option<i64>) -> bool {
+        left_ms.is_some_and(|left| left * 4 < i64::from(self.lease.ttl_ms))
+    }
+}
+
+/// `node list`.
+#[derive(Debug, Serialize)]
+pub struct NodeList {
+    /// All nodes, sorted by name.
+    pub nodes: Vec<Node>,
+    /// The leader's name; empty if there is none.
+    #[serde(skip)]
+    pub leader: String,
+}
+
+/// `node show`: a node and its instances.
+#[derive(Debug, Serialize)]
+pub struct NodeDetail {
+    /// The node.
+    #[serde(flatten)]
+    pub node: Node,
+    /// The instances placed on the node.
+    pub placements: Vec<Instance>,
+}
+
+/// `node show` with several names.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub struct NodeDetails(pub Vec<NodeDetail>);

@@ -1,0 +1,109 @@
+//! Plans: the result of plan, simulate, explain, drain, rebalance and check.
+
+use muster_proto::v1 as pb;
+use serde::Serialize;
+
+use crate::some;
+
+/// `service plan`, `simulate`, `drain`, `rebalance`, `check`.
+#[derive(Debug, Default, Serialize)]
+pub struct Plan {
+    /// One entry for each affected instance.
+    pub items: Vec<Item>,
+    /// A one-sentence summary.
+    pub summary: String,
+    /// The revision from which the plan was computed.
+    pub revision: u64,
+    /// Whether anything would change or needs attention.
+    pub changes: bool,
+    /// Settings that would be accepted but are probably mistakes.
+    pub warnings: Vec<String>,
+    /// The part of the result that was omitted because of a time or size limit; null if the result is complete.
+    pub incomplete: Option<String>,
+}
+
+/// The planned action for one instance.
+#[derive(Debug, Default, Serialize)]
+pub struct Item {
+    /// Service name.
+    pub service: Option<String>,
+    /// SERVICE/INDEX.
+    pub instance: Option<String>,
+    /// The current node.
+    pub node: Option<String>,
+    /// The target node.
+    pub to: Option<String>,
+    /// keep, start, stop, move, restart, replace, unplaced, create, change, remove; attention (check).
+    pub action: String,
+    /// The reason for the action.
+    pub reason: Option<String>,
+    /// The scheduler's verdict for each node.
+    pub refusals: Vec<Refusal>,
+}
+
+/// The scheduler's verdict on one node for one instance.
+#[derive(Debug, Serialize)]
+pub struct Refusal {
+    /// Node name.
+    pub node: String,
+    /// The reasons why the instance cannot run on the node; empty if it can.
+    pub reasons: Vec<String>,
+    /// Placement score; higher is better.
+    pub score: i64,
+    /// The components of the score.
+    pub scores: Vec<String>,
+}
+
+impl From<pb::PlanReply> for Plan {
+    fn from(wire: pb::PlanReply) -> Self {
+        Self {
+            items: wire.items.into_iter().map(Item::from).collect(),
+            summary: wire.summary,
+            revision: wire.revision,
+            changes: wire.changes,
+            warnings: Vec::new(),
+            incomplete: some(&wire.incomplete),
+        }
+    }
+}
+
+impl From<pb::PlanItem> for Item {
+    fn from(wire: pb::PlanItem) -> Self {
+        let refusal = |r: pb::NodeRefusal| Refusal {
+            node: r.node,
+            reasons: r.reasons,
+            score: r.score,
+            scores: r.scores,
+        };
+        Self {
+            service: some(&wire.service),
+            instance: some(&wire.instance),
+            node: some(&wire.node),
+            to: some(&wire.to),
+            action: wire.action,
+            reason: some(&wire.reason),
+            refusals: wire.refusals.into_iter().map(refusal).collect(),
+        }
+    }
+}
+
+impl Plan {
+    /// Merges another plan into this one.
+    pub fn add(&mut self, other: Self) {
+        self.items.extend(other.items);
+        let between = if self.summary.is_empty() || other.summary.is_empty() { "" } else { "; " };
+        self.summary = format!("{}{between}{}", self.summary, other.summary);
+        self.revision = self.revision.max(other.revision);
+        self.changes |= other.changes;
+        self.warnings.extend(other.warnings);
+        self.incomplete = self.incomplete.take().or(other.incomplete);
+    }
+}
+
+impl Item {
+    /// The removal of a service that is in none of the files.
+    pub fn pruned(service: &str) -> Self {
+        let reason = Some("it is in none of the files".to_owned());
+        Self { service: Some(service.to_owned()), action: "remove".to_owned(), reason, ..Self::default() }
+    }
+}

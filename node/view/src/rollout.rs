@@ -1,0 +1,32 @@
+//! Rollout progress.
+
+use muster_proto::v1 as pb;
+use serde::Serialize;
+
+use crate::service::{Instance, Rollout, Service};
+
+/// `service rollout status`.
+#[derive(Debug, Serialize)]
+pub struct Progress {
+    /// Service name.
+    pub name: String,
+    /// Rollout progress.
+    #[serde(flatten)]
+    pub rollout: Rollout,
+    /// The service's instances.
+    pub instances: Vec<Instance>,
+}
+
+impl From<pb::ServiceStatus> for Progress {
+    fn from(wire: pb::ServiceStatus) -> Self {
+        let Service { name, rollout_status, instances, .. } = wire.into();
+        Self { name, rollout: rollout_status.unwrap_or_default(), instances }
+    }
+}
+
+impl Progress {
+    /// Returns whether the rollout waits for an operator or was reverted.
+    pub fn needs_attention(&self) -> bool {
+        matches!(self.rollout.state.as_str(), "paused" | "canary" | "reverted")
+    }
+}

@@ -1,0 +1,200 @@
+//! Services and their instances.
+
+use std::collections::BTreeMap;
+
+use muster_core::spec::file::ServiceEntry;
+use muster_proto::v1 as pb;
+use serde::Serialize;
+
+use crate::{some, time};
+
+/// The status of a service.
+#[derive(Clone, Debug, Serialize)]
+pub struct Service {
+    /// Service name.
+    pub name: String,
+    /// exclusive, replicated or everywhere.
+    pub mode: String,
+    /// Desired number of instances.
+    pub wanted: u32,
+    /// Number of running instances, healthy or not.
+    pub running: u32,
+    /// Number of running and healthy instances.
+    pub healthy: u32,
+    /// running, ended (all tasks exited normally), degraded, starting, stopped or unplaced.
+    pub state: String,
+    /// The reason why the service is not in its desired state.
+    pub reason: Option<String>,
+    /// The revision of the service spec, or of the last scale or rollback.
+    pub revision: u64,
+    /// Instances with a lower generation use a previous service spec and will be replaced.
+    pub rollout: u64,
+    /// Progress of the rolling update or restart.
+    pub rollout_status: Option<Rollout>,
+    /// Scheduling priority, from 0 to 100.
+    pub priority: u32,
+    /// The service's instances.
+    pub instances: Vec<Instance>,
+}
+
+/// The progress of a rolling update or restart.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Rollout {
+    /// done, running, canary, paused or reverted.
+    pub state: String,
+    /// The cause of the failure, if any.
+    pub message: Option<String>,
+    /// Number of updated instances.
+    pub updated: u32,
+    /// Number of instances still to be replaced.
+    pub outdated: u32,
+}
+
+/// An instance of a service.
+#[derive(Clone, Debug, Serialize)]
+pub struct Instance {
+    /// SERVICE/INDEX.
+    pub id: String,
+    /// The node on which the instance is placed.
+    pub node: Option<String>,
+    /// placed, starting, running, unhealthy, stopping, stopped, failed or lost.
+    pub state: String,
+    /// Placement number, which only increases; also the fencing token.
+    pub generation: u64,
+    /// Time at which the instance entered this state.
+    pub since: Option<String>,
+    /// Number of restarts on this node.
+    pub restarts: u32,
+    /// The condition that the instance is waiting for, or the cause of its failure.
+    pub message: Option<String>,
+    /// The reason for this placement.
+    pub reason: Option<String>,
+    /// Whether a newer placement of the same index exists.
+    pub superseded: bool,
+    /// Whether the instance uses a previous service spec and will be replaced.
+    pub outdated: bool,
+    /// The main processes of its tasks; present only if the host was queried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub processes: Vec<Process>,
+    /// `since` in milliseconds since the Unix epoch.
+    #[serde(skip)]
+    pub since_ms: u64,
+}
+
+/// The main process of a task.
+#[derive(Clone, Debug, Serialize)]
+pub struct Process {
+    /// The task's name.
+    pub task: String,
+    /// Process ID, as seen by the host.
+    pub pid: i32,
+}
+
+impl From<pb::ServiceStatus> for Service {
+    fn from(wire: pb::ServiceStatus) -> Self {
+        Self {
+            name: wire.name,
+            mode: wire.mode,
+            wanted: wire.wanted,
+            running: wire.running,
+            healthy: wire.healthy,
+            state: wire.state,
+            reason: some(&wire.reason),
+            revision: wire.revision,
+            rollout: wire.rollout,
+            rollout_status: wire.rollout_status.map(Rollout::from),
+            priority: wire.priority,
+            instances: wire.instances.into_iter().map(Instance::from).collect(),
+        }
+    }
+}
+
+impl From<pb::RolloutStatus> for Rollout {
+    fn from(wire: pb::RolloutStatus) -> Self {
+        let pb::RolloutStatus { state, message, updated, outdated } = wire;
+        Self { state, message: some(&message), updated, outdated }
+    }
+}
+
+impl From<pb::InstanceStatus> for Instance {
+    fn from(wire: pb::InstanceStatus) -> Self {
+        Self {
+            id: wire.id,
+            node: some(&wire.node),
+            state: wire.state,
+            generation: wire.generation,
+            since: time(wire.since_ms),
+            restarts: wire.restarts,
+            message: some(&wire.message),
+            reason: some(&wire.reason),
+            superseded: wire.superseded,
+            outdated: wire.outdated,
+            processes: Vec::new(),
+            since_ms: wire.since_ms,
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether the service is in its desired state; only an operator stops a service.
+    pub fn is_in_desired_state(&self) -> bool {
+        matches!(self.state.as_str(), "running" | "ended" | "stopped") && self.paused().is_none()
+    }
+
+    /// Returns whether all tasks exited normally and will not be restarted.
+    pub fn has_ended(&self) -> bool {
+        let current = || self.instances.iter().filter(|instance| !instance.superseded);
+        let ended = |instance: &Instance| instance.state == "stopped" && instance.node.is_some();
+        self.wanted > 0 && current().next().is_some() && current().all(ended)
+    }
+
+    /// Returns whether canary instances wait for an operator's approval.
+    pub fn awaits_approval(&self) -> bool {
+        self.rollout_status.as_ref().is_some_and(|rollout| rollout.state == "canary")
+    }
+
+    /// Describes why the rollout is paused, if it is.
+    pub fn paused(&self) -> Option<String> {
+        let rollout = self.rollout_status.as_ref().filter(|rollout| rollout.state == "paused")?;
+        let why = rollout.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
+        Some(format!("the rollout is paused{why}"))
+    }
+
+    /// Adds the processes that the hosts reported to their instances.
+    pub fn take_processes(&mut self, processes: Vec<pb::Process>) {
+        for process in processes {
+            let is_its = |i: &&mut Instance| i.id == process.instance && i.generation == process.generation;
+            if let Some(instance) = self.instances.iter_mut().find(is_its) {
+                instance.processes.push(Process { task: process.task, pid: process.pid });
+            }
+        }
+    }
+}
+
+/// `service list`.
+#[derive(Debug, Serialize)]
+pub struct ServiceList {
+    /// All services, sorted by name.
+    pub services: Vec<Service>,
+}
+
+/// `service show`: a service's status and spec.
+#[derive(Debug, Serialize)]
+pub struct ServiceDetail {
+    /// The current status.
+    #[serde(flatten)]
+    pub service: Service,
+    /// The service spec; null if this version of `musterctl` cannot read it.
+    pub spec: Option<ServiceEntry>,
+    /// The service spec as TOML.
+    #[serde(skip)]
+    pub file: String,
+    /// Annotations, by key.
+    pub annotations: BTreeMap<String, String>,
+    /// Creation time.
+    pub created: Option<String>,
+    /// Number of previous versions available to `rollback`.
+    pub former: u32,
+    /// The revisions of the previous versions, which `rollback --to` accepts.
+    pub kept: Vec<u64>,
+}

@@ -1,0 +1,153 @@
+//! Cluster status.
+
+use muster_proto::v1 as pb;
+use serde::Serialize;
+
+use crate::node::Node;
+use crate::service::Service;
+use crate::some;
+
+/// `status`.
+#[derive(Debug, Serialize)]
+pub struct Status {
+    /// Cluster-wide status.
+    pub cluster: Cluster,
+    /// All nodes, sorted by name.
+    pub nodes: Vec<Node>,
+    /// All services, sorted by name.
+    pub services: Vec<Service>,
+}
+
+/// Cluster-wide status.
+#[derive(Debug, Serialize)]
+pub struct Cluster {
+    /// Cluster ID.
+    pub id: String,
+    /// Cluster name.
+    pub name: String,
+    /// The current revision of the cluster state.
+    pub revision: u64,
+    /// Raft term.
+    pub term: u64,
+    /// The leader, if one is known.
+    pub leader: Option<String>,
+    /// Voter counts and failure tolerance.
+    pub quorum: Quorum,
+    /// Timing settings.
+    pub timing: Option<Timing>,
+    /// The responding agent.
+    pub answered_by: Option<String>,
+    /// Whether this is the responding agent's local state, which may be out of date.
+    pub stale: bool,
+    /// Warnings for the operator.
+    pub warnings: Vec<String>,
+    /// Problems on hosts. All but the advisory ones are also in `warnings`.
+    pub problems: Vec<Problem>,
+}
+
+/// Something on a host that needs attention.
+#[derive(Debug, Serialize)]
+pub struct Problem {
+    /// Its kind, such as `disk_hung` or `second_copy`.
+    pub kind: String,
+    /// The node that it was found on.
+    pub node: String,
+    /// The affected service, if any.
+    pub service: Option<String>,
+    /// The cause and the remedy.
+    pub message: String,
+    /// Whether nothing is broken yet, and only a further failure would cause an outage.
+    pub advisory: bool,
+}
+
+impl From<pb::Problem> for Problem {
+    fn from(wire: pb::Problem) -> Self {
+        let pb::Problem { kind, node, service, message, advisory } = wire;
+        Self { kind, node, service: some(&service), message, advisory }
+    }
+}
+
+/// The control plane's voters.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Quorum {
+    /// Number of voters.
+    pub voters: u32,
+    /// Number of live voters.
+    pub alive: u32,
+    /// Number of additional voters that may fail, counting only voters that can commit; negative if the quorum is lost.
+    pub margin: i32,
+}
+
+/// The cluster's timing settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Timing {
+    /// fastest, fast, lan, cloud, wan or custom.
+    pub profile: &'static str,
+    /// Interval between a host's heartbeats.
+    pub heartbeat_ms: u32,
+    /// Lease duration.
+    pub lease_ttl_ms: u32,
+    /// Time before lease expiry at which exclusive tasks are killed.
+    pub kill_budget_ms: u32,
+    /// Interval between the Raft leader's heartbeats.
+    pub raft_heartbeat_ms: u32,
+    /// Minimum and maximum election timeout.
+    pub raft_election_ms: [u32; 2],
+}
+
+impl From<&pb::Timing> for Timing {
+    fn from(wire: &pb::Timing) -> Self {
+        Self {
+            profile: muster_wire::timing_from_proto(wire).profile_name(),
+            heartbeat_ms: wire.heartbeat_ms,
+            lease_ttl_ms: wire.lease_ttl_ms,
+            kill_budget_ms: wire.kill_budget_ms,
+            raft_heartbeat_ms: wire.raft_heartbeat_ms,
+            raft_election_ms: [wire.raft_election_min_ms, wire.raft_election_max_ms],
+        }
+    }
+}
+
+impl From<pb::ClusterStatus> for Status {
+    fn from(mut wire: pb::ClusterStatus) -> Self {
+        wire.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        wire.services.sort_by(|a, b| a.name.cmp(&b.name));
+        let cluster = Cluster {
+            id: wire.id,
+            name: wire.name,
+            revision: wire.revision,
+            term: wire.term,
+            leader: some(&wire.leader),
+            quorum: Quorum { voters: wire.voters, alive: wire.voters_alive, margin: wire.margin },
+            timing: wire.timing.as_ref().map(Timing::from),
+            answered_by: some(&wire.answered_by),
+            stale: wire.stale,
+            warnings: wire.warnings,
+            problems: wire.problems.into_iter().map(Problem::from).collect(),
+        };
+        Self {
+            cluster,
+            nodes: wire.nodes.into_iter().map(Node::from).collect(),
+            services: wire.services.into_iter().map(Service::from).collect(),
+        }
+    }
+}
+
+impl Status {
+    /// The leader's name; empty if there is none.
+    pub fn leader(&self) -> &str {
+        self.cluster.leader.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the control plane can act.
+    pub fn has_quorum(&self) -> bool {
+        self.cluster.quorum.margin >= 0
+    }
+}
+
+/// `cluster show`.
+#[derive(Debug, Serialize)]
+pub struct ClusterDetail {
+    /// The cluster.
+    pub cluster: Cluster,
+}

@@ -21,11 +21,11 @@ use crate::failure::Failure;
 mod apply;
 mod calls;
 mod exec;
-mod round;
-mod shut_out;
+mod rejection;
+mod retry;
 mod stream;
 
-use round::{Again, Round};
+use retry::{Again, RetryRound};
 pub use stream::{EventStream, LogStream};
 
 /// The generated client.
@@ -56,7 +56,7 @@ pub enum WriteState {
     /// Sent, not yet answered.
     Sent,
     /// A command runs beside a task, and ends with this one.
-    Beside,
+    Exec,
     /// Acknowledged: it stays, whatever happens to this command.
     Acknowledged,
     /// The terminal is an editor's, and so is a Ctrl-C.
@@ -172,7 +172,7 @@ impl Client {
         // A refused write changed nothing; one without an answer may still be applied.
         match &result {
             Ok(_) => self.writes.set(WriteState::Acknowledged),
-            Err(Failure::Told { .. }) => self.writes.set(WriteState::None),
+            Err(Failure::Remote { .. }) => self.writes.set(WriteState::None),
             Err(_) => {}
         }
         result
@@ -185,7 +185,7 @@ impl Client {
         F: Fn(Grpc, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Rep>, Status>>,
     {
-        let mut round = Round::new(self.endpoints.len());
+        let mut round = RetryRound::new(self.endpoints.len());
         loop {
             let failed = match self.connect(&round).await {
                 Ok(grpc) => match self.try_once(grpc, request.clone(), &rpc).await {
@@ -201,8 +201,8 @@ impl Client {
             self.next = (self.next + 1) % self.endpoints.len();
             let round_is_over = round.add(endpoint, failed);
             if round_is_over {
-                if round.is_in_vain()
-                    || round.is_shut_out()
+                if round.is_unsupported_everywhere()
+                    || round.is_rejected()
                     || round.has_no_quorum()
                     || (!round.worth_waiting() && !self.is_worth_waiting())
                 {
@@ -220,15 +220,15 @@ impl Client {
     /// An agent could not be reached, or does not let this user in.
     fn unreachable(&self, why: String) -> Again {
         let own = self.live.as_ref().map(|live| live.credentials().identity().ends.0);
-        match own.and_then(|ends| shut_out::reason(&why, ends, crate::clock::wall_ms())) {
+        match own.and_then(|ends| rejection::reason(&why, ends, crate::clock::wall_ms())) {
             Some(why) => {
-                Again::ShutOut(Failure::ShutOut { endpoint: self.endpoints[self.next].to_string(), why })
+                Again::Rejected(Failure::Rejected { endpoint: self.endpoints[self.next].to_string(), why })
             }
             None => Again::Unreachable(why),
         }
     }
 
-    async fn connect(&mut self, round: &Round) -> Result<Grpc, String> {
+    async fn connect(&mut self, round: &RetryRound) -> Result<Grpc, String> {
         if let Some(grpc) = &self.connected {
             return Ok(grpc.clone());
         }
@@ -262,11 +262,11 @@ impl Client {
                 self.answered = true;
                 Ok(reply.into_inner())
             }
-            Ok(Err(status)) => Err(self.judge(&status)),
+            Ok(Err(status)) => Err(self.classify(&status)),
         }
     }
 
-    fn judge(&mut self, status: &Status) -> Try {
+    fn classify(&mut self, status: &Status) -> Try {
         if is_transport(status) {
             return Try::Again(self.unreachable(innermost(status)));
         }
@@ -382,7 +382,7 @@ fn told(status: &Status) -> Failure {
         }
         text => text.to_owned(),
     };
-    Failure::Told {
+    Failure::Remote {
         code: metadata(status, "muster-code").unwrap_or("MU9000").to_owned(),
         message,
         hint: metadata(status, "muster-hint").map(str::to_owned),

@@ -14,7 +14,7 @@ use crate::context::{self, Environment};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Printer;
-use crate::run::{Own, Run, TIMEOUT, find_node, find_service};
+use crate::run::{OwnCertificate, Run, TIMEOUT, find_node, find_service};
 
 mod apply;
 mod audit;
@@ -29,7 +29,7 @@ mod history;
 mod logs;
 mod man;
 mod node;
-mod placing;
+mod placement;
 mod raft;
 mod rollout;
 mod secret;
@@ -72,7 +72,7 @@ fn interrupted(writes: WriteState) -> &'static str {
         WriteState::Sent => {
             "the request was sent but not yet answered; 'musterctl status' shows whether it was taken"
         }
-        WriteState::Beside => "the command beside the task is ended",
+        WriteState::Exec => "the command beside the task is ended",
         WriteState::Acknowledged => "only the waiting ended, the act goes on; look with 'musterctl status'",
     }
 }
@@ -97,8 +97,10 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         let nobody = context::nobody_listens(&target.endpoints).await;
         return Err(nobody.unwrap_or_else(|| Failure::NoCertificate { endpoint: endpoint.to_string() }));
     }
-    let own =
-        target.credentials.as_ref().map(|own| Own { file: target.file, identity: own.identity().clone() });
+    let own = target
+        .credentials
+        .as_ref()
+        .map(|own| OwnCertificate { file: target.file, identity: own.identity().clone() });
     let live = target.credentials.map(Live::new).transpose();
     let live = live.map_err(|error| Failure::Usage(format!("the certificate of the context: {error}")))?;
     let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);
@@ -113,10 +115,10 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         Verb::Drain(args) => node::drain(run, args).await,
         Verb::Undrain(args) => node::undrain(run, &args.nodes).await,
         Verb::Service { verb } => service::service(run, verb).await,
-        Verb::Move(args) => placing::move_to(run, args).await,
-        Verb::Failover(args) => placing::failover(run, args).await,
-        Verb::Simulate(args) => placing::simulate(run, args).await,
-        Verb::Rebalance { dry_run, detach } => placing::rebalance(run, dry_run, detach).await,
+        Verb::Move(args) => placement::move_to(run, args).await,
+        Verb::Failover(args) => placement::failover(run, args).await,
+        Verb::Simulate(args) => placement::simulate(run, args).await,
+        Verb::Rebalance { dry_run, detach } => placement::rebalance(run, dry_run, detach).await,
         Verb::Top(args) => top::top(run, args).await,
         Verb::Events(args) => events::events(run, args).await,
         Verb::Audit(args) => audit::audit(run, args).await,

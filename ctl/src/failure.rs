@@ -6,14 +6,14 @@ use crate::context::ContextError;
 use crate::exit::Exit;
 use crate::file::FileError;
 use crate::import::ImportError;
-use crate::when;
+use crate::time_format;
 
 /// Why a command did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// An agent answered with an error.
     #[error("{message}")]
-    Told {
+    Remote {
         /// The stable code.
         code: String,
         /// What happened.
@@ -37,14 +37,14 @@ pub enum Failure {
     },
     /// An agent does not accept the certificate.
     #[error("{endpoint}: {why}")]
-    ShutOut {
+    Rejected {
         /// Where.
         endpoint: String,
         /// What is wrong with it.
         why: String,
     },
     /// The time was over.
-    #[error("timed out after {}, still waiting for {}", when::limit(when::as_ms(*.limit)), .waiting_for.join("; "))]
+    #[error("timed out after {}, still waiting for {}", time_format::limit(time_format::as_ms(*.limit)), .waiting_for.join("; "))]
     TimedOut {
         /// How long was waited.
         limit: Duration,
@@ -72,7 +72,7 @@ pub enum Failure {
     },
     /// The operator said no.
     #[error("nothing was done: the question was not answered with yes")]
-    SaidNo,
+    Declined,
     /// A service file is wrong.
     #[error(transparent)]
     File(#[from] FileError),
@@ -135,11 +135,11 @@ impl Failure {
     /// The status to end with.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::Told { exit, .. } => *exit,
+            Self::Remote { exit, .. } => *exit,
             Self::NoAgent { .. } => Exit::NoAgent,
-            Self::NoCertificate { .. } | Self::ShutOut { .. } => Exit::Denied,
+            Self::NoCertificate { .. } | Self::Rejected { .. } => Exit::Denied,
             Self::TimedOut { .. } => Exit::TimedOut,
-            Self::Ended { .. } | Self::Unreadable(_) | Self::Editor(_) | Self::Io { .. } | Self::SaidNo => {
+            Self::Ended { .. } | Self::Unreadable(_) | Self::Editor(_) | Self::Io { .. } | Self::Declined => {
                 Exit::Failed
             }
             Self::Interrupted(_) => Exit::Interrupted,
@@ -156,7 +156,7 @@ impl Failure {
     /// The stable code: the agent's own, or one of this command (MU90..).
     pub fn code(&self) -> &str {
         match self {
-            Self::Told { code, .. } => code,
+            Self::Remote { code, .. } => code,
             Self::NoSuch { what: "node", .. } => "MU1003",
             Self::NoSuch { what: "service", .. } => "MU1004",
             Self::NoSuch { .. } => "MU1005",
@@ -166,7 +166,7 @@ impl Failure {
             Self::Context(_) => "MU9004",
             Self::TimedOut { .. } => "MU9005",
             Self::Interrupted(_) => "MU9006",
-            Self::Unconfirmed { .. } | Self::SaidNo => "MU9007",
+            Self::Unconfirmed { .. } | Self::Declined => "MU9007",
             Self::Ended { .. } => "MU9008",
             Self::NoQuorum(_) => "MU9009",
             Self::Unreadable(_) => "MU9010",
@@ -174,14 +174,14 @@ impl Failure {
             Self::Edited { failure, .. } => failure.code(),
             Self::Io { .. } => "MU9012",
             Self::NoCertificate { .. } => "MU9013",
-            Self::ShutOut { .. } => "MU9014",
+            Self::Rejected { .. } => "MU9014",
         }
     }
 
     /// What to do about it.
     pub fn hint(&self) -> Option<String> {
         match self {
-            Self::Told { hint, .. } | Self::Ended { hint, .. } => hint.clone(),
+            Self::Remote { hint, .. } | Self::Ended { hint, .. } => hint.clone(),
             Self::Edited { failure, kept } => {
                 let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
                 Some(format!("{before}what you wrote is kept in {}", kept.display()))
@@ -196,7 +196,7 @@ impl Failure {
                  'musterctl user create NAME --role ROLE'; or run this as root on an agent's host, without --endpoint"
                     .to_owned(),
             ),
-            Self::ShutOut { .. } => Some(
+            Self::Rejected { .. } => Some(
                 "an admin makes a new context: 'musterctl user create NAME --role ROLE'; as root on an agent's host no \
                  certificate is needed"
                     .to_owned(),
@@ -207,7 +207,7 @@ impl Failure {
             Self::TimedOut { .. } => Some("a longer --timeout waits longer".to_owned()),
             Self::Unconfirmed { .. } => Some("add --yes to do it".to_owned()),
             Self::File(error) => Some(error.hint().to_owned()),
-            Self::Import(ImportError::Twice { .. }) => {
+            Self::Import(ImportError::Duplicate { .. }) => {
                 Some("import one after the other, and give one of them another name".to_owned())
             }
             Self::Import(_) => Some(
@@ -223,7 +223,7 @@ impl Failure {
                     .to_owned(),
             ),
             Self::Unreadable(_) => Some("use a musterctl of the agents' version".to_owned()),
-            Self::Interrupted(_) | Self::SaidNo | Self::Editor(_) | Self::Io { .. } => None,
+            Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } => None,
         }
     }
 
@@ -246,7 +246,7 @@ mod tests {
             assert!(index.contains(&format!("(MU{code}.md)")), "the index does not list MU{code}");
         }
         let known = |failure: Failure| (9000..=9014).any(|code| failure.code() == format!("MU{code}"));
-        assert!(known(Failure::SaidNo) && known(Failure::Unreadable(String::new())));
+        assert!(known(Failure::Declined) && known(Failure::Unreadable(String::new())));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use muster_text::{Node, Wrong};
 use crate::exit::Exit;
 
 mod folder;
-mod shown;
+mod show_output;
 mod syntax;
 
 /// The name that stands for stdin.
@@ -187,7 +187,7 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Declared>, FileError> {
     };
     let mut all = Vec::new();
     for mut document in muster_text::parse(text, syntax::of(file, text)).map_err(wrong)? {
-        document.root = shown::declared(document.root);
+        document.root = show_output::declared(document.root);
         let entries = document.read::<ServiceFile>().map_err(wrong)?.service;
         let nodes = document.root.member("service").map(Node::items).unwrap_or_default();
         for (at, (entry, node)) in entries.into_iter().zip(nodes).enumerate() {

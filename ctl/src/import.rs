@@ -48,7 +48,7 @@ pub enum ImportError {
     },
     /// It is not what it should be.
     #[error("{source_name}: {problem}")]
-    Wrong {
+    Invalid {
         /// Which.
         source_name: String,
         /// What is wrong.
@@ -56,7 +56,7 @@ pub enum ImportError {
     },
     /// Two services would have the same name.
     #[error("service {name} would be there twice: {first} has one, and so has {second}")]
-    Twice {
+    Duplicate {
         /// The name.
         name: ServiceName,
         /// Where one comes from.
@@ -77,7 +77,7 @@ pub fn read_all(sources: &[String]) -> Result<Vec<Imported>, ImportError> {
         for name in imported.services.iter().filter_map(|part| part.entry.name.as_ref()) {
             if let Some(first) = seen.insert(name, &imported.source) {
                 let (name, first, second) = (name.clone(), first.to_owned(), imported.source.clone());
-                return Err(ImportError::Twice { name, first, second });
+                return Err(ImportError::Duplicate { name, first, second });
             }
         }
     }
@@ -92,7 +92,7 @@ pub fn read(source: &str) -> Result<Imported, ImportError> {
     let path = Path::new(source);
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
-    let wrong = |problem| ImportError::Wrong { source_name: source.to_owned(), problem };
+    let wrong = |problem| ImportError::Invalid { source_name: source.to_owned(), problem };
     let unread = |error| ImportError::Read { source_name: source.to_owned(), source: error };
     let folder = || {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -12,16 +12,16 @@ mod editor;
 mod exit;
 mod failure;
 mod file;
+mod host_check;
 mod import;
-mod on_host;
-mod out;
 mod output;
+mod output_path;
 mod progress;
 mod render;
 mod run;
 mod terminal;
+mod time_format;
 mod wait;
-mod when;
 
 use std::process::ExitCode;
 

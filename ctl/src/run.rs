@@ -21,7 +21,7 @@ pub struct Run {
     /// The printer.
     pub out: Printer,
     /// Whose certificate is shown; none on the agent's own host.
-    pub own: Option<Own>,
+    pub own: Option<OwnCertificate>,
     /// Whether reads may be answered from one agent's own copy.
     pub stale: bool,
     /// The operator's own time limit.
@@ -31,7 +31,7 @@ pub struct Run {
 }
 
 /// The user's own certificate.
-pub struct Own {
+pub struct OwnCertificate {
     /// The context file that holds it, if it holds that alone.
     pub file: Option<std::path::PathBuf>,
     /// What it says.
@@ -44,7 +44,7 @@ impl Run {
         let Some(own) = &self.own else { return };
         let (now, ends) = (crate::clock::wall_ms(), own.identity.ends.0);
         if own.identity.half_life().0 + (ends - own.identity.half_life().0) / 2 <= now {
-            let ends = crate::when::relative(ends, now);
+            let ends = crate::time_format::relative(ends, now);
             self.out.warn(&format!("your certificate ends {ends}; renew it with 'musterctl cert renew'"));
         }
     }
@@ -92,7 +92,7 @@ impl Run {
         let mut answer = String::new();
         let read = std::io::stdin().lock().read_line(&mut answer);
         read.map_err(|source| Failure::Io { doing: "reading the answer", source })?;
-        if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Failure::SaidNo) }
+        if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Failure::Declined) }
     }
 }
 

@@ -53,20 +53,20 @@ fn is_progress(fewest: &mut usize, missing: usize) -> bool {
     missing < std::mem::replace(fewest, missing.min(*fewest))
 }
 
-/// Looks until the judge is satisfied.
+/// Looks until `evaluate` is satisfied.
 ///
 /// # Errors
-/// What the judge says, or [`Failure::TimedOut`] with what was missing last.
+/// The failure from `evaluate`, or [`Failure::TimedOut`] with what was missing last.
 pub async fn until(
     run: &mut Run,
-    mut judge: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
+    mut evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
 ) -> Result<pb::ClusterStatus, Failure> {
     let progress = Progress::new(run.out.draws_progress());
     let (mut missing, mut lacked_last) = (Vec::new(), None);
     let mut fewest = usize::MAX;
     for look in 0.. {
         match run.client.get_status(false).await {
-            Ok(status) => match judge(&status, Instant::now()) {
+            Ok(status) => match evaluate(&status, Instant::now()) {
                 Verdict::Done => return Ok(status),
                 Verdict::Over(failure) => return Err(failure),
                 Verdict::Waiting(what) => {

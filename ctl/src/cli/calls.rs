@@ -7,7 +7,7 @@ use crate::complete;
 
 /// The target instances and task.
 #[derive(Debug, Args)]
-pub struct WhomArgs {
+pub struct TargetArgs {
     /// SERVICE for all of its instances, or SERVICE/INSTANCE
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
@@ -59,7 +59,7 @@ Examples:
 pub struct ReloadArgs {
     /// The target instances and task.
     #[command(flatten)]
-    pub whom: WhomArgs,
+    pub targets: TargetArgs,
 }
 
 /// `service signal …`

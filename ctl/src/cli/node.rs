@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use clap_complete::ArgValueCandidates;
 
 use crate::complete;
-use crate::when::parse_duration;
+use crate::time_format::parse_duration;
 
 /// `node …`
 #[derive(Debug, Subcommand)]

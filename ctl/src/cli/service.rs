@@ -1,4 +1,4 @@
-//! `service …`, `move` and `failover`.
+//! Arguments of `service …`.
 
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::ArgValueCandidates;
@@ -261,42 +261,6 @@ pub struct RemoveArgs {
     #[arg(short, long = "file", num_args = 1.., value_name = "FILE", value_hint = ValueHint::AnyPath)]
     pub files: Vec<String>,
     /// Do not wait until the services are removed
-    #[arg(long)]
-    pub detach: bool,
-}
-
-/// `move …`
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  musterctl move orders-db web/2 --to n2
-  musterctl move web/3 --to n1 --detach")]
-pub struct MoveArgs {
-    /// SERVICE or SERVICE/INSTANCE
-    #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
-    pub instances: Vec<String>,
-    /// Target node
-    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
-    pub to: String,
-    /// Do not wait until the instance runs on the target node
-    #[arg(long)]
-    pub detach: bool,
-}
-
-/// `failover …`
-#[derive(Debug, Args)]
-#[command(after_help = "The new instance starts only after the old one is known to have stopped.
-
-Examples:
-  musterctl failover orders-db
-  musterctl failover web/3 --to n1")]
-pub struct FailoverArgs {
-    /// SERVICE or SERVICE/INSTANCE
-    #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
-    pub instances: Vec<String>,
-    /// Target node [default: the best node]
-    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
-    pub to: Option<String>,
-    /// Do not wait until the instance runs
     #[arg(long)]
     pub detach: bool,
 }

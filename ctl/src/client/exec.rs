@@ -14,7 +14,7 @@ use crate::failure::Failure;
 const INPUTS_AHEAD: usize = 16;
 
 /// A command under way; it ends when this is dropped.
-pub struct Beside {
+pub struct ExecSession {
     /// Its standard input, which ends when this is dropped.
     pub input: Option<mpsc::Sender<pb::ExecInput>>,
     outputs: Streaming<pb::ExecOutput>,
@@ -25,7 +25,7 @@ impl Client {
     ///
     /// # Errors
     /// As of any call.
-    pub async fn exec(&mut self, order: pb::ExecOrder) -> Result<Beside, Failure> {
+    pub async fn exec(&mut self, order: pb::ExecOrder) -> Result<ExecSession, Failure> {
         let in_terminal = order.terminal.is_some();
         let begun = self.call(order, |mut grpc, request| async move {
             let (metadata, extensions, order) = request.into_parts();
@@ -38,10 +38,10 @@ impl Client {
             let begun =
                 if in_terminal { grpc.exec_in_terminal(request).await } else { grpc.exec(request).await };
             let begun = begun.map_err(not_twice)?;
-            Ok(begun.map(|outputs| Beside { input: Some(input), outputs }))
+            Ok(begun.map(|outputs| ExecSession { input: Some(input), outputs }))
         });
         let beside = begun.await?;
-        self.writes.set(WriteState::Beside);
+        self.writes.set(WriteState::Exec);
         Ok(beside)
     }
 }
@@ -57,7 +57,7 @@ fn not_twice(status: Status) -> Status {
     status
 }
 
-impl Beside {
+impl ExecSession {
     /// What the command writes next, and at last how it ended.
     ///
     /// # Errors

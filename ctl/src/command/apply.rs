@@ -10,8 +10,8 @@ use muster_view::plan::{Item, Plan};
 use muster_view::service::Service;
 use tokio::time::sleep;
 
-use super::service::acts;
-use super::service::declared::{complete_spec, fetch_all, to_file};
+use super::service::lifecycle;
+use super::service::specs::{complete_spec, fetch_all, to_file};
 use super::{Run, each_once, listed};
 use crate::cli::service::WaitingArgs;
 use crate::editor::Edited;
@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::file::Declared;
 use crate::wait::Verdict;
 use crate::wait::service::{Running, gone};
-use crate::{editor, file, on_host, wait};
+use crate::{editor, file, host_check, wait};
 
 /// What agents answer to a declaration that can't be.
 const INVALID_SERVICE: &str = "MU1031";
@@ -28,7 +28,7 @@ const INVALID_SERVICE: &str = "MU1031";
 const AFTER_EDITOR: Duration = Duration::from_millis(10);
 
 /// How services are declared.
-pub struct Wish {
+pub struct ApplyOptions {
     /// Only if nobody changed them after this revision.
     pub if_revision: Option<u64>,
     /// Whether the cluster is to have no others.
@@ -41,14 +41,14 @@ pub struct Wish {
 ///
 /// # Errors
 /// What is wrong in a file, or why a service does not run.
-pub async fn apply(run: &mut Run, files: &[String], wish: Wish) -> Result<Exit, Failure> {
+pub async fn apply(run: &mut Run, files: &[String], options: ApplyOptions) -> Result<Exit, Failure> {
     let services = file::load(files)?;
-    let others = if wish.prune { others(run, &services).await? } else { Vec::new() };
+    let others = if options.prune { others(run, &services).await? } else { Vec::new() };
     if !others.is_empty() {
         let others = listed(&others);
         run.confirm(format!("what is in none of the files will be stopped and forgotten: {others}"))?;
     }
-    declare(run, &services, &others, &wish).await
+    declare(run, &services, &others, &options).await
 }
 
 /// The services of the cluster that are not among these.
@@ -70,7 +70,7 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
         .apply(pb::ApplyRequest { dry_run: true, ..request(&services, None) }, level(&services))
         .await;
     let mut reply = reply.map_err(|failure| with_place(failure, &services))?;
-    reply.warnings.extend(services.iter().flat_map(|declared| on_host::outliving_work(&declared.spec)));
+    reply.warnings.extend(services.iter().flat_map(|declared| host_check::outliving_work(&declared.spec)));
     reply.warnings.iter().for_each(|warning| run.out.warn(warning));
     let mut plan = Plan { warnings: reply.warnings, ..Plan::from(reply.plan.unwrap_or_default()) };
     if plan.revision == 0 {
@@ -136,13 +136,13 @@ async fn declare_edited(
     }
     // Editing took the operator's time, not the command's.
     run.wait_at_most(super::TIMEOUT);
-    let wish = Wish { if_revision: Some(revision), prune: false, detach: args.detach };
-    declare(run, &services, &[], &wish).await
+    let options = ApplyOptions { if_revision: Some(revision), prune: false, detach: args.detach };
+    declare(run, &services, &[], &options).await
 }
 
 /// What an agent finds wrong in a declaration, with file and line where they are known.
 fn with_place(failure: Failure, services: &[Declared]) -> Failure {
-    if !matches!(&failure, Failure::Told { code, .. } if code == INVALID_SERVICE) {
+    if !matches!(&failure, Failure::Remote { code, .. } if code == INVALID_SERVICE) {
         return failure;
     }
     services.iter().find_map(Declared::objection).map_or(failure, Failure::from)
@@ -162,22 +162,22 @@ async fn declare(
     run: &mut Run,
     services: &[Declared],
     others: &[String],
-    wish: &Wish,
+    options: &ApplyOptions,
 ) -> Result<Exit, Failure> {
-    let reply = run.client.apply(request(services, wish.if_revision), level(services)).await;
+    let reply = run.client.apply(request(services, options.if_revision), level(services)).await;
     let mut applied = Applied::from(reply.map_err(|failure| with_place(failure, services))?);
     let names: Vec<String> = applied.services.iter().map(|service| service.name.clone()).collect();
     if !others.is_empty() {
-        acts::prune(run, others).await?;
+        lifecycle::prune(run, others).await?;
         applied.services.extend(others.iter().map(|name| AppliedService::removed(name)));
     }
-    applied.warnings.extend(services.iter().flat_map(|declared| on_host::outliving_work(&declared.spec)));
+    applied.warnings.extend(services.iter().flat_map(|declared| host_check::outliving_work(&declared.spec)));
     applied.warnings.iter().for_each(|warning| run.out.warn(warning));
     let structured = run.out.is_structured();
     if !structured {
         run.out.show_outcome(&applied)?;
     }
-    if wish.detach {
+    if options.detach {
         if structured {
             run.out.show(&applied)?;
         }
@@ -192,7 +192,7 @@ async fn declare(
             service.status = found.cloned().map(Service::from);
         }
         let pruned = others.iter().map(|name| gone(status, name));
-        Verdict::all(std::iter::once(running.judge(status, now)).chain(pruned))
+        Verdict::all(std::iter::once(running.evaluate(status, now)).chain(pruned))
     })
     .await;
     if structured {

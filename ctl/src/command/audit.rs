@@ -7,7 +7,7 @@ use muster_view::audit::Record;
 
 use super::Run;
 use super::events::parse_since;
-use crate::cli::AuditArgs;
+use crate::cli::monitor::AuditArgs;
 use crate::clock;
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -3,7 +3,7 @@
 use muster_proto::v1 as pb;
 use muster_view::calls::Called;
 
-use super::placing::check_names;
+use super::placement::check_names;
 use super::{Run, each_once, names_and_last};
 use crate::cli::calls::{ReloadArgs, SignalArgs};
 use crate::exit::Exit;
@@ -21,7 +21,7 @@ const RELOADED: &str = "is reloaded";
 pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
     let (names, signal) = names_and_last(&args.names, "which signal, as in 'signal web HUP'")?;
     let mut tasks = Vec::new();
-    for (Instance { service, index }, task) in whom(run, names, args.task).await? {
+    for (Instance { service, index }, task) in targets(run, names, args.task).await? {
         let (signal, all_processes) = (signal.to_owned(), args.all);
         let request = pb::SignalRequest { service, index, task, signal, all_processes, local_only: false };
         match run.client.signal(request).await {
@@ -38,7 +38,9 @@ pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
 /// As of any call.
 pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
     let mut tasks = Vec::new();
-    for (Instance { service, index }, task) in whom(run, &args.whom.instances, args.whom.task).await? {
+    for (Instance { service, index }, task) in
+        targets(run, &args.targets.instances, args.targets.task).await?
+    {
         let request = pb::ReloadRequest { service, index, task, local_only: false };
         match run.client.reload(request).await {
             Ok(reply) => tasks.extend(reply.tasks),
@@ -49,7 +51,7 @@ pub async fn reload(run: &mut Run, args: ReloadArgs) -> Result<Exit, Failure> {
 }
 
 /// Each instance or service, with the task that is meant; empty: the default ones.
-async fn whom(
+async fn targets(
     run: &mut Run,
     names: &[String],
     task: Option<String>,

@@ -10,7 +10,7 @@ use muster_view::outcome::Outcome;
 use pb::revoke_certificates_request::Holder;
 
 use super::{Run, each_once, listed, user};
-use crate::cli::CertVerb;
+use crate::cli::cert::CertVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
 

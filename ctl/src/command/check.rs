@@ -47,7 +47,7 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
     match cut_short {
         _ if changes => Ok(Exit::Attention),
         Some(message) => {
-            Err(Failure::Told { code: TIMED_OUT.to_owned(), message, hint: None, exit: Exit::TimedOut })
+            Err(Failure::Remote { code: TIMED_OUT.to_owned(), message, hint: None, exit: Exit::TimedOut })
         }
         None => Ok(Exit::Done),
     }

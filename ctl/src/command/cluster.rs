@@ -5,7 +5,7 @@ use muster_proto::v1 as pb;
 use muster_view::status::{ClusterDetail, Status};
 
 use super::Run;
-use crate::cli::ClusterVerb;
+use crate::cli::cluster::ClusterVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -4,10 +4,10 @@ use muster_proto::v1 as pb;
 use muster_view::event::Event;
 
 use super::{Run, each_once};
-use crate::cli::EventsArgs;
+use crate::cli::monitor::EventsArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::{clock, when};
+use crate::{clock, time_format};
 
 /// So many past events, where nothing is said.
 const LAST: u32 = 100;
@@ -91,11 +91,11 @@ pub(super) fn parse_since(text: &str, now_ms: u64) -> Result<(u64, Option<u64>),
     if let Ok(revision) = text.parse::<u64>() {
         return Ok((revision, None));
     }
-    if let Some(time_ms) = when::parse_iso(text) {
+    if let Some(time_ms) = time_format::parse_iso(text) {
         return Ok((0, Some(time_ms)));
     }
-    match when::parse_duration(text) {
-        Ok(ago) => Ok((0, Some(now_ms.saturating_sub(when::as_ms(ago))))),
+    match time_format::parse_duration(text) {
+        Ok(ago) => Ok((0, Some(now_ms.saturating_sub(time_format::as_ms(ago))))),
         Err(_) => Err(Failure::Usage(format!(
             "--since: '{text}' is neither a duration (1h), nor a time (2026-01-01T12:00:00Z), nor a revision (4711)"
         ))),

@@ -29,11 +29,11 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let terminal = args.tty.then(screen::describe).transpose()?;
     let in_terminal = terminal.is_some();
     let order = pb::ExecOrder { service, index, task, command: args.command, local_only: false, terminal };
-    let mut beside = run.client.exec(order).await?;
+    let mut session = run.client.exec(order).await?;
     // Until here a Ctrl-C is for this command.
     let screen = in_terminal.then(Screen::take).transpose();
     let mut screen = screen.map_err(|source| Failure::Io { doing: "taking the terminal", source })?;
-    let input = beside.input.take();
+    let input = session.input.take();
     // The size is told for as long as the command runs, also when nothing more is typed.
     let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), untold: None };
     if let Some(input) = input {
@@ -42,7 +42,7 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     }
     loop {
         let output = tokio::select! {
-            output = beside.next() => output.inspect_err(|_| if in_terminal { begin_a_line() })?,
+            output = session.next() => output.inspect_err(|_| if in_terminal { begin_a_line() })?,
             change = next_change(&mut screen) => match change {
                 Change::End => return Err(Failure::Interrupted("the command beside the task is ended")),
                 Change::Size(size) => {

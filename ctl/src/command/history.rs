@@ -7,7 +7,7 @@ use muster_proto::v1 as pb;
 use muster_view::change::{Change, changes};
 use muster_view::event::Event;
 
-use super::service::declared::to_spec;
+use super::service::specs::to_spec;
 use super::{Run, each_once, events, find_service};
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use muster_proto::v1 as pb;
 use muster_view::event::LogLine;
 
-use super::service::declared;
+use super::service::specs;
 use super::{Run, each_once};
 use crate::client::{Client, LogStream};
 use crate::context::nearest_name;
@@ -14,7 +14,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Printer;
 use crate::wait::service::Instance;
-use crate::{clock, when};
+use crate::{clock, time_format};
 
 /// What of which tasks is wanted.
 pub struct Wanted {
@@ -139,7 +139,7 @@ impl Merged {
 async fn check_task(run: &mut Run, instances: &[String], task: &str) -> Result<(), Failure> {
     let names = instances.iter().map(|text| Instance::parse(text).map(|instance| instance.service));
     let names = each_once(&names.collect::<Result<Vec<_>, _>>()?);
-    let (views, _) = declared::fetch_all(run, &names).await?;
+    let (views, _) = specs::fetch_all(run, &names).await?;
     let specs = views.iter().filter_map(|view| view.spec.as_ref());
     let tasks: Vec<&str> = specs.flat_map(|spec| &spec.tasks).map(|task| task.name.as_str()).collect();
     if tasks.is_empty() || tasks.contains(&task) {
@@ -158,8 +158,9 @@ async fn next(stream: &mut LogStream, client: &mut Client) -> Result<Option<pb::
 
 /// A time, or how long ago.
 fn since(text: &str, now_ms: u64) -> Result<u64, Failure> {
-    let ago = || when::parse_duration(text).ok().map(|ago| now_ms.saturating_sub(when::as_ms(ago)));
-    when::parse_iso(text).or_else(ago).ok_or_else(|| {
+    let ago =
+        || time_format::parse_duration(text).ok().map(|ago| now_ms.saturating_sub(time_format::as_ms(ago)));
+    time_format::parse_iso(text).or_else(ago).ok_or_else(|| {
         Failure::Usage(format!(
             "--since: '{text}' is neither a duration (1h) nor a time (2026-01-01T12:00:00Z)"
         ))

@@ -15,8 +15,8 @@ use super::{Run, assignments, each_once, find_node, listed};
 use crate::cli::node::{DrainArgs, NodeVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::time_format;
 use crate::wait::{self, Verdict};
-use crate::when;
 
 /// The state of a node without a session.
 const LOST: &str = "lost";
@@ -159,8 +159,8 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
         });
     }
     if !detach {
-        let judge = |status: &_, _| Verdict::all(nodes.iter().map(|node| wait::node::gone(status, node)));
-        wait::until(run, judge).await?;
+        let evaluate = |status: &_, _| Verdict::all(nodes.iter().map(|node| wait::node::gone(status, node)));
+        wait::until(run, evaluate).await?;
     }
     run.told(outcomes)
 }
@@ -211,7 +211,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     for node in &nodes {
         let request = pb::DrainRequest {
             node: node.clone(),
-            deadline_ms: args.deadline.map(when::as_ms),
+            deadline_ms: args.deadline.map(time_format::as_ms),
             max_parallel: args.max_parallel.unwrap_or(0),
             dry_run: args.dry_run,
             ..Default::default()

@@ -4,7 +4,7 @@ use muster_proto::v1 as pb;
 use muster_view::raft::Raft;
 
 use super::Run;
-use crate::cli::RaftVerb;
+use crate::cli::raft::RaftVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
 

@@ -5,7 +5,7 @@ use muster_view::rollout::Progress;
 use pb::RolloutDecision::{Resume, Revert};
 use pb::act_on_service_request::Act;
 
-use super::service::acts;
+use super::service::lifecycle;
 use super::{Run, each_once, find_service};
 use crate::cli::service::RolloutVerb;
 use crate::exit::Exit;
@@ -30,10 +30,10 @@ pub async fn rollout(run: &mut Run, verb: RolloutVerb) -> Result<Exit, Failure> 
             Ok(exit)
         }
         RolloutVerb::Resume(args) => {
-            acts::act(run, &args, Act::Rollout(Resume.into()), "has finished its rollout").await
+            lifecycle::act(run, &args, Act::Rollout(Resume.into()), "has finished its rollout").await
         }
         RolloutVerb::Revert(args) => {
-            acts::act(run, &args, Act::Rollout(Revert.into()), "has the declaration before").await
+            lifecycle::act(run, &args, Act::Rollout(Revert.into()), "has the declaration before").await
         }
     }
 }

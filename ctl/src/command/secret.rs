@@ -94,7 +94,7 @@ async fn restart_services(run: &mut Run, services: &[String], detach: bool) -> R
     }
     // What still runs from before the restart is told apart by the service's own rollout.
     let mut running = Running::new(services.to_vec()).or_stopped();
-    wait::until(run, |status, now| running.judge(status, now)).await.map(drop)
+    wait::until(run, |status, now| running.evaluate(status, now)).await.map(drop)
 }
 
 /// A little more than the limit is read, so that the agent can tell what is wrong. In UTF-16 a value is twice as long.

@@ -18,14 +18,14 @@ use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::file;
-use crate::on_host;
+use crate::host_check;
 use crate::output::Printer;
 use crate::render::plan::Explanation;
 use crate::render::service::Exported;
 use crate::wait::service::Instance;
 
-pub mod acts;
-pub mod declared;
+pub mod lifecycle;
+pub mod specs;
 
 /// Runs the verbs that need no cluster; none if the verb needs one.
 pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
@@ -73,9 +73,9 @@ fn validate(files: &[String], out: Printer) -> Result<Exit, Failure> {
         return Err(objection.into());
     }
     for declared in &found {
-        on_host::check(&declared.spec).map_err(|error| declared.refused(error))?;
+        host_check::check(&declared.spec).map_err(|error| declared.refused(error))?;
     }
-    let remarks = |spec| futile::doubts(spec).into_iter().chain(on_host::remarks(spec));
+    let remarks = |spec| futile::doubts(spec).into_iter().chain(host_check::remarks(spec));
     found.iter().flat_map(|declared| remarks(&declared.spec)).for_each(|remark| out.warn(&remark));
     let services = found
         .into_iter()
@@ -96,20 +96,20 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
             run.out.show(&ServiceList { services })?;
             Ok(Exit::Done)
         }
-        ServiceVerb::Show { services } => declared::show(run, &services).await,
-        ServiceVerb::Export { services } => declared::export(run, &services).await,
+        ServiceVerb::Show { services } => specs::show(run, &services).await,
+        ServiceVerb::Export { services } => specs::export(run, &services).await,
         ServiceVerb::Apply { files, if_revision, prune, detach } => {
-            apply::apply(run, &files.files, apply::Wish { if_revision, prune, detach }).await
+            apply::apply(run, &files.files, apply::ApplyOptions { if_revision, prune, detach }).await
         }
         ServiceVerb::Plan { files, prune } => apply::plan(run, &files.files, prune).await,
         ServiceVerb::Edit(args) => apply::edit(run, &args).await,
-        ServiceVerb::Rollback { which, to } => acts::rollback(run, &which, to).await,
+        ServiceVerb::Rollback { which, to } => lifecycle::rollback(run, &which, to).await,
         ServiceVerb::Rollout { verb } => rollout::rollout(run, verb).await,
-        ServiceVerb::Start(args) => acts::act(run, &args, Act::Wanted(true), "is started").await,
-        ServiceVerb::Restart(args) => acts::act(run, &args, Act::Restart(true), "is started anew").await,
-        ServiceVerb::Scale { names, detach } => acts::scale(run, &names, detach).await,
-        ServiceVerb::Stop(args) => acts::stop(run, &args).await,
-        ServiceVerb::Remove(args) => acts::remove(run, &args).await,
+        ServiceVerb::Start(args) => lifecycle::act(run, &args, Act::Wanted(true), "is started").await,
+        ServiceVerb::Restart(args) => lifecycle::act(run, &args, Act::Restart(true), "is started anew").await,
+        ServiceVerb::Scale { names, detach } => lifecycle::scale(run, &names, detach).await,
+        ServiceVerb::Stop(args) => lifecycle::stop(run, &args).await,
+        ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,
         ServiceVerb::Logs { instances, task, follow, all_hosts, tail, since } => {
             logs::logs(run, logs::Wanted { instances, task, follow, all_hosts, tail, since }).await
         }
@@ -134,11 +134,10 @@ async fn explain(run: &mut Run, instances: &[String]) -> Result<Exit, Failure> {
         all.add(Plan::from(run.client.explain(request).await?));
     }
     // Only for what this host has to remark: the explanation is there without it.
-    let views =
-        declared::fetch_all(run, &each_once(&names)).await.map(|(views, _)| views).unwrap_or_default();
+    let views = specs::fetch_all(run, &each_once(&names)).await.map(|(views, _)| views).unwrap_or_default();
     // A declaration of a newer version may not be readable here.
-    let specs = views.into_iter().filter_map(|view| declared::to_spec(view.spec?).ok());
-    specs.flat_map(|spec| on_host::remarks_in_short(&spec)).for_each(|remark| run.out.note(&remark));
+    let specs = views.into_iter().filter_map(|view| specs::to_spec(view.spec?).ok());
+    specs.flat_map(|spec| host_check::remarks_in_short(&spec)).for_each(|remark| run.out.note(&remark));
     run.out.show(&Explanation(all))?;
     Ok(Exit::Done)
 }

@@ -7,10 +7,10 @@ use muster_view::outcome::Outcome;
 use muster_view::token::{NewToken, TokenList};
 
 use super::{Run, each_once};
-use crate::cli::{TokenRole, TokenVerb};
+use crate::cli::token::{TokenRole, TokenVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::{clock, when};
+use crate::{clock, time_format};
 
 /// A cluster that was made with the default configuration listens where no other host reaches it.
 fn how_to_join(agents: &[String]) -> String {
@@ -40,13 +40,13 @@ pub async fn token(run: &mut Run, verb: TokenVerb) -> Result<Exit, Failure> {
             };
             let request = pb::CreateTokenRequest {
                 role: role.into(),
-                ttl_ms: when::as_ms(ttl),
+                ttl_ms: time_format::as_ms(ttl),
                 uses,
                 ..Default::default()
             };
             let token = NewToken::from(run.client.create_token(request).await?);
             run.out.show(&token)?;
-            let ends = when::relative(token.expires_ms, clock::wall_ms());
+            let ends = time_format::relative(token.expires_ms, clock::wall_ms());
             run.out.note(&format!("the token ends {ends}; {}", how_to_join(&token.addresses)));
         }
         TokenVerb::List => {

@@ -9,7 +9,7 @@ use muster_view::status::Status;
 use serde::Serialize;
 
 use super::{Run, status};
-use crate::cli::TopArgs;
+use crate::cli::monitor::TopArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Paint, Printer, Screen, View};

@@ -8,11 +8,11 @@ use muster_view::cert::{Certificates, NewContext};
 use muster_view::outcome::Outcome;
 
 use super::{Run, each_once};
-use crate::cli::{Role, UserVerb};
+use crate::cli::user::{Role, UserVerb};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::out::Out;
-use crate::when;
+use crate::output_path::OutputPath;
+use crate::time_format;
 
 /// Runs a verb on users.
 ///
@@ -22,7 +22,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
     match verb {
         UserVerb::Create { name, role, ttl, out } => {
             let out = out.unwrap_or_else(|| format!("{name}.toml").into());
-            if let Out::File { exists: true, .. } = Out::of(&out) {
+            if let OutputPath::File { exists: true, .. } = OutputPath::of(&out) {
                 run.confirm(format!("{} exists and is replaced", out.display()))?;
             }
             let key = KeyPair::generate().map_err(unusable)?;
@@ -34,7 +34,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
             let request = pb::IssueUserRequest {
                 name: name.clone(),
                 role: wire.into(),
-                life_ms: when::as_ms(ttl),
+                life_ms: time_format::as_ms(ttl),
                 certificate_request: key.request().map_err(unusable)?.into(),
                 ..Default::default()
             };
@@ -73,9 +73,9 @@ pub(super) fn keep(
     replaces: bool,
 ) -> Result<(), Failure> {
     let text = credentials(key, &issued.certificates.unwrap_or_default())?.to_context(&issued.addresses);
-    let ends = when::iso(issued.ends_ms);
-    let end = Out::of(out);
-    if end == Out::Stdout {
+    let ends = time_format::iso(issued.ends_ms);
+    let end = OutputPath::of(out);
+    if end == OutputPath::Stdout {
         return run.out.put(&text);
     }
     let failed = |source| Failure::Io { doing: "writing the context file", source };
@@ -84,8 +84,8 @@ pub(super) fn keep(
     let (name, certificate) = (name.to_owned(), issued.id);
     run.out.show(&NewContext { name, role, certificate, ends: Some(ends.clone()), context })?;
     let usage = match end {
-        Out::File { .. } => format!("; use it with\n  musterctl --context {} status", out.display()),
-        Out::Stdout | Out::Stream(_) => String::new(),
+        OutputPath::File { .. } => format!("; use it with\n  musterctl --context {} status", out.display()),
+        OutputPath::Stdout | OutputPath::Stream(_) => String::new(),
     };
     run.out.note(&format!("it holds the key: keep it secret. The certificate ends {ends}{usage}"));
     Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::{Run, each_once};
-use crate::cli::{WaitArgs, WaitState};
+use crate::cli::wait::{WaitArgs, WaitState};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Screen, View};
@@ -74,12 +74,12 @@ async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'stati
     Ok(match (what.split_once('/'), state) {
         (Some(("service", name)), WaitState::Running) => {
             let mut running = Running::new(vec![name.to_owned()]).patient();
-            until(run, |status, now| running.judge(status, now)).await?;
+            until(run, |status, now| running.evaluate(status, now)).await?;
             "running"
         }
         (Some(("service", name)), WaitState::Healthy) => {
             let mut running = Running::new(vec![name.to_owned()]).healthy().patient();
-            until(run, |status, now| running.judge(status, now)).await?;
+            until(run, |status, now| running.evaluate(status, now)).await?;
             "healthy"
         }
         (Some(("service", name)), WaitState::Stopped) => {

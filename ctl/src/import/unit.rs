@@ -12,11 +12,11 @@ use muster_foreign::unit::values::{self, Specifiers};
 
 use super::{Imported, Part, main_task, service};
 
-mod before;
 mod command;
 mod foreground;
-mod life;
-mod reasons;
+mod lifecycle;
+mod preconditions;
+mod unsupported;
 
 /// What is read, and what has to be said of it.
 struct Reader {
@@ -207,7 +207,7 @@ impl Reader {
         let mut settings: Vec<(&str, String)> = Vec::new();
         for (section, key, values) in self.settings.rest() {
             for value in values {
-                let why = reasons::why_not(&section, &key, &value);
+                let why = unsupported::why_not(&section, &key, &value);
                 match settings.iter_mut().find(|(known, _)| *known == why) {
                     Some((_, named)) => named.push_str(&format!(", {key}={value}")),
                     None => settings.push((why, format!("{key}={value}"))),

@@ -3,7 +3,7 @@
 use muster_view::cert::{Certificates, NewContext};
 
 use crate::output::{Screen, Table, View};
-use crate::when;
+use crate::time_format;
 
 impl View for Certificates {
     fn table(&self, screen: &Screen) -> String {
@@ -15,7 +15,7 @@ impl View for Certificates {
                     authority.id.to_string().as_str().into(),
                     authority.pin.as_str().into(),
                     if authority.signs { "yes" } else { "no" }.into(),
-                    when::relative(authority.ends_ms, screen.now_ms).into(),
+                    time_format::relative(authority.ends_ms, screen.now_ms).into(),
                 ]);
             }
             text.push_str(&table.draw(screen));
@@ -26,7 +26,7 @@ impl View for Certificates {
         }
         let mut table = Table::new().fixed("HOLDER").fixed("ROLE").right("CERTIFICATE").fixed("ENDS");
         for certificate in &self.certificates {
-            let ends = when::relative(certificate.ends_ms, screen.now_ms);
+            let ends = time_format::relative(certificate.ends_ms, screen.now_ms);
             table.row([
                 format!("{}/{}", certificate.holder, certificate.name).into(),
                 certificate.role.as_deref().unwrap_or("-").into(),

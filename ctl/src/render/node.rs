@@ -4,7 +4,7 @@ use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
-use crate::when;
+use crate::time_format;
 
 /// What is special about it, for people.
 fn flags(node: &Node) -> String {
@@ -39,7 +39,7 @@ fn lease_cell(node: &Node) -> Cell {
 fn state_cell(node: &Node, screen: &Screen) -> Cell {
     match node.lost_since_ms {
         Some(since) if node.state == "lost" => {
-            let text = format!("lost {}", when::relative(since, screen.now_ms));
+            let text = format!("lost {}", time_format::relative(since, screen.now_ms));
             Cell::painted(text, Paint::Bad)
         }
         _ => Cell::state(&node.state),
@@ -133,9 +133,9 @@ impl View for NodeDetail {
         table.row(["addresses".into(), node.addresses.join(", ").into()]);
         table.row(["labels".into(), labels(node).into()]);
         table.row(["used".into(), load(node).into()]);
-        table.row(["joined".into(), when::relative(node.joined_ms, screen.now_ms).into()]);
+        table.row(["joined".into(), time_format::relative(node.joined_ms, screen.now_ms).into()]);
         if node.certificate_ends_ms > 0 {
-            let ends = when::relative(node.certificate_ends_ms, screen.now_ms);
+            let ends = time_format::relative(node.certificate_ends_ms, screen.now_ms);
             table.row(["certificate ends".into(), ends.into()]);
         }
         let flags = flags(node);

@@ -3,7 +3,7 @@
 use muster_view::secret::{SecretList, SecretPut};
 
 use crate::output::{Screen, Table, View};
-use crate::when;
+use crate::time_format;
 
 impl View for SecretPut {
     fn table(&self, _screen: &Screen) -> String {
@@ -30,7 +30,7 @@ impl View for SecretList {
             table.row([
                 secret.name.as_str().into(),
                 secret.revision.to_string().into(),
-                when::relative(secret.changed_ms, screen.now_ms).into(),
+                time_format::relative(secret.changed_ms, screen.now_ms).into(),
                 secret.used_by.join(", ").into(),
             ]);
         }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
-use crate::when;
+use crate::time_format;
 
 fn rollout_text(rollout: &Rollout) -> String {
     let why = rollout.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
@@ -53,7 +53,7 @@ fn place(service: &Service, screen: &Screen) -> String {
 
 fn since(service: &Service, now_ms: u64) -> String {
     let latest = service.instances.iter().map(|instance| instance.since_ms).max().unwrap_or(0);
-    if latest == 0 { String::new() } else { when::relative(latest, now_ms) }
+    if latest == 0 { String::new() } else { time_format::relative(latest, now_ms) }
 }
 
 fn count(service: &Service) -> Cell {
@@ -120,7 +120,7 @@ pub fn instances_table(instances: &[Instance], screen: &Screen) -> String {
             instance.node.clone().unwrap_or_default().into(),
             Cell::state(&instance.state),
             instance.generation.to_string().into(),
-            when::relative(instance.since_ms, screen.now_ms).into(),
+            time_format::relative(instance.since_ms, screen.now_ms).into(),
             instance.restarts.to_string().into(),
             pid(instance).into(),
             remark.trim_end_matches("; ").into(),

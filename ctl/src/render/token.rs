@@ -3,7 +3,7 @@
 use muster_view::token::{NewToken, TokenList};
 
 use crate::output::{Screen, Table, View};
-use crate::when;
+use crate::time_format;
 
 impl View for NewToken {
     fn table(&self, _screen: &Screen) -> String {
@@ -25,7 +25,7 @@ impl View for TokenList {
             table.row([
                 token.id.as_str().into(),
                 token.role.into(),
-                when::relative(token.expires_ms, screen.now_ms).into(),
+                time_format::relative(token.expires_ms, screen.now_ms).into(),
                 token.uses.to_string().into(),
             ]);
         }

@@ -85,7 +85,7 @@ impl Running {
     }
 
     /// Looks at the status as it is now.
-    pub fn judge(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
+    pub fn evaluate(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
         let mut missing = Vec::new();
         let mut unplaced = None;
         for name in &self.names {

@@ -6,7 +6,7 @@ use muster_foreign::unit::command::{self, PREFIXES, Piece, plain, prefixes, skip
 use muster_foreign::unit::syntax::Word;
 
 use super::Reader;
-use super::life::typed;
+use super::lifecycle::typed;
 use crate::import::shell_quoted;
 
 impl Reader {

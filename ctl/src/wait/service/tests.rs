@@ -36,33 +36,36 @@ fn waits_for(verdict: Verdict) -> Vec<String> {
 fn an_instance_of_a_former_declaration_does_not_count() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let old = status("running", 1, 10, vec![instance("web/0", "n1", "running", 5)]);
-    assert_eq!(waits_for(running.judge(&old, Instant::now())), ["web/0 on n1 to be replaced (running)"]);
+    assert_eq!(waits_for(running.evaluate(&old, Instant::now())), ["web/0 on n1 to be replaced (running)"]);
     let new = status("running", 1, 10, vec![instance("web/0", "n1", "running", 12)]);
-    assert_eq!(waits_for(running.judge(&new, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&new, Instant::now())), ["done"]);
 }
 
 #[test]
 fn what_ran_before_an_act_does_not_count_as_its_effect() {
     let mut running = Running::new(vec!["web".to_owned()]).since(12);
     let look = |generation| status("running", 1, 0, vec![instance("web/0", "n1", "running", generation)]);
-    assert_eq!(waits_for(running.judge(&look(11), Instant::now())), ["web/0 on n1 to be replaced (running)"]);
-    assert_eq!(waits_for(running.judge(&look(12), Instant::now())), ["done"]);
+    assert_eq!(
+        waits_for(running.evaluate(&look(11), Instant::now())),
+        ["web/0 on n1 to be replaced (running)"]
+    );
+    assert_eq!(waits_for(running.evaluate(&look(12), Instant::now())), ["done"]);
 }
 
 #[test]
 fn tasks_that_ended_in_order_are_not_waited_for() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut job = status("degraded", 2, 0, vec![instance("web/0", "n1", "stopped", 5)]);
-    assert_eq!(waits_for(running.judge(&job, Instant::now())), ["web (degraded, 0 of 2 running)"]);
+    assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["web (degraded, 0 of 2 running)"]);
     job.services[0].instances.push(instance("web/1", "n2", "running", 5));
     job.services[0].running = 1;
-    assert_eq!(waits_for(running.judge(&job, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["done"]);
     // Who waits for a service to run does not mean that.
     let mut running = running.patient();
-    assert_eq!(waits_for(running.judge(&job, Instant::now())), ["web/0 on n1, which is stopped"]);
+    assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["web/0 on n1, which is stopped"]);
     job.services[0].instances[0].outdated = true;
     let mut running = Running::new(vec!["web".to_owned()]);
-    assert_eq!(waits_for(running.judge(&job, Instant::now())), ["web/0 on n1 to be replaced (stopped)"]);
+    assert_eq!(waits_for(running.evaluate(&job, Instant::now())), ["web/0 on n1 to be replaced (stopped)"]);
 }
 
 #[test]
@@ -70,7 +73,7 @@ fn what_may_end_at_once_has_to_stay_up() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut new = status("running", 1, 0, vec![instance("web/0", "n1", "running", 5)]);
     new.services[0].instances[0].settling = true;
-    assert_eq!(waits_for(running.judge(&new, Instant::now())), ["web/0 on n1 to stay up"]);
+    assert_eq!(waits_for(running.evaluate(&new, Instant::now())), ["web/0 on n1 to stay up"]);
 }
 
 #[test]
@@ -78,11 +81,11 @@ fn running_is_not_healthy() {
     let mut seen = status("running", 1, 0, vec![instance("web/0", "n1", "running", 5)]);
     seen.services[0].healthy = 0;
     let mut running = Running::new(vec!["web".to_owned()]);
-    assert_eq!(waits_for(running.judge(&seen, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&seen, Instant::now())), ["done"]);
     let mut healthy = running.healthy();
-    assert_eq!(waits_for(healthy.judge(&seen, Instant::now())), ["web (running, 1 of 1 running)"]);
+    assert_eq!(waits_for(healthy.evaluate(&seen, Instant::now())), ["web (running, 1 of 1 running)"]);
     seen.services[0].healthy = 1;
-    assert_eq!(waits_for(healthy.judge(&seen, Instant::now())), ["done"]);
+    assert_eq!(waits_for(healthy.evaluate(&seen, Instant::now())), ["done"]);
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn a_slot_without_a_place_says_why() {
     let mut failed = status("degraded", 1, 10, vec![instance("web/0", "", "failed", 0)]);
     failed.services[0].instances[0].message = "command not found".to_owned();
     let missing = ["a place for web/0: command not found"];
-    assert_eq!(waits_for(running.judge(&failed, Instant::now())), missing);
+    assert_eq!(waits_for(running.evaluate(&failed, Instant::now())), missing);
     assert_eq!(waits_for(moved(&failed, &Instance::parse("web").unwrap(), None, 10)), missing);
 }
 
@@ -101,17 +104,17 @@ fn what_was_lost_and_replaced_is_not_waited_for() {
     let lost = instance("web/0", "n3", "lost", 5);
     let lost = pb::InstanceStatus { superseded: true, ..lost };
     let seen = status("running", 1, 0, vec![lost, instance("web/0", "n1", "running", 12)]);
-    assert_eq!(waits_for(running.judge(&seen, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&seen, Instant::now())), ["done"]);
 }
 
 #[test]
 fn too_few_instances_are_not_enough() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let few = status("degraded", 2, 0, vec![instance("web/0", "n1", "running", 5)]);
-    assert_eq!(waits_for(running.judge(&few, Instant::now())), ["web (degraded, 1 of 2 running)"]);
+    assert_eq!(waits_for(running.evaluate(&few, Instant::now())), ["web (degraded, 1 of 2 running)"]);
     // The state may be older than the wish.
     let few = status("running", 2, 0, vec![instance("web/0", "n1", "running", 5)]);
-    assert_eq!(waits_for(running.judge(&few, Instant::now())), ["web (running, 1 of 2 running)"]);
+    assert_eq!(waits_for(running.evaluate(&few, Instant::now())), ["web (running, 1 of 2 running)"]);
 }
 
 #[test]
@@ -121,7 +124,7 @@ fn a_start_that_takes_long_is_not_given_up() {
     slow.services[0].reason = "its secrets are not to be had yet".to_owned();
     let now = Instant::now();
     for look in [now, now + 10 * UNPLACED_FOR] {
-        assert!(matches!(running.judge(&slow, look), Verdict::Waiting(_)));
+        assert!(matches!(running.evaluate(&slow, look), Verdict::Waiting(_)));
     }
 }
 
@@ -131,14 +134,14 @@ fn a_service_that_nobody_takes_is_given_up_after_a_while() {
     let mut none = status("unplaced", 1, 0, Vec::new());
     none.services[0].reason = "no node has disk == ssd".to_owned();
     let now = Instant::now();
-    assert!(matches!(running.judge(&none, now), Verdict::Waiting(_)));
+    assert!(matches!(running.evaluate(&none, now), Verdict::Waiting(_)));
     assert_eq!(
-        waits_for(running.judge(&none, now + UNPLACED_FOR)),
+        waits_for(running.evaluate(&none, now + UNPLACED_FOR)),
         ["service web runs nowhere: no node has disk == ssd"]
     );
     let mut running = running.patient();
     assert_eq!(
-        waits_for(running.judge(&none, now + 10 * UNPLACED_FOR)),
+        waits_for(running.evaluate(&none, now + 10 * UNPLACED_FOR)),
         ["web (unplaced, 0 of 1 running: no node has disk == ssd)"]
     );
 }
@@ -150,7 +153,7 @@ fn a_service_is_waited_for_while_its_image_is_pulled() {
     pulling.services[0].reason = format!("{WAITING_FOR_HOSTS}: n1 fetches the image app:1, 40% so far");
     let now = Instant::now();
     for at in [now, now + 10 * UNPLACED_FOR] {
-        assert!(matches!(running.judge(&pulling, at), Verdict::Waiting(_)));
+        assert!(matches!(running.evaluate(&pulling, at), Verdict::Waiting(_)));
     }
 }
 
@@ -158,9 +161,9 @@ fn a_service_is_waited_for_while_its_image_is_pulled() {
 fn a_stopped_service_may_stay_stopped_when_only_its_declaration_changed() {
     let stopped = status("stopped", 0, 0, Vec::new());
     let mut running = Running::new(vec!["web".to_owned()]);
-    assert_eq!(waits_for(running.judge(&stopped, Instant::now())), ["web (stopped, 0 of 0 running)"]);
+    assert_eq!(waits_for(running.evaluate(&stopped, Instant::now())), ["web (stopped, 0 of 0 running)"]);
     let mut running = running.or_stopped();
-    assert_eq!(waits_for(running.judge(&stopped, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&stopped, Instant::now())), ["done"]);
 }
 
 #[test]
@@ -213,12 +216,12 @@ fn what_nobody_wants_any_more_is_waited_for_only_by_who_scales() {
     let surplus = pb::InstanceStatus { unwanted: true, ..instance("web/1", "n2", "stopping", 5) };
     let seen = status("running", 1, 0, vec![instance("web/0", "n1", "running", 5), surplus.clone()]);
     let mut running = Running::new(vec!["web".to_owned()]);
-    assert_eq!(waits_for(running.judge(&seen, Instant::now())), ["done"]);
-    assert_eq!(waits_for(running.alone().judge(&seen, Instant::now())), ["web/1 on n2 to stop"]);
+    assert_eq!(waits_for(running.evaluate(&seen, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.alone().evaluate(&seen, Instant::now())), ["web/1 on n2 to stop"]);
     // A service that is being stopped has only such instances.
     let stopping = status("degraded", 0, 0, vec![surplus]);
     let mut applied = Running::new(vec!["web".to_owned()]).or_stopped();
-    assert_eq!(waits_for(applied.judge(&stopping, Instant::now())), ["done"]);
+    assert_eq!(waits_for(applied.evaluate(&stopping, Instant::now())), ["done"]);
 }
 
 #[test]
@@ -241,7 +244,7 @@ fn a_rollout_is_waited_for_until_it_is_settled_or_needs_an_operator() {
         let rollout =
             pb::RolloutStatus { state: state.into(), message: "it failed".into(), ..Default::default() };
         (look.services[0].revision, look.services[0].rollout_status) = (10, Some(rollout));
-        assert_eq!(waits_for(running.judge(&look, Instant::now())), [expected], "{state}");
+        assert_eq!(waits_for(running.evaluate(&look, Instant::now())), [expected], "{state}");
     }
 }
 
@@ -250,7 +253,7 @@ fn a_service_is_ending_only_if_nothing_of_it_is_wanted() {
     for (wanted, unwanted, is_ending) in [(0, true, true), (1, true, false), (0, false, false)] {
         let last = pb::InstanceStatus { unwanted, ..instance("web/0", "n1", "stopping", 5) };
         let mut running = Running::new(vec!["web".to_owned()]).or_stopped();
-        let verdict = running.judge(&status("degraded", wanted, 0, vec![last]), Instant::now());
+        let verdict = running.evaluate(&status("degraded", wanted, 0, vec![last]), Instant::now());
         assert_eq!(matches!(verdict, Verdict::Done), is_ending, "{wanted} {unwanted}");
     }
 }
@@ -259,8 +262,8 @@ fn a_service_is_ending_only_if_nothing_of_it_is_wanted() {
 fn what_was_replaced_has_to_stop_and_what_is_done_needs_no_health() {
     let mut running = Running::new(vec!["web".to_owned()]).healthy();
     let mut look = status("degraded", 1, 0, vec![instance("web/0", "n1", "stopped", 5)]);
-    assert_eq!(waits_for(running.judge(&look, Instant::now())), ["done"]);
+    assert_eq!(waits_for(running.evaluate(&look, Instant::now())), ["done"]);
     let old = pb::InstanceStatus { superseded: true, ..instance("web/0", "n2", "stopping", 3) };
     look.services[0].instances.push(old);
-    assert_eq!(waits_for(running.judge(&look, Instant::now())), ["the old instances of web to stop"]);
+    assert_eq!(waits_for(running.evaluate(&look, Instant::now())), ["the old instances of web to stop"]);
 }

@@ -1,6 +1,6 @@
-//! Told apart from an agent that is not there: one that does not let this user in.
+//! Explains why an agent rejected the client certificate.
 
-use crate::when;
+use crate::time_format;
 
 /// What is said before the name of a TLS alert: after the handshake, and during it.
 const ALERTS: [&str; 2] = ["received fatal alert: ", "refused the connection: "];
@@ -29,7 +29,7 @@ pub(super) fn reason(why: &str, ends_ms: u64, now_ms: u64) -> Option<String> {
 }
 
 fn expired(ends_ms: u64, now_ms: u64) -> String {
-    format!("your certificate ended {}", when::relative(ends_ms, now_ms))
+    format!("your certificate ended {}", time_format::relative(ends_ms, now_ms))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Where a path leads that the operator gave for something to be written: through links, to devices and pipes as streams.
+//! Resolves an `--out` path (through symlinks, or to a device or pipe) and writes a secret to it.
 
 use std::fs::{Metadata, OpenOptions};
 use std::io::Write;
@@ -11,7 +11,7 @@ const MAX_LINKS: usize = 40;
 
 /// The end of the path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Out {
+pub enum OutputPath {
     /// Where data goes anyway: `-`, `/dev/stdout`.
     Stdout,
     /// A device, a pipe or an open file: what is written there comes after what is there already.
@@ -25,7 +25,7 @@ pub enum Out {
     },
 }
 
-impl Out {
+impl OutputPath {
     /// Finds out where the path leads.
     pub fn of(path: &Path) -> Self {
         let found = std::fs::metadata(path).ok();
@@ -105,17 +105,17 @@ mod tests {
         fs::create_dir(at("kept")).unwrap();
         symlink("kept/real", at("second")).unwrap();
         symlink("second", at("first")).unwrap();
-        let out = Out::of(&at("first"));
-        assert_eq!(out, Out::File { path: root.join("kept/real"), exists: false });
+        let out = OutputPath::of(&at("first"));
+        assert_eq!(out, OutputPath::File { path: root.join("kept/real"), exists: false });
         out.write_secret("one", true).unwrap();
-        let out = Out::of(&at("first"));
-        assert_eq!(out, Out::File { path: root.join("kept/real"), exists: true });
+        let out = OutputPath::of(&at("first"));
+        assert_eq!(out, OutputPath::File { path: root.join("kept/real"), exists: true });
         out.write_secret("two", true).unwrap();
         assert!(out.write_secret("three", false).is_err(), "it is there");
         assert!(at("first").is_symlink() && at("second").is_symlink());
         assert_eq!(fs::read_to_string(at("first")).unwrap(), "two");
         assert_eq!(fs::metadata(at("first")).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(Out::of(&at("kept")).write_secret("x", true).is_err(), "a folder is no file");
+        assert!(OutputPath::of(&at("kept")).write_secret("x", true).is_err(), "a folder is no file");
         assert_eq!(fs::read_dir(&root).unwrap().count(), 3, "nothing is left behind");
     }
 
@@ -124,8 +124,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("null");
         symlink("/dev/null", &link).unwrap();
-        let out = Out::of(&link);
-        assert_eq!(out, Out::Stream(link.clone()));
+        let out = OutputPath::of(&link);
+        assert_eq!(out, OutputPath::Stream(link.clone()));
         out.write_secret("x", false).unwrap();
         assert!(link.is_symlink());
 
@@ -135,14 +135,14 @@ mod tests {
             let pipe = pipe.clone();
             move || fs::read_to_string(pipe).unwrap()
         });
-        Out::of(&pipe).write_secret("through", true).unwrap();
+        OutputPath::of(&pipe).write_secret("through", true).unwrap();
         assert_eq!(reader.join().unwrap(), "through");
 
         let file = dir.path().join("file");
         fs::write(&file, "before ").unwrap();
         let open = fs::File::open(&file).unwrap();
-        let out = Out::of(Path::new(&format!("/dev/fd/{}", open.as_raw_fd())));
-        assert!(matches!(out, Out::Stream(_)), "{out:?}");
+        let out = OutputPath::of(Path::new(&format!("/dev/fd/{}", open.as_raw_fd())));
+        assert!(matches!(out, OutputPath::Stream(_)), "{out:?}");
         out.write_secret("after", true).unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "before after");
     }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn stdout_has_several_names() {
         for name in ["-", "/dev/stdout", "/proc/self/fd/1"] {
-            assert_eq!(Out::of(Path::new(name)), Out::Stdout, "{name}");
+            assert_eq!(OutputPath::of(Path::new(name)), OutputPath::Stdout, "{name}");
         }
     }
 }

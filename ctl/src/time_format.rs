@@ -1,4 +1,4 @@
-//! Times for people and scripts: ISO 8601 in UTC, '3 s ago', and durations as they are typed.
+//! Parses and formats times and durations: ISO 8601 in UTC, `3 s ago`, `1h30m`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Declarations as the cluster has them: shown beside what is, and as files that can be applied.
+//! Fetches service specs from the cluster, for `service show` and `service export`.
 
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::{ServiceEntry, ServiceFile};
@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::Several;
 use crate::render::service::Exported;
-use crate::when;
+use crate::time_format;
 
 /// A service's declaration and status, and its former declarations.
 pub async fn fetch(run: &mut Run, name: &str) -> Result<(pb::ServiceView, u64), Failure> {
@@ -102,7 +102,7 @@ fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
         file: spec.as_ref().map(|spec| to_file([spec])).transpose()?.unwrap_or_default(),
         spec: spec.as_ref().map(ServiceEntry::from),
         annotations: view.annotations.into_iter().collect(),
-        created: (view.created_ms > 0).then(|| when::iso(view.created_ms)),
+        created: (view.created_ms > 0).then(|| time_format::iso(view.created_ms)),
         former: view.former,
         kept: view.kept.iter().map(|kept| kept.made).filter(|made| *made > 0).collect(),
     })

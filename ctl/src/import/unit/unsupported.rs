@@ -1,4 +1,4 @@
-//! Why a setting of a unit has no place in a service file.
+//! Explains why a unit setting cannot be imported.
 
 /// What every host has before Muster starts anything.
 const EARLIER: [&str; 5] = ["network", "-fs.target", "nss-", "syslog", "time-sync"];

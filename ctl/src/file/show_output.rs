@@ -1,4 +1,4 @@
-//! What `service show -o json` and `-o yaml` print is a service file too: of each service counts what was declared.
+//! Accepts the output of `service show -o json` or `-o yaml` as a service file, by extracting the specs.
 
 use muster_text::{Node, Value};
 

@@ -1,10 +1,10 @@
-//! What is done to services: to one after the other, and then it is waited for all of them.
+//! Starts, stops, restarts, scales, rolls back and removes services, and waits for the result.
 
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use pb::act_on_service_request::Act;
 
-use super::declared;
+use super::specs;
 use crate::cli::service::{RemoveArgs, WaitingArgs};
 use crate::command::{Run, each_once, find_service, listed, names_and_last};
 use crate::exit::Exit;
@@ -88,7 +88,7 @@ pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> 
             running = running.since(first.revision);
         }
     }
-    wait::until(run, |status, now| running.judge(status, now)).await?;
+    wait::until(run, |status, now| running.evaluate(status, now)).await?;
     asked.done(run, message)
 }
 
@@ -111,12 +111,12 @@ pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Res
             "--to names a declaration of one service: name that one alone".to_owned(),
         ));
     };
-    let (view, _) = declared::fetch(run, service).await?;
+    let (view, _) = specs::fetch(run, service).await?;
     let kept: Vec<u64> = view.kept.iter().map(|kept| kept.made).filter(|made| *made > 0).collect();
     if made != view.made && !kept.contains(&made) {
         let kept: Vec<String> = kept.iter().map(ToString::to_string).collect();
         let others = if kept.is_empty() { "none".to_owned() } else { format!("those of {}", listed(&kept)) };
-        return Err(Failure::Told {
+        return Err(Failure::Remote {
             code: NO_WAY_BACK.to_owned(),
             message: format!(
                 "service {service} has no declaration of revision {made} to go back to; it keeps {others}"
@@ -135,8 +135,9 @@ pub async fn stop(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
         return asked.begun(run, "is being stopped");
     }
     let names = asked.names();
-    let judge = |status: &_, _| Verdict::all(names.iter().map(|name| wait::service::stopped(status, name)));
-    wait::until(run, judge).await?;
+    let evaluate =
+        |status: &_, _| Verdict::all(names.iter().map(|name| wait::service::stopped(status, name)));
+    wait::until(run, evaluate).await?;
     asked.done(run, "is stopped")
 }
 
@@ -174,6 +175,6 @@ pub async fn prune(run: &mut Run, names: &[String]) -> Result<(), Failure> {
 }
 
 async fn until_gone(run: &mut Run, names: &[String]) -> Result<(), Failure> {
-    let judge = |status: &_, _| Verdict::all(names.iter().map(|name| wait::service::gone(status, name)));
-    wait::until(run, judge).await.map(drop)
+    let evaluate = |status: &_, _| Verdict::all(names.iter().map(|name| wait::service::gone(status, name)));
+    wait::until(run, evaluate).await.map(drop)
 }

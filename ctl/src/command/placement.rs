@@ -1,12 +1,12 @@
-//! `move`, `failover`, `simulate`, `rebalance`: where things run.
+//! The subcommands that change or simulate placement: `move`, `failover`, `simulate` and `rebalance`.
 
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use muster_view::plan::Plan;
 
 use super::{Run, each_once, find_service};
-use crate::cli::SimulateArgs;
-use crate::cli::service::{FailoverArgs, MoveArgs};
+use crate::cli::placement::SimulateArgs;
+use crate::cli::placement::{FailoverArgs, MoveArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::wait;
@@ -86,8 +86,8 @@ async fn place(
         return Ok(Outcome::new(reply, &subject, &format!("{instance} {message} on {target}")));
     }
     let revision = reply.revision;
-    let judge = |status: &pb::ClusterStatus, _| wait::service::moved(status, instance, to, revision);
-    let status = wait::until(run, judge).await?;
+    let evaluate = |status: &pb::ClusterStatus, _| wait::service::moved(status, instance, to, revision);
+    let status = wait::until(run, evaluate).await?;
     let found = status.services.iter().find(|service| service.name == instance.service);
     let newest = found.and_then(|service| {
         service.instances.iter().filter(|i| i.generation > revision).max_by_key(|i| i.generation)

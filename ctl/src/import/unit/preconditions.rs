@@ -1,4 +1,4 @@
-//! What has to be so, and to be done, before a unit's program is started.
+//! Imports a unit's path conditions and `ExecStartPre` commands.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What this host knows of the units and resource agents that declarations name. Another host may have them in another version, or
-//! not at all.
+//! Checks service specs against the systemd units and resource agents installed on this host. Other hosts may have
+//! different versions, or none.
 
 mod agent;
 

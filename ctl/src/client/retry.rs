@@ -1,4 +1,4 @@
-//! One round through all agents, and what they said.
+//! Collects the failures of one pass over all endpoints, to decide whether to retry.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ pub(super) enum Again {
     /// Another agent may do what this one will never do.
     Elsewhere(Failure),
     /// The agent is there, but not for this user.
-    ShutOut(Failure),
+    Rejected(Failure),
     /// This agent reaches no majority; one on the other side of the cut may.
     CutOff(Failure),
 }
 
 /// One round through all endpoints.
-pub(super) struct Round {
+pub(super) struct RetryRound {
     pub(super) number: u32,
     pub(super) pause: Duration,
     endpoints: usize,
@@ -30,11 +30,11 @@ pub(super) struct Round {
     told_before: Option<Failure>,
     elsewhere: Option<Failure>,
     cut_off: Option<Failure>,
-    shut_out: Option<Failure>,
+    rejected: Option<Failure>,
     tries: usize,
 }
 
-impl Round {
+impl RetryRound {
     pub(super) fn new(endpoints: usize) -> Self {
         Self {
             number: 0,
@@ -45,7 +45,7 @@ impl Round {
             told_before: None,
             elsewhere: None,
             cut_off: None,
-            shut_out: None,
+            rejected: None,
             tries: 0,
         }
     }
@@ -63,7 +63,7 @@ impl Round {
             Again::Told(failure) => self.told = Some(failure),
             Again::Elsewhere(failure) => self.elsewhere = Some(failure),
             Again::CutOff(failure) => self.cut_off = Some(failure),
-            Again::ShutOut(failure) => self.shut_out = Some(failure),
+            Again::Rejected(failure) => self.rejected = Some(failure),
         }
         self.tries >= self.endpoints
     }
@@ -74,7 +74,7 @@ impl Round {
     }
 
     /// Whether all that answered will never do it.
-    pub(super) fn is_in_vain(&self) -> bool {
+    pub(super) fn is_unsupported_everywhere(&self) -> bool {
         self.elsewhere.is_some() && self.told.is_none() && self.unreachable.is_empty()
     }
 
@@ -84,8 +84,8 @@ impl Round {
     }
 
     /// Whether nobody else answered than agents that don't let this user in: waiting changes nothing.
-    pub(super) fn is_shut_out(&self) -> bool {
-        self.shut_out.is_some()
+    pub(super) fn is_rejected(&self) -> bool {
+        self.rejected.is_some()
             && self.told.is_none()
             && self.cut_off.is_none()
             && self.unreachable.is_empty()
@@ -98,12 +98,12 @@ impl Round {
         self.told_before = self.told.take();
         self.elsewhere = None;
         self.cut_off = None;
-        self.shut_out = None;
+        self.rejected = None;
         self.tries = 0;
     }
 
     pub(super) fn into_failure(self) -> Failure {
-        let told = self.told.or(self.cut_off).or(self.elsewhere).or(self.shut_out);
+        let told = self.told.or(self.cut_off).or(self.elsewhere).or(self.rejected);
         told.unwrap_or(Failure::NoAgent { tried: self.unreachable })
     }
 }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_round_ends_when_all_were_tried() {
-        let mut round = Round::new(2);
+        let mut round = RetryRound::new(2);
         assert!(!round.add("a".to_owned(), Again::Unreachable("refused".to_owned())));
         assert!(round.add("b".to_owned(), Again::Unreachable("refused".to_owned())));
         assert!(!round.worth_waiting());
@@ -124,17 +124,17 @@ mod tests {
     }
 
     fn told(exit: Exit) -> Failure {
-        Failure::Told { code: "MU".to_owned(), message: String::new(), hint: None, exit }
+        Failure::Remote { code: "MU".to_owned(), message: String::new(), hint: None, exit }
     }
 
     #[test]
     fn what_was_told_is_remembered_for_one_round() {
-        let mut round = Round::new(1);
+        let mut round = RetryRound::new(1);
         round.add("a".to_owned(), Again::Told(told(Exit::TryAgain)));
         round.start_next();
         round.start_next();
         assert!(round.told_last().is_none());
-        let mut round = Round::new(1);
+        let mut round = RetryRound::new(1);
         round.add("a".to_owned(), Again::Told(told(Exit::TryAgain)));
         round.start_next();
         assert_eq!(round.told_last().map(|failure| failure.exit()), Some(Exit::TryAgain));
@@ -142,12 +142,12 @@ mod tests {
 
     #[test]
     fn a_lost_quorum_is_final_only_when_nobody_else_expects_a_leader() {
-        let mut round = Round::new(2);
+        let mut round = RetryRound::new(2);
         round.add("a".to_owned(), Again::CutOff(told(Exit::NoQuorum)));
         round.add("b".to_owned(), Again::Unreachable("refused".to_owned()));
         assert!(round.has_no_quorum());
         assert_eq!(round.into_failure().exit(), Exit::NoQuorum);
-        let mut round = Round::new(2);
+        let mut round = RetryRound::new(2);
         round.add("a".to_owned(), Again::CutOff(told(Exit::NoQuorum)));
         round.add("b".to_owned(), Again::Told(told(Exit::TryAgain)));
         assert!(!round.has_no_quorum() && round.worth_waiting());

@@ -1,4 +1,4 @@
-//! From the start of a unit's program to its end.
+//! Imports a unit's readiness, restart, reload and stop settings.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use muster_proto::v1::RequestId;
 use muster_proto::v1::cluster_client::ClusterClient;
-use muster_tls::{Expected, Live, SecureConnector};
+use muster_tls::{DisconnectWatch, Expected, Live, SecureConnector};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -71,6 +71,8 @@ pub struct Client {
     /// Which of `endpoints` is tried next.
     next: usize,
     connected: Option<Grpc>,
+    /// Records why the current connection ended.
+    disconnect: DisconnectWatch,
     /// Whether an agent has ever answered: then losing it means waiting, not giving up.
     answered: bool,
     /// Whether an agent that is not there yet is worth waiting for.
@@ -97,6 +99,7 @@ impl Client {
             live,
             next: 0,
             connected: None,
+            disconnect: DisconnectWatch::default(),
             answered: false,
             patient: false,
             limit,
@@ -112,6 +115,7 @@ impl Client {
             endpoints: self.endpoints.clone(),
             live: self.live.clone(),
             connected: self.connected.clone(),
+            disconnect: self.disconnect.clone(),
             request: RequestId { client: random_client(), seq: 0 },
             writes: Rc::clone(&self.writes),
             ..*self
@@ -220,7 +224,8 @@ impl Client {
     /// An agent could not be reached, or does not let this user in.
     fn unreachable(&self, why: String) -> Again {
         let own = self.live.as_ref().map(|live| live.credentials().identity().ends.0);
-        match own.and_then(|ends| rejection::reason(&why, ends, crate::clock::wall_ms())) {
+        let explain = |(cause, expires_ms)| rejection::reason(cause, expires_ms, crate::clock::wall_ms());
+        match self.disconnect.cause().zip(own).and_then(explain) {
             Some(why) => {
                 Again::Rejected(Failure::Rejected { endpoint: self.endpoints[self.next].to_string(), why })
             }
@@ -234,7 +239,8 @@ impl Client {
         }
         let limit = if round.number == 0 && self.endpoints.len() > 1 { CONNECT_FIRST } else { CONNECT_LATER };
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let connecting = connect_to(&self.endpoints[self.next], self.live.as_ref())?;
+        self.disconnect = DisconnectWatch::default();
+        let connecting = connect_to(&self.endpoints[self.next], self.live.as_ref(), &self.disconnect)?;
         match timeout(limit.min(left), connecting).await {
             Err(_) => Err("does not answer".to_owned()),
             Ok(Err(error)) => Err(innermost(&error)),
@@ -311,12 +317,13 @@ fn random_client() -> u64 {
 fn connect_to<'a>(
     endpoint: &'a Endpoint,
     live: Option<&Live>,
+    disconnect: &DisconnectWatch,
 ) -> Result<impl Future<Output = Result<Channel, tonic::transport::Error>> + use<'a>, String> {
     let (uri, connector) = match endpoint {
         Endpoint::Tcp(address) => {
             let live = live.ok_or_else(|| "there is no certificate to show".to_owned())?;
             let connector = SecureConnector::new(live.clone(), address, Expected::AnyNode);
-            (format!("http://{address}"), Some(connector))
+            (format!("http://{address}"), Some(disconnect.connector(connector)))
         }
         Endpoint::Unix(path) => (format!("unix:{}", path.display()), None),
     };

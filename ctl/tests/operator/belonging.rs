@@ -64,7 +64,24 @@ fn who_is_shut_out_is_told_so_and_why() {
         let error = ctl(&arguments).expect(77).error();
         assert_eq!(error["code"], "MU9014", "{error}");
         let message = error["message"].as_str().unwrap();
-        assert!(message.contains("your certificate ended 60 min ago"), "{message}");
+        assert!(message.contains("your certificate expired 60 min ago"), "{message}");
+    }
+}
+
+#[test]
+fn a_context_of_another_ca_is_rejected_with_the_reason() {
+    let fake = Fake::start();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("foreign.toml");
+    for (trusts_agent, reason) in [
+        (true, "your certificate belongs to another cluster"),
+        (false, "this agent belongs to another cluster"),
+    ] {
+        std::fs::write(&file, crate::trust::foreign_context(&fake.address.to_string(), trusts_agent))
+            .unwrap();
+        let error = ctl(&["--context", file.to_str().unwrap(), "-o", "json", "status"]).expect(77).error();
+        assert_eq!(error["code"], "MU9014", "{error}");
+        assert!(error["message"].as_str().unwrap().contains(reason), "{error}");
     }
 }
 

@@ -69,6 +69,16 @@ pub fn context_of(endpoint: &str, began: i64, ends: i64) -> String {
     credentials.to_context(&[endpoint.to_owned()])
 }
 
+/// The context of a user whose certificate was signed by another CA. `trusts_agent`: whether it trusts the agents' CA.
+pub fn foreign_context(endpoint: &str, trusts_agent: bool) -> String {
+    let subject = Subject::User { name: UserName::new("foreign").unwrap(), role: UserRole::Admin };
+    let mut own = credentials(&Authority::generate(CLUSTER, now()).unwrap(), subject);
+    if trusts_agent {
+        own = own.trusting(Trust::new(CLUSTER, vec![world().authority.certificate().clone()])).unwrap();
+    }
+    own.to_context(&[endpoint.to_owned()])
+}
+
 fn sign(authority: &Authority, subject: Subject, request: &[u8]) -> muster_tls::Certificate {
     let ends = now().plus(Duration::from_secs(3600 * 24));
     let identity = Identity { cluster: CLUSTER, subject, certificate: CertificateId(9), begins: now(), ends };

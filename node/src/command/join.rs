@@ -203,8 +203,8 @@ fn why_unreachable(status: &tonic::Status) -> String {
     while let Some(inner) = cause {
         if let Some(connect) = inner.downcast_ref::<ConnectError>() {
             return match connect {
-                ConnectError::Tls(why) if why.contains("not signed by the CA") => {
-                    format!("{why}; the token is for another cluster, or older than its CA")
+                ConnectError::UntrustedServer => {
+                    format!("{connect}; the token is for another cluster, or older than its CA")
                 }
                 other => other.to_string(),
             };

@@ -142,6 +142,10 @@ fn tls_error(error: &std::io::Error) -> ConnectError {
         Some(rustls::Error::InvalidMessage(_)) => ConnectError::Tls(
             "something else listens there; agents listen on port 7420 unless configured otherwise".to_owned(),
         ),
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            ConnectError::UntrustedServer
+        }
+        Some(rustls::Error::AlertReceived(alert)) => ConnectError::Alert(*alert),
         Some(error) => ConnectError::Tls(in_words(error)),
         None => ConnectError::Network(std::io::Error::new(error.kind(), error.to_string())),
     }
@@ -157,12 +161,10 @@ fn in_words(error: &rustls::Error) -> String {
                 Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
                     "is not valid yet; compare the clocks of both hosts".to_owned()
                 }
-                Bad::UnknownIssuer => "was not signed by the CA that is trusted here".to_owned(),
                 other => format!("is refused: {other}"),
             };
             format!("the certificate of the agent there {why}")
         }
-        rustls::Error::AlertReceived(alert) => format!("the agent there refused the connection: {alert:?}"),
         other => other.to_string(),
     }
 }

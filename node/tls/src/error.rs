@@ -104,7 +104,13 @@ pub enum ConnectError {
     /// The network.
     #[error("{}", words(.0))]
     Network(#[source] std::io::Error),
-    /// TLS, and with it the other side's certificate or this one's.
+    /// The server's certificate was not signed by a trusted CA.
+    #[error("the certificate of the agent there was not signed by the CA that is trusted here")]
+    UntrustedServer,
+    /// The server sent a fatal TLS alert during the handshake.
+    #[error("the agent there refused the connection: {0:?}")]
+    Alert(rustls::AlertDescription),
+    /// Any other TLS failure.
     #[error("{0}")]
     Tls(String),
     /// Somebody else than expected answers there.

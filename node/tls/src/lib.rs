@@ -23,6 +23,7 @@ mod read_ahead;
 mod request;
 mod trust;
 mod verifier;
+mod watch;
 
 pub use accept::{Accepted, Acceptor, Refused};
 pub use authority::{Authority, CA_LIFE};
@@ -35,6 +36,7 @@ pub use live::{Live, Pinned};
 pub use pin::Pin;
 pub use request::{KeyPair, Proof};
 pub use trust::{Trust, Usage, to_pem};
+pub use watch::{Disconnect, DisconnectWatch, WatchedConnector, WatchedStream};
 
 /// An encrypted connection, on its client's side.
 pub type ClientStream<T> = tokio_rustls::client::TlsStream<tokio::io::BufReader<T>>;

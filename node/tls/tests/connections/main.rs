@@ -5,6 +5,7 @@
 mod refused;
 mod renewed;
 mod scene;
+mod watched;
 
 use muster_core::command::UserRole;
 use muster_core::id::{NodeId, UserName};

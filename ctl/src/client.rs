@@ -242,7 +242,7 @@ impl Client {
         self.disconnect = DisconnectWatch::default();
         let connecting = connect_to(&self.endpoints[self.next], self.live.as_ref(), &self.disconnect)?;
         match timeout(limit.min(left), connecting).await {
-            Err(_) => Err("does not answer".to_owned()),
+            Err(_) => Err("connection timed out".to_owned()),
             Ok(Err(error)) => Err(innermost(&error)),
             Ok(Ok(channel)) => {
                 let grpc = ClusterClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
@@ -295,7 +295,7 @@ impl Client {
     }
 
     fn no_answer(&self) -> Failure {
-        let waiting_for = vec![format!("an answer of {}", self.endpoints[self.next])];
+        let waiting_for = vec![format!("a response from {}", self.endpoints[self.next])];
         Failure::TimedOut { limit: self.limit, waiting_for, goes_on: false }
     }
 }
@@ -321,7 +321,7 @@ fn connect_to<'a>(
 ) -> Result<impl Future<Output = Result<Channel, tonic::transport::Error>> + use<'a>, String> {
     let (uri, connector) = match endpoint {
         Endpoint::Tcp(address) => {
-            let live = live.ok_or_else(|| "there is no certificate to show".to_owned())?;
+            let live = live.ok_or_else(|| "no client certificate is configured".to_owned())?;
             let connector = SecureConnector::new(live.clone(), address, Expected::AnyNode);
             (format!("http://{address}"), Some(disconnect.connector(connector)))
         }
@@ -383,9 +383,9 @@ fn told(status: &Status) -> Failure {
         (None, _) => Exit::Failed,
     };
     let message = match status.message() {
-        "" => format!("the agent answered '{}'", status.code()),
+        "" => format!("the agent returned '{}'", status.code()),
         text if status.code() == Code::Unimplemented => {
-            format!("the agent does not know this request; it may be of an older version ({text})")
+            format!("the agent does not support this request; it may run an older version ({text})")
         }
         text => text.to_owned(),
     };

@@ -70,10 +70,12 @@ fn interrupted(writes: WriteState) -> &'static str {
     match writes {
         WriteState::None | WriteState::Editing => "nothing was changed",
         WriteState::Sent => {
-            "the request was sent but not yet answered; 'musterctl status' shows whether it was taken"
+            "the request was sent but no response has arrived; run 'musterctl status' to see whether it was applied"
         }
-        WriteState::Exec => "the command beside the task is ended",
-        WriteState::Acknowledged => "only the waiting ended, the act goes on; look with 'musterctl status'",
+        WriteState::Exec => "the remote command was terminated",
+        WriteState::Acknowledged => {
+            "the operation continues in the cluster; check its progress with 'musterctl status'"
+        }
     }
 }
 
@@ -102,7 +104,8 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         .as_ref()
         .map(|own| OwnCertificate { file: target.file, identity: own.identity().clone() });
     let live = target.credentials.map(Live::new).transpose();
-    let live = live.map_err(|error| Failure::Usage(format!("the certificate of the context: {error}")))?;
+    let live =
+        live.map_err(|error| Failure::Usage(format!("cannot use the context's certificate: {error}")))?;
     let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);
     let (stale, timeout, yes) = (global.stale, global.timeout, global.yes);
     let mut run = Run { client, out, own, stale, timeout, yes };
@@ -143,7 +146,7 @@ fn each_once(names: &[String]) -> Vec<String> {
 fn names_and_last<'a>(typed: &'a [String], what: &str) -> Result<(&'a [String], &'a str), Failure> {
     match typed.split_last() {
         Some((last, names @ [_, ..])) => Ok((names, last)),
-        _ => Err(Failure::Usage(format!("say whom it is for, and then {what}"))),
+        _ => Err(Failure::Usage(format!("specify at least one name, followed by {what}"))),
     }
 }
 
@@ -164,7 +167,7 @@ fn assignments(first: &str, rest: &[String]) -> Result<(Vec<String>, Vec<Assignm
     let more = rest.iter().take_while(|text| !text.contains('=') && !text.ends_with('-')).count();
     let (names, changes) = rest.split_at(more);
     if changes.is_empty() {
-        return Err(Failure::Usage("nothing is to change: add KEY=VALUE or KEY-".to_owned()));
+        return Err(Failure::Usage("no changes specified: add KEY=VALUE or KEY-".to_owned()));
     }
     let changes = changes.iter().map(|text| assignment(text)).collect::<Result<_, _>>()?;
     let names: Vec<String> = std::iter::once(first.to_owned()).chain(names.iter().cloned()).collect();

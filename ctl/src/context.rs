@@ -131,14 +131,14 @@ impl ContextError {
     /// What to do about it.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Read { .. } => "name an existing file or context, or use --endpoint HOST:PORT",
+            Self::Read { .. } => "specify an existing file or context, or use --endpoint HOST:PORT",
             Self::Syntax { .. } | Self::Empty { .. } | Self::Endpoint { .. } => {
-                "a context file reads: endpoints = [\"10.0.0.1:7420\", \"10.0.0.2:7420\"]"
+                "a context file must list the agents, for example: endpoints = [\"10.0.0.1:7420\", \"10.0.0.2:7420\"]"
             }
             Self::Credentials { .. } => {
-                "an admin makes a new context with 'musterctl user create NAME --role ROLE'"
+                "ask an admin to create a new context with 'musterctl user create NAME --role ROLE'"
             }
-            Self::Unknown { .. } => "declare it there: [contexts.NAME] file = \"NAME.toml\"",
+            Self::Unknown { .. } => "define it in that file: [contexts.NAME] file = \"NAME.toml\"",
         }
     }
 }
@@ -208,7 +208,7 @@ pub async fn nobody_listens(endpoints: &[Endpoint]) -> Option<Failure> {
         let why = match tokio::time::timeout(LOOK_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "it did not answer in time".to_owned(),
+            Err(_) => "connection timed out".to_owned(),
         };
         tried.push((endpoint.to_string(), why));
     }
@@ -306,7 +306,7 @@ fn checked(file: &ContextFile, path: &Path) -> Result<Target, ContextError> {
             Some(Credentials::from_pem(own, trusted).map_err(|error| wrong(error.to_string()))?)
         }
         (None, None) => None,
-        _ => return Err(wrong("'credentials' and 'trusted' go together".to_owned())),
+        _ => return Err(wrong("'credentials' and 'trusted' must be set together".to_owned())),
     };
     Ok(Target { endpoints, credentials, file: None })
 }

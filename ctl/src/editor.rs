@@ -63,7 +63,10 @@ fn editor() -> Result<String, Failure> {
     let is_there = |name: &&&str| std::env::split_paths(&path).any(|folder| folder.join(name).is_file());
     let found = EDITORS.iter().find(is_there);
     found.map(|name| (*name).to_owned()).ok_or_else(|| {
-        Failure::Editor(format!("no editor: set VISUAL or EDITOR, or install one of {}", EDITORS.join(", ")))
+        Failure::Editor(format!(
+            "no editor found: set VISUAL or EDITOR, or install one of {}",
+            EDITORS.join(", ")
+        ))
     })
 }
 
@@ -90,6 +93,6 @@ fn run(editor: &str, path: &Path) -> Result<(), Failure> {
     if status.success() {
         Ok(())
     } else {
-        Err(Failure::Editor(format!("nothing was changed: the editor ended with {status}")))
+        Err(Failure::Editor(format!("nothing was changed: the editor failed ({status})")))
     }
 }

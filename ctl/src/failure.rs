@@ -30,7 +30,7 @@ pub enum Failure {
         tried: Vec<(String, String)>,
     },
     /// An agent on another host wants a certificate.
-    #[error("{endpoint} wants a certificate, and there is none")]
+    #[error("{endpoint} requires a client certificate, but none is configured")]
     NoCertificate {
         /// Where.
         endpoint: String,
@@ -65,13 +65,13 @@ pub enum Failure {
     #[error("interrupted: {0}")]
     Interrupted(&'static str),
     /// A dangerous act without `--yes`.
-    #[error("{act}; this needs to be confirmed")]
+    #[error("{act}; confirmation is required")]
     Unconfirmed {
         /// What would happen.
         act: String,
     },
     /// The operator said no.
-    #[error("nothing was done: the question was not answered with yes")]
+    #[error("nothing was changed: the operation was not confirmed")]
     Declined,
     /// A service file is wrong.
     #[error(transparent)]
@@ -99,7 +99,7 @@ pub enum Failure {
     #[error("{0}")]
     NoQuorum(String),
     /// An answer that this version cannot read.
-    #[error("the agent's answer cannot be read: {0}")]
+    #[error("cannot read the agent's response: {0}")]
     Unreadable(String),
     /// The editor failed.
     #[error("{0}")]
@@ -184,45 +184,46 @@ impl Failure {
             Self::Remote { hint, .. } | Self::Ended { hint, .. } => hint.clone(),
             Self::Edited { failure, kept } => {
                 let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
-                Some(format!("{before}what you wrote is kept in {}", kept.display()))
+                Some(format!("{before}your edits are saved in {}", kept.display()))
             }
             Self::NoAgent { .. } => Some(
-                "start the agent (systemctl start muster), or say where one is: \
-                 --endpoint HOST:PORT or --context NAME|FILE"
+                "start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
+                 --context NAME|FILE"
                     .to_owned(),
             ),
             Self::NoCertificate { .. } => Some(
-                "name a context that holds one (--context FILE or MUSTER_CONTEXT), which an admin makes with \
-                 'musterctl user create NAME --role ROLE'; or run this as root on an agent's host, without --endpoint"
+                "specify a context that contains a certificate (--context FILE or MUSTER_CONTEXT), which an \
+                 admin can create with 'musterctl user create NAME --role ROLE'; or run this as root on an \
+                 agent's host, without --endpoint"
                     .to_owned(),
             ),
             Self::Rejected { .. } => Some(
-                "an admin makes a new context: 'musterctl user create NAME --role ROLE'; as root on an agent's host no \
-                 certificate is needed"
+                "ask an admin to create a new context with 'musterctl user create NAME --role ROLE'; root on \
+                 an agent's host needs no certificate"
                     .to_owned(),
             ),
             Self::TimedOut { goes_on: true, .. } => {
-                Some("only the waiting ended, the act goes on; look with 'musterctl status'".to_owned())
+                Some("the operation continues in the cluster; check its progress with 'musterctl status'".to_owned())
             }
-            Self::TimedOut { .. } => Some("a longer --timeout waits longer".to_owned()),
-            Self::Unconfirmed { .. } => Some("add --yes to do it".to_owned()),
+            Self::TimedOut { .. } => Some("increase --timeout to wait longer".to_owned()),
+            Self::Unconfirmed { .. } => Some("add --yes to confirm".to_owned()),
             Self::File(error) => Some(error.hint().to_owned()),
             Self::Import(ImportError::Duplicate { .. }) => {
-                Some("import one after the other, and give one of them another name".to_owned())
+                Some("import the sources separately and rename one of the services".to_owned())
             }
             Self::Import(_) => Some(
-                "name a systemd service (nginx.service), a compose file (*.yaml) or a Procfile".to_owned(),
+                "specify a systemd service (nginx.service), a Compose file (*.yaml) or a Procfile".to_owned(),
             ),
             Self::Context(error) => Some(error.hint().to_owned()),
-            Self::Usage(_) => Some("'--help' after any command shows examples".to_owned()),
-            Self::NoSuch { what: "node", .. } => Some("'musterctl node list' shows all".to_owned()),
-            Self::NoSuch { .. } => Some("'musterctl service list' shows all".to_owned()),
+            Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
+            Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
+            Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
             Self::NoQuorum(_) => Some(
-                "bring a majority of the voters back; '--stale' shows one agent's own copy; \
-                 if they are gone for good, docs/concepts/failures.md says how to begin anew"
+                "restore a majority of the voters; '--stale' shows one agent's local state; if the voters are \
+                 permanently lost, see docs/concepts/failures.md for how to rebuild the cluster"
                     .to_owned(),
             ),
-            Self::Unreadable(_) => Some("use a musterctl of the agents' version".to_owned()),
+            Self::Unreadable(_) => Some("use the same version of musterctl as the agents".to_owned()),
             Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } => None,
         }
     }
@@ -255,7 +256,7 @@ mod tests {
         let failure = Failure::TimedOut { limit: Duration::from_secs(30), waiting_for, goes_on: true };
         let text = "timed out after 30 s, still waiting for web/0 (starting); web/1 (placed)";
         assert_eq!(failure.to_string(), text);
-        assert!(failure.hint().is_some_and(|hint| hint.contains("the act goes on")));
+        assert!(failure.hint().is_some_and(|hint| hint.contains("the operation continues")));
         assert_eq!(failure.exit(), Exit::TimedOut);
     }
 }

@@ -54,7 +54,7 @@ pub enum FileError {
         error: SpecError,
     },
     /// The same service twice.
-    #[error("{file}:{line}: service {service} is declared twice, first at {first}")]
+    #[error("{file}:{line}: service {service} is defined twice, first at {first}")]
     Duplicate {
         /// The second file.
         file: String,
@@ -66,7 +66,7 @@ pub enum FileError {
         first: String,
     },
     /// No services in it.
-    #[error("{file}:1: service: the file declares no service")]
+    #[error("{file}:1: service: the file defines no service")]
     Empty {
         /// Which.
         file: String,
@@ -92,12 +92,12 @@ impl FileError {
     /// What to do about it.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Read { .. } => "name an existing file, or '-' for stdin",
+            Self::Read { .. } => "specify an existing file, or '-' for stdin",
             Self::Syntax { .. } | Self::Empty { .. } => {
                 "'musterctl service init exec' prints a complete service file"
             }
             Self::Spec { error, .. } => error.remedy,
-            Self::Duplicate { .. } => "remove one of them, or give it another name",
+            Self::Duplicate { .. } => "remove or rename one of the definitions",
         }
     }
 }
@@ -163,7 +163,7 @@ fn read(file: &str) -> std::io::Result<Vec<u8>> {
     if u64::try_from(length).is_ok_and(|length| length <= MAX_BYTES) {
         Ok(bytes)
     } else {
-        Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, "it is larger than 16 MiB"))
+        Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, "the file is larger than 16 MiB"))
     }
 }
 

@@ -22,15 +22,16 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
             None => return Ok(()),
             Some(Err(unfit)) => unfit.to_string(),
             Some(Ok(work)) => match work.commands().find_map(|command| delegate::handed_work(&command)) {
-                Some((call, to)) => format!("'{call}' has {to} do the work"),
+                Some((call, to)) => format!("'{call}' delegates its work to {to}"),
                 None if delegate::applies_to(spec) => return check_kernel_work(task, &work),
                 None => return Ok(()),
             },
         };
         Err(SpecError {
             path: format!("task.{}.unit.name", task.name),
-            problem: format!("this host's unit can't be run without systemd: {why}"),
-            remedy: "'systemctl edit' makes a drop-in; or declare its program with [service.task.exec]",
+            problem: format!("the unit on this host cannot run without systemd: {why}"),
+            remedy: "override the setting in a drop-in with 'systemctl edit', or run the unit's program with \
+                 [service.task.exec]",
         })
     })
 }
@@ -78,7 +79,7 @@ fn lines(spec: &ServiceSpec, told: fn(&Work) -> String) -> Vec<String> {
         let work = unit_of(task)?.ok().filter(|work| !work.left_out.is_empty())?;
         let left_out = told(&work);
         Some(format!(
-            "service {}: task {}: {} is run without its {left_out}",
+            "service {}: task {}: {} runs without these settings: {left_out}",
             spec.name, task.name, work.name
         ))
     };
@@ -113,7 +114,7 @@ mod tests {
         assert!(check(&spec).is_ok());
         assert_eq!(
             remarks(&spec),
-            ["service a: task main: a.service is run without its PrivateTmp, ProtectHome"]
+            ["service a: task main: a.service runs without these settings: PrivateTmp, ProtectHome"]
         );
         std::fs::write(&path, "[Service]\nExecStart=/bin/a\nType=dbus\n").unwrap();
         let refused = check(&spec).unwrap_err();
@@ -121,6 +122,9 @@ mod tests {
         assert!(refused.problem.contains("systemd: Type=dbus: it is up when"), "{refused}");
         std::fs::write(&path, "[Service]\nExecStart=/usr/bin/docker run redis\n").unwrap();
         let refused = check(&spec).unwrap_err();
-        assert!(refused.problem.contains("'docker run' has the container engine's daemon do"), "{refused}");
+        assert!(
+            refused.problem.contains("'docker run' delegates its work to the container engine's daemon"),
+            "{refused}"
+        );
     }
 }

@@ -55,7 +55,7 @@ pub enum ImportError {
         problem: String,
     },
     /// Two services would have the same name.
-    #[error("service {name} would be there twice: {first} has one, and so has {second}")]
+    #[error("service {name} is defined twice: in {first} and in {second}")]
     Duplicate {
         /// The name.
         name: ServiceName,
@@ -119,11 +119,11 @@ impl Imported {
     pub fn remarks(&self) -> Vec<String> {
         let mut lines = vec![
             format!(
-                "Made of {} by 'musterctl service import'. Look through it, then end the old life:",
+                "Generated from {} by 'musterctl service import'. Review this file, then stop the original service:",
                 self.source
             ),
             format!("  {}", self.disable),
-            "and declare it: musterctl service apply -f FILE".to_owned(),
+            "and apply this file: musterctl service apply -f FILE".to_owned(),
         ];
         lines.extend(self.notes.iter().cloned());
         lines
@@ -153,7 +153,7 @@ impl Part {
             Err(error) => Some(error),
         };
         if let Some(problem) = problem {
-            self.notes.push(format!("'apply' refuses it as it is: {problem}"));
+            self.notes.push(format!("'apply' will reject this service until this is fixed: {problem}"));
         }
         self
     }

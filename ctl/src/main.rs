@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            output::tell(&format!("error: the runtime cannot start: {error}\n"));
+            output::tell(&format!("error: cannot start the async runtime: {error}\n"));
             return Exit::Failed.into();
         }
     };

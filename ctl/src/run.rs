@@ -45,7 +45,7 @@ impl Run {
         let (now, ends) = (crate::clock::wall_ms(), own.identity.ends.0);
         if own.identity.half_life().0 + (ends - own.identity.half_life().0) / 2 <= now {
             let ends = crate::time_format::relative(ends, now);
-            self.out.warn(&format!("your certificate ends {ends}; renew it with 'musterctl cert renew'"));
+            self.out.warn(&format!("your certificate expires {ends}; renew it with 'musterctl cert renew'"));
         }
     }
 
@@ -88,7 +88,7 @@ impl Run {
         if !self.out.can_ask() {
             return Err(Failure::Unconfirmed { act });
         }
-        output::tell(&format!("{act}. Go on? [y/N] "));
+        output::tell(&format!("{act}. Continue? [y/N] "));
         let mut answer = String::new();
         let read = std::io::stdin().lock().read_line(&mut answer);
         read.map_err(|source| Failure::Io { doing: "reading the answer", source })?;

@@ -80,8 +80,8 @@ pub async fn until(
             // A lost quorum or leader may come back while there is time.
             Err(failure) if failure.is_unanswered() && run.client.is_worth_waiting() => {
                 let why = match failure.exit() {
-                    Exit::TimedOut => "the cluster to answer".to_owned(),
-                    _ => format!("the cluster to answer ({failure})"),
+                    Exit::TimedOut => "the cluster to respond".to_owned(),
+                    _ => format!("the cluster to respond ({failure})"),
                 };
                 missing = lacked_last.iter().cloned().chain([why]).collect();
             }

@@ -51,7 +51,7 @@ fn not_twice(status: Status) -> Status {
     if is_transport(&status) {
         let why = innermost(&status);
         return Status::aborted(format!(
-            "the connection to the agent was lost, the command may have begun: {why}"
+            "the connection to the agent was lost; the command may have started: {why}"
         ));
     }
     status
@@ -68,7 +68,7 @@ impl ExecSession {
                 Ok(Some(pb::ExecOutput { output: Some(output) })) => return Ok(output),
                 // A newer agent may tell what this version does not know.
                 Ok(Some(pb::ExecOutput { output: None })) => {}
-                Ok(None) => return Err(lost("the agent stops")),
+                Ok(None) => return Err(lost("the agent is shutting down")),
                 Err(status) if is_transport(&status) => return Err(lost(&innermost(&status))),
                 Err(status) => return Err(told(&status)),
             }
@@ -77,6 +77,6 @@ impl ExecSession {
 }
 
 fn lost(why: &str) -> Failure {
-    let message = format!("the connection to the agent was lost, and the command has ended with it: {why}");
+    let message = format!("the connection to the agent was lost, which terminated the command: {why}");
     Failure::Ended { message, hint: None }
 }

@@ -84,7 +84,7 @@ impl LogStream {
                 Err(status) if self.request.follow && is_broken_off(&status) => self.resume(client).await?,
                 Err(status) if !is_transport(&status) => return Err(told(&status)),
                 Err(status) => {
-                    let hint = "ask again".to_owned();
+                    let hint = "run the command again".to_owned();
                     let message = format!("the connection to the agent was lost: {}", innermost(&status));
                     return Err(Failure::Ended { message, hint: Some(hint) });
                 }

@@ -46,7 +46,9 @@ pub async fn apply(run: &mut Run, files: &[String], options: ApplyOptions) -> Re
     let others = if options.prune { others(run, &services).await? } else { Vec::new() };
     if !others.is_empty() {
         let others = listed(&others);
-        run.confirm(format!("what is in none of the files will be stopped and forgotten: {others}"))?;
+        run.confirm(format!(
+            "services not defined in any of the files will be stopped and removed: {others}"
+        ))?;
     }
     declare(run, &services, &others, &options).await
 }
@@ -80,7 +82,8 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
         plan.summary = if plan.changes { "there are changes" } else { "nothing would change" }.to_owned();
     }
     if !others.is_empty() {
-        let summary = format!("what is in none of the files would be removed: {}", listed(&others));
+        let summary =
+            format!("services not defined in any of the files would be removed: {}", listed(&others));
         let items = others.iter().map(|name| Item::pruned(name)).collect();
         plan.add(Plan { items, summary, changes: true, ..Plan::default() });
     }
@@ -123,7 +126,7 @@ async fn declare_edited(
     let is_there = |name: &ServiceName| services.iter().any(|declared| declared.spec.name == *name);
     if let Some(spec) = before.iter().find(|spec| !is_there(&spec.name)) {
         return Err(Failure::Usage(format!(
-            "the edited file does not declare {} any more; a service cannot be renamed, apply it as a new one",
+            "the edited file no longer defines service {}; a service cannot be renamed, so apply it as a new service",
             spec.name
         )));
     }
@@ -206,16 +209,17 @@ async fn declare(
     let statuses = || applied.services.iter().filter_map(|service| service.status.as_ref());
     for service in statuses().filter(|service| service.awaits_approval()) {
         run.out.note(&format!(
-            "the first new instances of {} run; 'musterctl service rollout resume {0}' updates the others",
+            "the canary instances of {} are running; update the rest with 'musterctl service rollout resume {0}'",
             service.name
         ));
     }
     for service in statuses().filter(|service| service.has_ended()) {
-        run.out.note(&format!("the tasks of {} have ended in order and are not started again", service.name));
+        run.out.note(&format!("the tasks of {} exited normally and will not be restarted", service.name));
     }
     let stopped = statuses().filter(|s| s.state == "stopped");
     for service in stopped {
-        run.out.note(&format!("{} stays stopped; 'musterctl service start {0}' starts it", service.name));
+        run.out
+            .note(&format!("{} remains stopped; start it with 'musterctl service start {0}'", service.name));
     }
     Ok(Exit::Done)
 }

@@ -44,7 +44,7 @@ pub async fn audit(run: &mut Run, args: AuditArgs) -> Result<Exit, Failure> {
         return follow(run, request).await;
     }
     if printed == 0 {
-        run.out.note("no such records");
+        run.out.note("no matching records");
     }
     Ok(Exit::Done)
 }
@@ -66,7 +66,7 @@ async fn print(run: &mut Run, request: &mut pb::ReadAuditRequest, limit: u32) ->
         request.limit = (limit - printed).min(PAGE);
         let page = run.client.read_audit(*request).await?;
         if printed == 0 && page.missing > 0 && !page.records.is_empty() && request.after_revision == 0 {
-            run.out.note(&format!("{} keeps {} older records no longer", page.answered_by, page.missing));
+            run.out.note(&format!("{} no longer retains {} older records", page.answered_by, page.missing));
         }
         for record in page.records {
             (request.after_revision, request.after_sequence) = (record.revision, record.sequence);

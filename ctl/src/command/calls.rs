@@ -11,15 +11,15 @@ use crate::failure::Failure;
 use crate::render::calls::CallReport;
 use crate::wait::service::Instance;
 
-const SIGNALLED: &str = "has the signal";
-const RELOADED: &str = "is reloaded";
+const SIGNALLED: &str = "signal sent";
+const RELOADED: &str = "reloaded";
 
 /// Sends a signal to tasks.
 ///
 /// # Errors
 /// As of any call.
 pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
-    let (names, signal) = names_and_last(&args.names, "which signal, as in 'signal web HUP'")?;
+    let (names, signal) = names_and_last(&args.names, "the signal, as in 'signal web HUP'")?;
     let mut tasks = Vec::new();
     for (Instance { service, index }, task) in targets(run, names, args.task).await? {
         let (signal, all_processes) = (signal.to_owned(), args.all);

@@ -43,15 +43,17 @@ async fn list(run: &mut Run) -> Result<pb::ListCertificatesReply, Failure> {
 
 async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
     let own = run.own.as_ref().ok_or_else(|| {
-        Failure::Usage("there is no certificate to renew: name a context that holds one".to_owned())
+        Failure::Usage("there is no certificate to renew: specify a context that contains one".to_owned())
     })?;
     let Subject::User { name, role } = own.identity.subject.clone() else {
-        return Err(Failure::Usage("a node's agent renews its certificate by itself".to_owned()));
+        return Err(Failure::Usage(
+            "this is a node certificate, which the node's agent renews automatically".to_owned(),
+        ));
     };
     let own_file = own.file.clone();
     let out = out.or_else(|| own_file.clone()).ok_or_else(|| {
         Failure::Usage(
-            "this context is part of the configuration: say with --out where the new one goes".to_owned(),
+            "this context is defined in the configuration file; specify a file for the new context with --out".to_owned(),
         )
     })?;
     let key = KeyPair::generate().map_err(user::unusable)?;
@@ -65,7 +67,7 @@ async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
 async fn revoke(run: &mut Run, holders: &[String]) -> Result<(), Failure> {
     let chosen = holders.iter().map(|holder| holder_of(holder)).collect::<Result<Vec<_>, _>>()?;
     let names: Vec<String> = holders.iter().map(|holder| holder.replacen('/', " ", 1)).collect();
-    run.confirm(format!("all certificates of {} end at once", listed(&names)))?;
+    run.confirm(format!("all certificates of {} will be revoked immediately", listed(&names)))?;
     let mut outcomes = Vec::new();
     for ((holder, name), chosen) in holders.iter().zip(&names).zip(chosen) {
         let request = pb::RevokeCertificatesRequest { holder: Some(chosen), ..Default::default() };
@@ -115,8 +117,9 @@ async fn rotate(run: &mut Run, detach: bool) -> Result<(), Failure> {
         return finish(run, false).await;
     }
     run.out.note(&format!(
-        "all nodes have renewed; still with a certificate of the old CA: {}. They run 'musterctl cert renew'; then end \
-         it with 'musterctl cert rotate-ca --finish'",
+        "all nodes have renewed their certificates; still using a certificate from the old CA: {}. Each of \
+         these users must run 'musterctl cert renew'; then finish the rotation with 'musterctl cert rotate-ca \
+         --finish'",
         left.join(", ")
     ));
     show(run, pb::RotateAuthorityReply { old: left, ..begun })
@@ -124,7 +127,7 @@ async fn rotate(run: &mut Run, detach: bool) -> Result<(), Failure> {
 
 async fn finish(run: &mut Run, force: bool) -> Result<(), Failure> {
     if force {
-        run.confirm("whoever has no certificate of the new CA is shut out".to_owned())?;
+        run.confirm("nodes and users without a certificate from the new CA will lose access".to_owned())?;
     }
     let request = pb::RotateAuthorityRequest { finish: true, force, ..Default::default() };
     let reply = run.client.rotate_authority(request).await?;

@@ -27,14 +27,19 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
         let request = pb::SimulateRequest { survive: 1, stale: run.stale, ..Default::default() };
         let worst = run.client.simulate(request).await?;
         incomplete = (!worst.incomplete.is_empty()).then(|| worst.incomplete.clone());
-        let unknown = || format!("whether every host may be lost is not known: {}", worst.incomplete);
+        let unknown = || {
+            format!(
+                "could not determine whether the cluster survives the loss of each host: {}",
+                worst.incomplete
+            )
+        };
         cut_short = worst.cut_short.then(unknown);
         items.extend(of_loss(worst));
     }
     let mut summary = match items.len() {
         0 => "nothing needs attention".to_owned(),
-        1 => "1 thing needs attention".to_owned(),
-        more => format!("{more} things need attention"),
+        1 => "1 item needs attention".to_owned(),
+        more => format!("{more} items need attention"),
     };
     if let Some(unknown) = &cut_short {
         summary.push_str(&format!("; {unknown}"));
@@ -75,7 +80,8 @@ fn of_cluster(status: &Status) -> Vec<Item> {
         items.push(attention(text));
     } else if quorum.margin == 0 && !is_single_voter_reported {
         let text = match quorum.voters {
-            1 => "there is one voter: with its host the cluster is lost; let two more hosts join".to_owned(),
+            1 => "the cluster has only one voter and fails if that host is lost; join two more hosts"
+                .to_owned(),
             voters if quorum.alive == voters => {
                 "no voter may fail: all are alive, but not all can commit".to_owned()
             }
@@ -99,20 +105,20 @@ fn of_nodes(status: &Status) -> Vec<Item> {
         let is_stalled =
             problems.any(|problem| [kind::DISK_HUNG, kind::LOG_STALLED].contains(&problem.kind.as_str()));
         if node.agent == "down" && node.state == "alive" && !is_stalled {
-            tell("its agent does not answer; the guard keeps its services".to_owned());
+            tell("the node's agent is not responding; the guard keeps its services running".to_owned());
         }
         if node.lease_is_short() {
             let left = node.lease.headroom_ms.unwrap_or_default();
-            tell(format!("little is left of its lease: {left} of {} ms", node.lease.ttl_ms));
+            tell(format!("the node's lease is about to expire: {left} of {} ms left", node.lease.ttl_ms));
         } else if node.lease_was_short() {
             let (least, ttl) = (node.lease.least_ms.unwrap_or_default(), node.lease.ttl_ms);
             tell(format!(
-                "only {least} of {ttl} ms were left of its lease within the last 10 minutes: its services nearly stopped; look at \
-                 its processors and network, or use a slower timing.profile"
+                "the node's lease fell to {least} of {ttl} ms within the last 10 minutes, so its services \
+                 nearly stopped; check its CPU load and network, or use a slower timing.profile"
             ));
         }
         for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
-            tell(format!("its drain is blocked by {}: {}", blocked.instance, blocked.reason));
+            tell(format!("the drain is blocked by {}: {}", blocked.instance, blocked.reason));
         }
     }
     items
@@ -122,7 +128,7 @@ fn of_services(status: &Status) -> Vec<Item> {
     let degraded = status.services.iter().filter(|service| !service.is_in_desired_state());
     degraded
         .map(|service| {
-            let counts = || format!("{} of {} instances run", service.running, service.wanted);
+            let counts = || format!("{} of {} instances are running", service.running, service.wanted);
             let reason = service.reason.clone().unwrap_or_else(counts);
             let item = attention(format!("the service is {}: {reason}", service.state));
             Item { service: Some(service.name.clone()), ..item }
@@ -140,9 +146,9 @@ fn of_loss(worst: pb::PlanReply) -> Vec<Item> {
     homeless
         .map(Item::from)
         .map(|item| {
-            let why = item.reason.clone().unwrap_or_else(|| "no node takes it".to_owned());
+            let why = item.reason.clone().unwrap_or_else(|| "no node is eligible".to_owned());
             let loss = item.node.as_deref().map_or("of one host".to_owned(), |node| format!("of {node}"));
-            let item_reason = format!("would run nowhere after the loss {loss}: {why}");
+            let item_reason = format!("could not be placed after the loss {loss}: {why}");
             Item { action: "attention".to_owned(), reason: Some(item_reason), ..item }
         })
         .collect()

@@ -39,7 +39,7 @@ pub async fn events(run: &mut Run, args: EventsArgs) -> Result<Exit, Failure> {
     };
     let printed = print(run, request).await?;
     if printed == 0 {
-        run.out.note("no such events");
+        run.out.note("no matching events");
     }
     Ok(Exit::Done)
 }
@@ -97,7 +97,7 @@ pub(super) fn parse_since(text: &str, now_ms: u64) -> Result<(u64, Option<u64>),
     match time_format::parse_duration(text) {
         Ok(ago) => Ok((0, Some(now_ms.saturating_sub(time_format::as_ms(ago))))),
         Err(_) => Err(Failure::Usage(format!(
-            "--since: '{text}' is neither a duration (1h), nor a time (2026-01-01T12:00:00Z), nor a revision (4711)"
+            "--since: '{text}' is not a duration (1h), a time (2026-01-01T12:00:00Z) or a revision (4711)"
         ))),
     }
 }

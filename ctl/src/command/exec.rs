@@ -32,7 +32,7 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let mut session = run.client.exec(order).await?;
     // Until here a Ctrl-C is for this command.
     let screen = in_terminal.then(Screen::take).transpose();
-    let mut screen = screen.map_err(|source| Failure::Io { doing: "taking the terminal", source })?;
+    let mut screen = screen.map_err(|source| Failure::Io { doing: "configuring the terminal", source })?;
     let input = session.input.take();
     // The size is told for as long as the command runs, also when nothing more is typed.
     let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), untold: None };
@@ -44,7 +44,7 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
         let output = tokio::select! {
             output = session.next() => output.inspect_err(|_| if in_terminal { begin_a_line() })?,
             change = next_change(&mut screen) => match change {
-                Change::End => return Err(Failure::Interrupted("the command beside the task is ended")),
+                Change::End => return Err(Failure::Interrupted("the remote command was terminated")),
                 Change::Size(size) => {
                     sizes.untold = Some(size);
                     continue;

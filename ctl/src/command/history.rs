@@ -35,7 +35,7 @@ pub async fn history(run: &mut Run, services: &[String], limit: u32) -> Result<E
     if all.is_empty() {
         let status = run.status().await?;
         services.iter().try_for_each(|service| find_service(&status, service).map(drop))?;
-        run.out.note(&format!("nothing is known to have happened to {}", super::listed(&services)));
+        run.out.note(&format!("no events are recorded for {}", super::listed(&services)));
     }
     all.sort_by_key(|(revision, seq, _)| (*revision, *seq));
     all.iter().try_for_each(|(_, _, event)| run.out.show_item(event))?;

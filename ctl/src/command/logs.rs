@@ -77,7 +77,7 @@ pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
         if let Some(task) = &wanted.task {
             check_task(run, &wanted.instances, task).await?;
         }
-        run.out.note("nothing was written yet");
+        run.out.note("no log output yet");
     }
     Ok(Exit::Done)
 }

@@ -44,9 +44,12 @@ pub async fn node(run: &mut Run, verb: NodeVerb) -> Result<Exit, Failure> {
         NodeVerb::Show(args) => show(run, &args.nodes).await?,
         NodeVerb::Label { node, labels } => label(run, &node, &labels).await?,
         NodeVerb::Cordon(args) => {
-            act(run, &args.nodes, &Act::Cordon(true), "is cordoned: nothing new is placed there").await?;
+            act(run, &args.nodes, &Act::Cordon(true), "is cordoned: no new instances will be placed on it")
+                .await?;
         }
-        NodeVerb::Uncordon(args) => act(run, &args.nodes, &Act::Cordon(false), "may be used again").await?,
+        NodeVerb::Uncordon(args) => {
+            act(run, &args.nodes, &Act::Cordon(false), "is schedulable again").await?
+        }
         NodeVerb::Maintenance { switch, nodes } => maintenance(run, switch, nodes).await?,
         NodeVerb::Remove { nodes, host_is_off, detach } => remove(run, &nodes, host_is_off, detach).await?,
     }
@@ -81,7 +84,8 @@ async fn maintenance(run: &mut Run, switch: String, mut nodes: Vec<String>) -> R
         (false, _) => return Err(Failure::Usage(format!("'{switch}' is neither on nor off"))),
     };
     let on = switch == "on";
-    let state = if on { "in maintenance: what runs there is left alone" } else { "out of maintenance" };
+    let state =
+        if on { "in maintenance: Muster will not change its instances" } else { "out of maintenance" };
     act(run, &nodes, &Act::Maintenance(on), &format!("is {state}")).await
 }
 
@@ -114,8 +118,8 @@ fn quorum_warning(status: &pb::ClusterStatus, nodes: &[String]) -> Option<String
     let is_too_many = usize::try_from(status.margin).is_ok_and(|margin| voters.len() > margin);
     (is_too_many && status.nodes.len() > nodes.len()).then(|| {
         format!(
-            "shutting down or rebooting {} would cost the quorum ({} of {} voters are alive), and exclusive services \
-             would stop on all hosts",
+            "shutting down or rebooting {} would break the quorum ({} of {} voters are alive), and exclusive \
+             services would stop on all hosts",
             listed(&voters),
             status.voters_alive,
             status.voters
@@ -169,15 +173,15 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
 async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::ActReply, Failure> {
     let left = if host_is_off { Vec::new() } else { left_behind(&run.status().await?, node) };
     if left.is_empty() {
-        run.confirm(format!("node {node} will be removed from the cluster for good"))?;
+        run.confirm(format!("node {node} will be permanently removed from the cluster"))?;
     } else {
         let left = left.join(", ");
         if run.yes {
-            run.out.warn(&format!("{left} may still run on {node} if its host is not off"));
+            run.out.warn(&format!("{left} may still be running on {node} unless its host is powered off"));
         }
         run.confirm(format!(
-            "node {node} was cut off, not stopped: {left} may still run there, beside what takes its place. It will be \
-             removed for good as if its host were off"
+            "node {node} is unreachable but was not stopped: {left} may still be running there alongside any \
+             replacement. The node will be permanently removed as if its host were powered off"
         ))?;
     }
     let act = Some(Act::Remove(true));
@@ -239,13 +243,13 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     }
     let left = result?;
     if !left.is_empty() {
-        run.out.note(&format!("nothing moves any more; left: {}", left.join(", ")));
+        run.out.note(&format!("no more instances can be moved; remaining: {}", left.join(", ")));
         return Ok(Exit::Done);
     }
     let are = if nodes.len() == 1 { "is" } else { "are" };
     let undrain = nodes.join(" ");
     let nodes = listed(&nodes);
-    run.out.note(&format!("{nodes} {are} empty; 'musterctl undrain {undrain}' lets services return"));
+    run.out.note(&format!("{nodes} {are} empty; run 'musterctl undrain {undrain}' to allow instances again"));
     Ok(Exit::Done)
 }
 
@@ -263,7 +267,7 @@ async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Fa
         let status = match run.client.get_status(false).await {
             Ok(status) => status,
             Err(failure) if failure.is_unanswered() => {
-                return Ok(vec![format!("what was there, since the cluster does not answer ({failure})")]);
+                return Ok(vec![format!("unknown, because the cluster is not responding ({failure})")]);
             }
             Err(failure) => return Err(failure),
         };
@@ -306,6 +310,6 @@ async fn keep_away(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failu
 /// # Errors
 /// As of any call.
 pub async fn undrain(run: &mut Run, nodes: &[String]) -> Result<Exit, Failure> {
-    act(run, nodes, &Act::Undrain(true), "may be used again").await?;
+    act(run, nodes, &Act::Undrain(true), "is schedulable again").await?;
     Ok(Exit::Done)
 }

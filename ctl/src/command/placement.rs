@@ -82,7 +82,7 @@ async fn place(
     let target = to.unwrap_or("another node");
     let subject = instance.to_string();
     if detach || !reply.changed {
-        let message = if reply.changed { "is to run" } else { "runs" };
+        let message = if reply.changed { "will run" } else { "runs" };
         return Ok(Outcome::new(reply, &subject, &format!("{instance} {message} on {target}")));
     }
     let revision = reply.revision;

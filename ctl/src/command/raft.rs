@@ -22,7 +22,7 @@ pub async fn raft(run: &mut Run, verb: RaftVerb) -> Result<Exit, Failure> {
             let request = pb::HandOverRequest { to: to.clone().unwrap_or_default() };
             let reply = run.client.transfer_leader(request).await?;
             let target = to.as_deref().unwrap_or("another voter");
-            run.acted(reply, target, &format!("the leadership goes to {target}"))?;
+            run.acted(reply, target, &format!("leadership is being transferred to {target}"))?;
         }
     }
     Ok(Exit::Done)

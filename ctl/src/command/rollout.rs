@@ -33,7 +33,7 @@ pub async fn rollout(run: &mut Run, verb: RolloutVerb) -> Result<Exit, Failure> 
             lifecycle::act(run, &args, Act::Rollout(Resume.into()), "has finished its rollout").await
         }
         RolloutVerb::Revert(args) => {
-            lifecycle::act(run, &args, Act::Rollout(Revert.into()), "has the declaration before").await
+            lifecycle::act(run, &args, Act::Rollout(Revert.into()), "is reverted to its previous spec").await
         }
     }
 }

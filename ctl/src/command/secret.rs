@@ -37,7 +37,9 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                 let restart = |service: &String| format!("\n  musterctl service restart {service}");
                 let restarts: String = put.used_by.iter().map(restart).collect();
                 let names = put.used_by.join(", ");
-                run.out.note(&format!("these services see it from their next start on: {names}{restarts}"));
+                run.out.note(&format!(
+                    "these services receive the new value at their next start: {names}{restarts}"
+                ));
             }
             let restarted = if restart { put.used_by } else { Vec::new() };
             run.out.show(&SecretPut::new(&name, "changed", put.revision, restarted.clone()))?;
@@ -51,7 +53,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
             let names = each_once(&names);
             if force {
                 let names = listed(&names);
-                run.confirm(format!("services that use the secret {names} can't start anew without it"))?;
+                run.confirm(format!("services that use the secret {names} cannot restart without it"))?;
             }
             let mut outcomes = Vec::new();
             for name in names {
@@ -104,7 +106,7 @@ fn read_value(run: &Run, file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, Fail
         Some(path) if path != Path::new("-") => Box::new(std::fs::File::open(path).map_err(failed)?),
         Some(_) | None => {
             if std::io::stdin().is_terminal() {
-                run.out.note("type the value, then Ctrl-D on a line of its own; it is shown as you type");
+                run.out.note("type the value, then press Ctrl-D on an empty line; the input is not hidden");
             }
             Box::new(std::io::stdin().lock())
         }

@@ -106,7 +106,7 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Rollback { which, to } => lifecycle::rollback(run, &which, to).await,
         ServiceVerb::Rollout { verb } => rollout::rollout(run, verb).await,
         ServiceVerb::Start(args) => lifecycle::act(run, &args, Act::Wanted(true), "is started").await,
-        ServiceVerb::Restart(args) => lifecycle::act(run, &args, Act::Restart(true), "is started anew").await,
+        ServiceVerb::Restart(args) => lifecycle::act(run, &args, Act::Restart(true), "is restarted").await,
         ServiceVerb::Scale { names, detach } => lifecycle::scale(run, &names, detach).await,
         ServiceVerb::Stop(args) => lifecycle::stop(run, &args).await,
         ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,

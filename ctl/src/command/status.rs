@@ -28,7 +28,7 @@ pub async fn status(run: &mut Run, check: bool) -> Result<Exit, Failure> {
     let voters = status.cluster.quorum;
     match unanswered {
         Some(failure) if failure.exit() == Exit::NoQuorum => Err(failure),
-        Some(failure) => Err(Failure::NoQuorum(format!("the cluster as a whole does not answer: {failure}"))),
+        Some(failure) => Err(Failure::NoQuorum(format!("the cluster is not responding: {failure}"))),
         None if !status.has_quorum() => Err(Failure::NoQuorum(format!(
             "the quorum is lost: {} of {} voters are alive",
             voters.alive, voters.voters

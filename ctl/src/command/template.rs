@@ -16,27 +16,28 @@ pub fn template(driver: &str, name: &str) -> Option<String> {
     Some(text.replace("NAME", name))
 }
 
-const EXEC: &str = r#"# A service for Muster. Check it with: musterctl service validate -f FILE
-# and declare it with:                  musterctl service apply -f FILE
+const EXEC: &str = r#"# A Muster service that runs a process.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
 [[service]]
 name = "NAME"
-mode = "exclusive"              # one, never two; or: replicated (with count), everywhere
+mode = "exclusive"              # at most one instance; or: replicated (with count), everywhere
 # count = 3                     # replicated only
-# priority = 50                 # 0 to 100: higher is placed first when room is short
-# stop_timeout = "30s"          # how long an orderly stop may take
+# priority = 50                 # 0 to 100: higher is placed first when capacity is short
+# stop_timeout = "30s"          # time limit for a graceful stop
 
-# Where it may run. Labels are set in the agent's configuration or with 'musterctl node label'.
+# Placement constraints. Labels are set in the agent's configuration or with 'musterctl node label'.
 # [service.placement]
 # require = ["disk == ssd", "zone in (a, b)"]
 # prefer = [{ label = "zone == a", weight = 50 }]
 # spread = "zone"
 
-# What it needs of a host.
+# Resources to reserve on the host.
 # [service.resources]
 # cpu_millis = 500
 # memory_mib = 512
 
-# When a task ends by itself: so often on the same host, then elsewhere.
+# When a task exits: restart it this many times on the same host, then reschedule it.
 # [service.restart]
 # attempts = 3
 # window = "5m"
@@ -45,68 +46,71 @@ mode = "exclusive"              # one, never two; or: replicated (with count), e
 [[service.task]]                # started in order, stopped in reverse order
 name = "server"
 # requires_mount = "/srv/NAME"  # waits until a file system is mounted there
-# mounts = [{ device = "/dev/vg0/NAME", path = "/srv/NAME-data", type = "ext4", local = true }]   # goes with the service
+# mounts = [{ device = "/dev/vg0/NAME", path = "/srv/NAME-data", type = "ext4", local = true }]   # moves with the service
 [service.task.exec]
 command = ["/usr/bin/python3", "-m", "http.server", "8080"]
 # user = "www-data"
 # directory = "/srv/NAME"
 # env = { LANG = "C.UTF-8" }
 # stop_signal = "TERM"
-# kill_mode = "all"             # whom the signal reaches; or: main, which stops the others
-# reload = "HUP"                # what 'service reload' does; or a command: ["/path/program", "-s", "reload"]
-# clean_up = { command = ["/path/program"], timeout = "10s" }   # undoes addresses, mounts and the like
+# kill_mode = "all"             # signal all processes; or: main, which must stop the others
+# reload = "HUP"                # signal for 'service reload'; or a command: ["/path/program", "-s", "reload"]
+# clean_up = { command = ["/path/program"], timeout = "10s" }   # removes leftover addresses, mounts, etc.
 
 [service.task.health]
 tcp = "127.0.0.1:8080"          # or http = "http://127.0.0.1:8080/", or exec = ["/path/to/check"]
 interval = "1s"
 timeout = "1s"
 failures = 3
-# start_timeout = "5m"          # how long a start may take
+# start_timeout = "5m"          # time limit for startup
 "#;
 
-const OCF: &str = r#"# What a resource agent starts, as Pacemaker would. Check it on a host that has it: musterctl service validate -f FILE
-# and declare it with:                  musterctl service apply -f FILE
+const OCF: &str = r#"# A Muster service that runs an OCF resource agent, as Pacemaker would. Validate it on a host that has the agent.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
 [[service]]
 name = "NAME"
-mode = "exclusive"              # one, never two; or: replicated (with count), everywhere
-# stop_timeout = "60s"          # how long the agent may take to stop it
+mode = "exclusive"              # at most one instance; or: replicated (with count), everywhere
+# stop_timeout = "60s"          # time limit for the agent's stop action
 
 [[service.task]]
 name = "server"
 [service.task.ocf]
 agent = "heartbeat:redis"       # PROVIDER:AGENT
-parameters = { config = "/etc/redis/redis.conf" }       # as the agent's meta-data name them
-# interval = "10s"              # how often it looks; default: as the agent advises
+parameters = { config = "/etc/redis/redis.conf" }       # as named in the agent's metadata
+# interval = "10s"              # monitor interval; default: the agent's recommendation
 "#;
 
-const UNIT: &str = r#"# A unit of systemd's, run by Muster. Check it on a host that has it: musterctl service validate -f FILE
-# end its old life on every host:       systemctl mask --now redis-server.service
-# and declare it with:                  musterctl service apply -f FILE
+const UNIT: &str = r#"# A Muster service that runs a systemd unit. Validate it on a host that has the unit.
+# Validate: musterctl service validate -f FILE
+# Mask the unit on every host: systemctl mask --now redis-server.service
+# Apply:    musterctl service apply -f FILE
 [[service]]
 name = "NAME"
-mode = "exclusive"              # one, never two; or: replicated (with count), everywhere
-# stop_timeout = "90s"          # the unit's own time to stop counts within this
+mode = "exclusive"              # at most one instance; or: replicated (with count), everywhere
+# stop_timeout = "90s"          # includes the unit's own stop timeout
 
 [[service.task]]
 name = "server"
 [service.task.unit]
-name = "redis-server.service"   # as systemctl knows it, or the path of its file
-# [service.task.health]         # default: it is well once the unit is up
+name = "redis-server.service"   # the unit name, or the path of the unit file
+# [service.task.health]         # default: healthy once the unit is active
 # tcp = "127.0.0.1:6379"
 "#;
 
-const CONTAINER: &str = r#"# A container for Muster. Check it with: musterctl service validate -f FILE
-# and declare it with:                  musterctl service apply -f FILE
-# Each host needs podman (systemctl enable --now podman.socket) or Docker.
+const CONTAINER: &str = r#"# A Muster service that runs a container.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+# Each host needs Podman (systemctl enable --now podman.socket) or Docker.
 [[service]]
 name = "NAME"
-mode = "exclusive"              # one, never two; or: replicated (with count), everywhere
+mode = "exclusive"              # at most one instance; or: replicated (with count), everywhere
 
-[[service.task]]                # several containers of a service reach each other by the names of their tasks
+[[service.task]]                # containers of one service reach each other by task name
 name = "web"
 [service.task.container]
 image = "docker.io/library/nginx:1.27"
-ports = ["8080:80"]             # the host's port, and the container's
+ports = ["8080:80"]             # HOST_PORT:CONTAINER_PORT
 # command = ["nginx", "-g", "daemon off;"]
 # entrypoint = ["/docker-entrypoint.sh"]
 # env = { TZ = "UTC" }
@@ -116,21 +120,22 @@ ports = ["8080:80"]             # the host's port, and the container's
 # directory = "/"
 # stop_signal = "QUIT"
 # memory_max = "512M"
-# cpu_max = "150%"              # of a core
-# pull = "missing"              # when hosts fetch the image; or: always, never
-# engine = "auto"               # podman where it is, or else Docker
+# cpu_max = "150%"              # of one core
+# pull = "missing"              # when hosts pull the image; or: always, never
+# engine = "auto"               # Podman if available, otherwise Docker
 
 [service.task.health]
-tcp = "127.0.0.1:8080"          # or exec = ["/path/to/check"], which runs inside
+tcp = "127.0.0.1:8080"          # or exec = ["/path/to/check"], which runs in the container
 "#;
 
-const VIP: &str = r#"# An address that goes where its service goes. Check it with: musterctl service validate -f FILE
-# and declare it with:                                      musterctl service apply -f FILE
+const VIP: &str = r#"# A Muster service with a virtual IP (VIP) that moves with it.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
 [[service]]
 name = "NAME"
-mode = "exclusive"              # an address has one host at a time
+mode = "exclusive"              # a virtual IP is on one host at a time
 
-[[service.task]]                # started in order: clients find the address once the server answers
+[[service.task]]                # started in order: the virtual IP comes up once the server is healthy
 name = "server"
 [service.task.exec]
 command = ["/usr/bin/python3", "-m", "http.server", "8080"]
@@ -140,8 +145,8 @@ tcp = "127.0.0.1:8080"
 [[service.task]]
 name = "address"
 [service.task.vip]
-address = "10.0.0.50"           # a free one of the hosts' network, IPv4 or IPv6
-# interface = "eth0"            # of that network; default: the one that has an address there
+address = "10.0.0.50"           # an unused IPv4 or IPv6 address in the hosts' network
+# interface = "eth0"            # default: the interface with an address in that network
 "#;
 
 #[cfg(test)]

@@ -18,12 +18,15 @@ fn how_to_join(agents: &[String]) -> String {
     if !agents.is_empty() && agents.iter().all(is_here) {
         let here = agents.join(" ");
         return format!(
-            "only this host reaches the cluster yet, at {here}: name the host's own address as [node] listen in \
-             /etc/muster/agent.toml, and 'systemctl restart muster'. Then the new host asks for the token:\n  \
-             muster join --now ADDRESS:7420"
+            "the cluster is reachable only from this host, at {here}. Set [node] listen in \
+             /etc/muster/agent.toml to the host's network address and run 'systemctl restart muster'. Then run \
+             this on the new host, which prompts for the token:\n  muster join --now ADDRESS:7420"
         );
     }
-    format!("the new host asks for it:\n  muster join --now {}", agents.join(" "))
+    format!(
+        "run this on the new host, which prompts for the token:\n  muster join --now {}",
+        agents.join(" ")
+    )
 }
 
 /// Runs a verb on join tokens.
@@ -47,7 +50,7 @@ pub async fn token(run: &mut Run, verb: TokenVerb) -> Result<Exit, Failure> {
             let token = NewToken::from(run.client.create_token(request).await?);
             run.out.show(&token)?;
             let ends = time_format::relative(token.expires_ms, clock::wall_ms());
-            run.out.note(&format!("the token ends {ends}; {}", how_to_join(&token.addresses)));
+            run.out.note(&format!("the token expires {ends}; {}", how_to_join(&token.addresses)));
         }
         TokenVerb::List => {
             let tokens = run.client.list_tokens(pb::ListTokensRequest { stale: run.stale }).await?;

@@ -41,7 +41,8 @@ pub async fn top(run: &mut Run, args: TopArgs) -> Result<Exit, Failure> {
     }
     if !io::stdout().is_terminal() {
         return Err(Failure::Usage(
-            "'top' draws on a terminal, or prints an object a line with -o json; 'musterctl status' prints once"
+            "'top' requires a terminal; use -o json for one object per line, or 'musterctl status' to print \
+             the status once"
                 .to_owned(),
         ));
     }

@@ -23,7 +23,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
         UserVerb::Create { name, role, ttl, out } => {
             let out = out.unwrap_or_else(|| format!("{name}.toml").into());
             if let OutputPath::File { exists: true, .. } = OutputPath::of(&out) {
-                run.confirm(format!("{} exists and is replaced", out.display()))?;
+                run.confirm(format!("{} exists and will be replaced", out.display()))?;
             }
             let key = KeyPair::generate().map_err(unusable)?;
             let (wire, word) = match role {
@@ -59,7 +59,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
 }
 
 pub(super) fn unusable(error: CertificateError) -> Failure {
-    Failure::Unreadable(format!("the certificate: {error}"))
+    Failure::Unreadable(format!("invalid certificate: {error}"))
 }
 
 /// Writes the context with what was issued to where `out` leads.
@@ -87,7 +87,9 @@ pub(super) fn keep(
         OutputPath::File { .. } => format!("; use it with\n  musterctl --context {} status", out.display()),
         OutputPath::Stdout | OutputPath::Stream(_) => String::new(),
     };
-    run.out.note(&format!("it holds the key: keep it secret. The certificate ends {ends}{usage}"));
+    run.out.note(&format!(
+        "the context contains a private key; keep it secret. The certificate expires at {ends}{usage}"
+    ));
     Ok(())
 }
 
@@ -100,7 +102,7 @@ fn credentials(key: KeyPair, issued: &pb::IssuedCertificate) -> Result<Credentia
     for der in &issued.trusted {
         trusted.push(Certificate::from_der(der).map_err(unusable)?);
     }
-    let own = chain.first().ok_or_else(|| Failure::Unreadable("there is no certificate in it".to_owned()))?;
+    let own = chain.first().ok_or_else(|| Failure::Unreadable("it contains no certificate".to_owned()))?;
     let cluster = own.identity().map_err(unusable)?.cluster;
     Credentials::new(key, chain, Trust::new(cluster, trusted)).map_err(unusable)
 }

@@ -102,7 +102,7 @@ async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'stati
         }
         _ => {
             return Err(Failure::Usage(format!(
-                "'{}' cannot be waited for in that way; use service/NAME --for running|healthy|stopped, \
+                "cannot wait for '{}' with this --for value; use service/NAME --for running|healthy|stopped, \
                  node/NAME --for alive|drained, or cluster --for quorum",
                 what
             )));

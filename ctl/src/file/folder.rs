@@ -22,7 +22,7 @@ pub fn expanded(files: &[String]) -> Result<Vec<String>, FileError> {
         let read = |source| FileError::Read { file: file.clone(), source };
         collect(Path::new(file), &mut found, &mut seen).map_err(read)?;
         if found.is_empty() {
-            let why = format!("the folder has no files that end with .{}", ENDINGS.join(", ."));
+            let why = format!("the directory has no files that end with .{}", ENDINGS.join(", ."));
             return Err(read(io::Error::new(io::ErrorKind::NotFound, why)));
         }
         all.extend(found.into_iter().map(|path| path.to_string_lossy().into_owned()));

@@ -5,12 +5,12 @@ use muster_text::{Syntax, Wrong};
 /// The first lines of files of other programs, and what those are.
 const FOREIGN: &[(&str, &str)] = &[
     ("services:", COMPOSE),
-    ("apiVersion:", "this is a Kubernetes manifest; a service file names the programs to run, not images"),
+    ("apiVersion:", "this is a Kubernetes manifest, not a Muster service file"),
     ("[Unit]", UNIT),
     ("[Service]", UNIT),
 ];
-const COMPOSE: &str = "this is a Compose file; 'musterctl service import FILE' makes a service file of it";
-const UNIT: &str = "this is a systemd unit; 'musterctl service import FILE' makes a service file of it";
+const COMPOSE: &str = "this is a Compose file; convert it with 'musterctl service import FILE'";
+const UNIT: &str = "this is a systemd unit; convert it with 'musterctl service import FILE'";
 
 /// The syntax by the file's name, else by its look.
 pub fn of(file: &str, text: &str) -> Syntax {

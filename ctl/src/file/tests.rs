@@ -114,7 +114,7 @@ fn what_was_shown_is_a_service_file_too() {
 
 #[test]
 fn an_empty_file_and_a_missing_one_are_named() {
-    assert_eq!(problem("x.toml", ""), "x.toml:1: service: the file declares no service");
+    assert_eq!(problem("x.toml", ""), "x.toml:1: service: the file defines no service");
     let missing = load(&["/nonexistent/x.toml".to_owned()]).unwrap_err();
     assert_eq!(missing.exit(), Exit::BadFile);
     assert!(missing.to_string().starts_with("/nonexistent/x.toml: "));
@@ -128,7 +128,7 @@ fn a_service_that_is_declared_twice_is_refused_with_both_places() {
     std::fs::write(path("2.toml"), GOOD.replace("\"a\"", "\"c\"")).unwrap();
     let text = load(&[path("1.toml"), path("2.toml")]).unwrap_err().to_string();
     let (one, two) = (path("1.toml"), path("2.toml"));
-    assert_eq!(text, format!("{two}:8: service b is declared twice, first at {one}:8"));
+    assert_eq!(text, format!("{two}:8: service b is defined twice, first at {one}:8"));
 }
 
 /// One service with this in its task, in TOML and in YAML.
@@ -243,7 +243,7 @@ fn messages_name_the_cause() {
         (
             "x.yaml",
             "services:\n  web:\n    image: nginx\n",
-            "1: this is a Compose file; 'musterctl service import x.yaml'",
+            "1: this is a Compose file; convert it with 'musterctl service import x.yaml'",
         ),
         ("stdin", "[Unit]\nDescription=Web server\n", "1: this is a systemd unit"),
     ] {
@@ -268,7 +268,7 @@ fn a_file_that_is_too_large_is_refused_and_not_cut() {
     let path = dir.path().join("x.toml");
     std::fs::write(&path, GOOD.to_owned() + &"#\n".repeat(8 * 1024 * 1024)).unwrap();
     let refused = load(&[path.display().to_string()]).unwrap_err().to_string();
-    assert!(refused.ends_with("it is larger than 16 MiB"), "{refused}");
+    assert!(refused.ends_with("the file is larger than 16 MiB"), "{refused}");
 }
 
 /// The processor time that reading so many services takes, the least of some tries, in microseconds.

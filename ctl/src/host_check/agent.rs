@@ -13,8 +13,12 @@ pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
         MetaData::parse(&meta_data).and_then(|meta| meta.check(ocf.parameters.keys().map(String::as_str)));
     judged.map_err(|misfit| SpecError {
         path: format!("{at}.parameters"),
-        problem: format!("{} says otherwise on this host: {misfit}", ocf.agent()),
-        remedy: "'/usr/lib/ocf/resource.d/PROVIDER/AGENT meta-data' with OCF_ROOT=/usr/lib/ocf tells what each is for",
+        problem: format!(
+            "the parameters do not match the metadata of {} on this host: {misfit}",
+            ocf.agent()
+        ),
+        remedy: "run '/usr/lib/ocf/resource.d/PROVIDER/AGENT meta-data' with OCF_ROOT=/usr/lib/ocf for a \
+             description of each parameter",
     })
 }
 

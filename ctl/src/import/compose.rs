@@ -31,9 +31,9 @@ pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, Strin
     whole.apply_merge().map_err(|error| error.to_string())?;
     let mut variables = Variables::read(&std::fs::read_to_string(folder.join(".env")).unwrap_or_default());
     variables.replace(&mut whole)?;
-    let mut file = Table::of(&whole).ok_or("it is no compose file: no table")?;
+    let mut file = Table::of(&whole).ok_or("not a Compose file: the top level is not a mapping")?;
     let services = file.take("services").and_then(|services| Table::of(&services));
-    let services = services.ok_or("it is no compose file: there is no 'services'")?;
+    let services = services.ok_or("not a Compose file: 'services' is missing")?;
     let project = file.take("name").and_then(|name| text(&name));
     let project = project.or_else(|| folder.file_name().map(|name| name.to_string_lossy().into_owned()));
     let project = project.unwrap_or_default();
@@ -46,16 +46,17 @@ pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, Strin
     let place = Place { folder, project: project.clone(), volumes };
     let mut all = Vec::new();
     for (name, service) in services.0 {
-        let table = Table::of(&service).ok_or_else(|| format!("services.{name} is no table"))?;
+        let table = Table::of(&service).ok_or_else(|| format!("services.{name} is not a mapping"))?;
         all.push(Member::read(name, table, &place)?);
     }
-    let mut notes = vec!["podman or Docker has to be on every host where these services may run".to_owned()];
+    let mut notes =
+        vec!["Podman or Docker must be installed on every host that may run these services".to_owned()];
     if !place.volumes.is_empty() {
-        let why = "each host has its own, and their data does not move with a service";
-        notes.push(format!("volumes: {why}; it is Docker that has them, hence engine = \"docker\""));
+        let why = "named volumes are local to each host, and their data does not move with a service";
+        notes.push(format!("volumes: {why}; the existing volumes belong to Docker, so engine = \"docker\""));
     }
     if !variables.missing.is_empty() {
-        notes.push(format!("not set, so empty: {}", variables.missing.join(", ")));
+        notes.push(format!("unset variables, replaced with empty strings: {}", variables.missing.join(", ")));
     }
     notes.extend(file.0.iter().filter_map(|(key, value)| of_file(key, value, &place)));
     Ok(Imported {
@@ -78,7 +79,7 @@ fn name_of_volume(project: &str, name: &str, value: &Value) -> String {
 }
 
 /// What compose itself puts together.
-const WHOLE: &str = "import what 'docker compose config' prints: it has everything in one file";
+const WHOLE: &str = "import the output of 'docker compose config', which merges everything into one file";
 
 /// What is to be known of a key beside `services`.
 fn of_file(key: &str, value: &Value, place: &Place<'_>) -> Option<String> {
@@ -86,7 +87,7 @@ fn of_file(key: &str, value: &Value, place: &Place<'_>) -> Option<String> {
         // It says nothing since compose has no versions any more; and nothing but places for anchors.
         "version" => None,
         key if key.starts_with("x-") => None,
-        "networks" => Some("networks: the containers of a service share one, and see no other".to_owned()),
+        "networks" => Some("networks: the containers of a service share one network and cannot reach other container networks".to_owned()),
         "secrets" => {
             let all = Table::of(value)?.0.into_iter().map(|(name, value)| {
                 let file = Table::of(&value).and_then(|mut secret| text(&secret.take("file")?));
@@ -94,7 +95,7 @@ fn of_file(key: &str, value: &Value, place: &Place<'_>) -> Option<String> {
                 let file = file.unwrap_or_else(|| "FILE".to_owned());
                 format!("musterctl secret create {name} --from-file {}", shell_quoted(&file))
             });
-            Some(format!("secrets, before 'apply': {}", all.collect::<Vec<_>>().join("; ")))
+            Some(format!("secrets: run before 'apply': {}", all.collect::<Vec<_>>().join("; ")))
         }
         "include" => Some(format!("include={}: {WHOLE}", shown(value))),
         _ => Some(format!("{key}={}: Muster has no such setting", shown(value))),
@@ -179,7 +180,11 @@ fn services_of(all: Vec<Member>, place: &Place<'_>) -> Result<Vec<Part>, String>
             .map(|(name, _)| if is_in_common(name) { common.clone() } else { service_name(name) })
             .collect::<Result<_, _>>()?;
         let mut notes = member.notes.clone();
-        notes.push("it runs several times, so it is reached at the addresses of its hosts, and reaches the others there".to_owned());
+        notes.push(
+            "this service has several instances, so it communicates with the other services through host \
+             addresses, not by name"
+                .to_owned(),
+        );
         let entry = ServiceEntry {
             count: member.count,
             stop_timeout: member.stop_timeout,
@@ -213,8 +218,8 @@ fn joined(name: &str, members: Vec<Member>, once: &BTreeSet<String>) -> Result<P
     if !is_one {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         notes.push(format!(
-            "{} run on one host and share its network: each reaches the others by name, and no two of them may listen on the \
-             same port; when one is started anew, so are those after it",
+            "{} run on one host and share its network: each reaches the others by name, and no two of them may \
+             listen on the same port; when one restarts, the later ones restart too",
             names.join(", ")
         ));
     }
@@ -254,7 +259,7 @@ fn reserved(mut resources: Table, notes: &mut Vec<String>) -> (ResourcesEntry, T
         memory_mib: kept.take("memory").and_then(|memory| size(&memory)).unwrap_or_default(),
         ..ResourcesEntry::default()
     };
-    let why = "Muster counts processor and memory";
+    let why = "Muster reserves only CPU and memory";
     notes
         .extend(kept.0.iter().map(|(key, value)| format!("deploy.resources, {key}={}: {why}", shown(value))));
     (entry, limits)
@@ -265,8 +270,11 @@ fn health(check: &Value, notes: &mut Vec<String>) -> Option<HealthEntry> {
     let is_off = check.take("disable").is_some_and(|off| off.as_bool() == Some(true));
     let Some(test) = check.take("test").filter(|_| !is_off) else {
         // What is changed is the image's own check.
-        notes
-            .extend((!is_off).then(|| "healthcheck: it has no test; the image's own is not used".to_owned()));
+        notes.extend(
+            (!is_off).then(|| {
+                "healthcheck: no test is set, and the image's own health check is not used".to_owned()
+            }),
+        );
         return None;
     };
     let words = match &test {
@@ -318,7 +326,8 @@ fn depends(table: &mut Table) -> Vec<(String, bool)> {
 /// YAML takes a plain `no` for false.
 fn restart(table: &mut Table, notes: &mut Vec<String>) -> Option<Choice<Restart>> {
     let Some(restart) = table.take("restart").and_then(|restart| text(&restart)) else {
-        let why = "restart is not set: here a container is started again when it ends; restart = \"never\" leaves it";
+        let why = "restart is not set: Muster restarts a container when it exits; set restart = \"never\" to prevent \
+             that";
         notes.push(why.to_owned());
         return None;
     };
@@ -339,13 +348,13 @@ fn why_not(key: &str, value: &Value) -> Option<String> {
         // The names of tasks do for them.
         "container_name" | "expose" | "attach" => return None,
         "networks" | "links" | "external_links" => "the containers of a service share one network",
-        "hostname" => "the others reach it by the name of its task",
+        "hostname" => "other containers reach it by its task name",
         "extends" => WHOLE,
-        "profiles" => "'apply' declares every service of the file: remove those that are not wanted",
-        "configs" => "bring the file to every host, and name it in volumes",
+        "profiles" => "'apply' creates every service in the file; remove the ones that you do not want",
+        "configs" => "copy the file to every host and list it in volumes",
         "logging" => "'musterctl service logs' shows the output",
-        "tty" | "stdin_open" => "there is no terminal",
-        "deploy.placement" => "say with [service.placement] and labels where it may run",
+        "tty" | "stdin_open" => "containers run without a terminal",
+        "deploy.placement" => "select the eligible hosts with [service.placement] and node labels",
         "deploy.restart_policy" => "see [service.restart]",
         _ => NO_SETTING,
     };

@@ -64,10 +64,10 @@ fn a_unit_becomes_a_service_and_what_is_lost_is_told() {
         "# A high performance web server",
         "sudo systemctl disable --now nginx.service",
         "# Type=forking: the program must stay in the foreground",
-        "# ExecStartPre: it runs when an instance starts on a host",
+        "# ExecStartPre: runs when an instance starts on a host",
         "# PIDFile=/run/nginx.pid: ",
         "# PrivateTmp=true: ",
-        "# After=postgresql.service: Muster knows services, not units",
+        "# After=postgresql.service: Muster has no dependencies on units",
         "# WantedBy=multi-user.target: ",
     ] {
         assert!(printed.contains(told), "{told}\n{printed}");
@@ -196,7 +196,7 @@ fn no_two_services_of_a_file_have_the_same_name() {
     );
     assert_eq!(read_all(&[a.clone(), write("c.yml", "services: {web: {image: b}}\n")]).unwrap().len(), 2);
     let error = read_all(&[a.clone(), b.clone()]).unwrap_err().to_string();
-    assert_eq!(error, format!("service db would be there twice: {a} has one, and so has {b}"));
+    assert_eq!(error, format!("service db is defined twice: in {a} and in {b}"));
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn instances_of_templates_and_prefixes_are_understood() {
     let (printed, spec) = of_unit("App@blue.service", text);
     assert_eq!(spec.name.as_str(), "app-blue");
     assert_eq!(command(&spec), ["/usr/bin/app", "--of=blue", "--host=%H", "$HOME"]);
-    assert!(printed.contains("%H is another thing on each host"), "{printed}");
+    assert!(printed.contains("%H differs between hosts"), "{printed}");
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn what_runs_no_program_is_refused() {
         let files = vec![(PathBuf::from(name), text.to_owned())];
         unit::import(&muster_foreign::unit::load::Found { name: name.to_owned(), files }).unwrap_err()
     };
-    assert!(import("a.timer", "").contains("end with .service"));
+    assert!(import("a.timer", "").contains("only .service units"));
     assert!(import("a.service", "[Service]\nType=simple\n").contains("no ExecStart"));
     assert!(import("a.service", "nonsense\n").contains("a.service:1: "));
 }
@@ -242,7 +242,9 @@ fn what_runs_no_program_is_refused() {
 fn a_unit_that_has_others_do_the_work_says_what_apply_will() {
     let (printed, _) = of_unit("c.service", "[Service]\nExecStart=/usr/bin/docker run redis\n");
     assert!(
-        printed.contains("# 'apply' refuses it as it is: task.main.exec.command: 'docker run'"),
+        printed.contains(
+            "# 'apply' will reject this service until this is fixed: task.main.exec.command: 'docker run'"
+        ),
         "{printed}"
     );
 }
@@ -302,7 +304,7 @@ fn containers_of_a_compose_file_become_tasks_and_what_is_there_several_times_a_s
         "# networks=[\"front\"]: ",
         "# build=.: ",
         "# volume shop_data: ",
-        "# it runs several times",
+        "# this service has several instances",
     ] {
         assert!(printed.contains(told), "{told}\n{printed}");
     }

@@ -29,9 +29,7 @@ struct Reader {
 pub fn import(found: &Found) -> Result<Imported, String> {
     let name = &found.name;
     let Some(bare) = name.strip_suffix(".service") else {
-        return Err(
-            "only units that end with .service run a program; import the one that it starts".to_owned()
-        );
+        return Err("only .service units run a program; import the service that this unit starts".to_owned());
     };
     let settings = Settings::read(&found.files)?;
     let mut reader = Reader {
@@ -50,7 +48,7 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let kept = foreground::kept(&command).filter(|_| kind == Some("forking"));
     let kind = if kept.is_some() { Some("simple") } else { kind };
     if let Some(kept) = kept {
-        let why = "the program must stay in the foreground here: the command below sees to that";
+        let why = "the program must stay in the foreground; the command below was changed accordingly";
         reader.note("Type", "forking", why);
         command = kept;
         for (key, value) in foreground::stopped_by(&command) {
@@ -71,7 +69,8 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     reader.rest();
     let mut notes: Vec<String> = about.into_iter().collect();
     notes.push(
-        "exclusive: one in the whole cluster. For one on every host write mode = \"everywhere\"".to_owned(),
+        "exclusive: one instance in the whole cluster. For one on every host, set mode = \"everywhere\""
+            .to_owned(),
     );
     notes.append(&mut reader.notes);
     Ok(Imported {
@@ -91,7 +90,11 @@ impl Reader {
     fn expanded(&mut self, key: &str, text: &str) -> String {
         let (value, left) = self.specifiers.expand(text);
         for specifier in left {
-            self.note(key, text, &format!("{specifier} is another thing on each host: write what is meant"));
+            self.note(
+                key,
+                text,
+                &format!("{specifier} differs between hosts; replace it with the intended value"),
+            );
         }
         value
     }
@@ -108,7 +111,7 @@ impl Reader {
                 let text = self.expanded("Environment", &word.text);
                 match text.split_once('=') {
                     Some((name, value)) => drop(env.insert(name.to_owned(), value.to_owned())),
-                    None => self.note("Environment", &text, "is no NAME=VALUE, and systemd ignores it too"),
+                    None => self.note("Environment", &text, "is not NAME=VALUE; systemd ignores it too"),
                 }
             }
         }
@@ -121,7 +124,7 @@ impl Reader {
             if path.starts_with('/') {
                 return Some(path);
             }
-            self.note("WorkingDirectory", &text, "write the path of that directory");
+            self.note("WorkingDirectory", &text, "specify the directory as an absolute path");
             None
         });
         ExecEntry {
@@ -153,7 +156,7 @@ impl Reader {
         let mut names = all.split_whitespace();
         let first = names.next()?.to_owned();
         for more in names {
-            self.note(key, more, "there is one such directory: make this one on every host");
+            self.note(key, more, "only one such directory is supported; create this one on every host");
         }
         Some(self.expanded(key, &first))
     }
@@ -163,7 +166,11 @@ impl Reader {
         const PORTS: &str = "CAP_NET_BIND_SERVICE";
         let all = self.settings.all("Service", "AmbientCapabilities").join(" ");
         for other in all.split_whitespace().filter(|name| *name != PORTS) {
-            self.note("AmbientCapabilities", other, "the program has the rights of its user, and low_ports");
+            self.note(
+                "AmbientCapabilities",
+                other,
+                "not supported; the program has only its user's privileges and low_ports",
+            );
         }
         all.split_whitespace().any(|name| name == PORTS)
     }
@@ -185,7 +192,7 @@ impl Reader {
         let text = self.one(key)?;
         let amount = text.parse().ok();
         if amount.is_none() && text != "infinity" {
-            self.note(key, &text, "there is no such limit");
+            self.note(key, &text, "this value is not supported as a limit");
         }
         amount
     }
@@ -195,9 +202,9 @@ impl Reader {
         let soft = text.split(':').next().unwrap_or_default();
         let limit = values::size(soft);
         if limit.is_none() {
-            self.note(key, &text, "a limit is a number; without one the system's holds");
+            self.note(key, &text, "a limit must be a number; the system default applies");
         } else if soft != text {
-            self.note(key, &text, "there is one limit, not two: the lower one was taken");
+            self.note(key, &text, "separate soft and hard limits are not supported; the lower one is used");
         }
         limit
     }

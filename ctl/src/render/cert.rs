@@ -9,7 +9,7 @@ impl View for Certificates {
     fn table(&self, screen: &Screen) -> String {
         let mut text = String::new();
         if !self.authorities.is_empty() {
-            let mut table = Table::new().fixed("CA").fixed("PIN").fixed("SIGNS").fixed("ENDS");
+            let mut table = Table::new().fixed("CA").fixed("PIN").fixed("SIGNS").fixed("EXPIRES");
             for authority in &self.authorities {
                 table.row([
                     authority.id.to_string().as_str().into(),
@@ -22,9 +22,9 @@ impl View for Certificates {
             text.push('\n');
         }
         if self.certificates.is_empty() {
-            return text + "no users; make one with: musterctl user create NAME --role ROLE\n";
+            return text + "no users; create one with: musterctl user create NAME --role ROLE\n";
         }
-        let mut table = Table::new().fixed("HOLDER").fixed("ROLE").right("CERTIFICATE").fixed("ENDS");
+        let mut table = Table::new().fixed("HOLDER").fixed("ROLE").right("CERTIFICATE").fixed("EXPIRES");
         for certificate in &self.certificates {
             let ends = time_format::relative(certificate.ends_ms, screen.now_ms);
             table.row([
@@ -36,7 +36,7 @@ impl View for Certificates {
         }
         text.push_str(&table.draw(screen));
         if !self.old.is_empty() {
-            text.push_str(&format!("\nstill with a certificate of the old CA: {}\n", self.old.join(", ")));
+            text.push_str(&format!("\nstill using a certificate from the old CA: {}\n", self.old.join(", ")));
         }
         text
     }

@@ -101,7 +101,7 @@ fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> S
 impl View for NodeList {
     fn table(&self, screen: &Screen) -> String {
         if self.nodes.is_empty() {
-            return "no nodes yet; on the first host try: muster init\n".to_owned();
+            return "no nodes yet; on the first host, run: muster init\n".to_owned();
         }
         draw(&self.nodes, &self.leader, screen, true)
     }
@@ -116,7 +116,7 @@ impl View for NodeDetail {
         let node = &self.node;
         let mut table = Table::new().fixed("").wraps("");
         let role = match &node.wanted_role {
-            Some(wanted) => format!("{} (wanted: {wanted})", node.role),
+            Some(wanted) => format!("{} (requested: {wanted})", node.role),
             None => node.role.clone(),
         };
         table.row(["node".into(), Cell::painted(node.name.as_str(), Paint::Bold)]);
@@ -136,7 +136,7 @@ impl View for NodeDetail {
         table.row(["joined".into(), time_format::relative(node.joined_ms, screen.now_ms).into()]);
         if node.certificate_ends_ms > 0 {
             let ends = time_format::relative(node.certificate_ends_ms, screen.now_ms);
-            table.row(["certificate ends".into(), ends.into()]);
+            table.row(["certificate expires".into(), ends.into()]);
         }
         let flags = flags(node);
         if !flags.is_empty() {
@@ -148,7 +148,7 @@ impl View for NodeDetail {
         let mut text = table.draw(screen);
         text.push('\n');
         if self.placements.is_empty() {
-            text.push_str("nothing runs there\n");
+            text.push_str("no instances on this node\n");
         } else {
             text.push_str(&super::service::instances_table(&self.placements, screen));
         }

@@ -37,8 +37,8 @@ fn refusals_text(item: &Item, screen: &Screen) -> String {
             let first: Vec<&str> = refusal.scores.iter().filter_map(|p| decisive(p)).collect();
             let fits = match (here, first.is_empty()) {
                 (true, false) => "stays",
-                (true, true) => "is there",
-                (false, _) => "could run there",
+                (true, true) => "current node",
+                (false, _) => "eligible",
             };
             let others = refusal.scores.iter().map(String::as_str).filter(|p| decisive(p).is_none());
             let scores = first.iter().copied().chain(others).collect::<Vec<_>>().join(", ");

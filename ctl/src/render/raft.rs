@@ -8,9 +8,10 @@ use crate::output::{Paint, Screen, Table, View};
 impl View for Raft {
     fn table(&self, screen: &Screen) -> String {
         let leader = self.leader.as_deref().unwrap_or("none");
-        let joint = if self.joint { ", between two memberships" } else { "" };
+        let joint = if self.joint { ", membership change in progress" } else { "" };
         let head = format!(
-            "as {} ({}) sees it: leader {leader}, term {}\nlog {}, committed {}, applied {}, snapshot {}, membership {}{joint}\n\n",
+            "view of {} ({}): leader {leader}, term {}\nlog {}, committed {}, applied {}, snapshot {}, \
+             membership {}{joint}\n\n",
             self.node,
             self.state,
             self.term,

@@ -13,8 +13,8 @@ fn next_step(progress: &Progress) -> Option<String> {
         format!("musterctl service rollout revert {name}"),
     );
     match progress.rollout.state.as_str() {
-        "paused" => Some(format!("to go back: {revert}\nto go on:   {resume}")),
-        "canary" => Some(format!("to update the others: {resume}\nto go back:           {revert}")),
+        "paused" => Some(format!("to revert:   {revert}\nto continue: {resume}")),
+        "canary" => Some(format!("to update the rest: {resume}\nto revert:          {revert}")),
         _ => None,
     }
 }

@@ -23,7 +23,7 @@ impl View for SecretPut {
 impl View for SecretList {
     fn table(&self, screen: &Screen) -> String {
         if self.secrets.is_empty() {
-            return "no secrets; to make one: musterctl secret create NAME --from-file FILE\n".to_owned();
+            return "no secrets; create one with: musterctl secret create NAME --from-file FILE\n".to_owned();
         }
         let mut table = Table::new().fixed("SECRET").right("REVISION").fixed("CHANGED").shrinks("USED BY");
         for secret in &self.secrets {

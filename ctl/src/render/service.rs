@@ -168,22 +168,25 @@ impl View for ServiceDetail {
             head.row(["reason".into(), reason.as_str().into()]);
         }
         let counts =
-            format!("{} wanted, {} running, {} healthy", service.wanted, service.running, service.healthy);
+            format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
         head.row(["instances".into(), counts.into()]);
         if let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") {
             head.row(["rollout".into(), rollout_text(rollout).into()]);
         }
-        let revision =
-            format!("{}, created {}", service.revision, self.created.as_deref().unwrap_or("before"));
+        let revision = format!(
+            "{}, created {}",
+            service.revision,
+            self.created.as_deref().unwrap_or("at an unknown time")
+        );
         head.row(["revision".into(), revision.into()]);
         if !self.kept.is_empty() {
             let kept: Vec<String> = self.kept.iter().map(ToString::to_string).collect();
             let text =
                 format!("{} (musterctl service rollback {} --to REVISION)", kept.join(", "), service.name);
-            head.row(["former".into(), text.into()]);
+            head.row(["previous".into(), text.into()]);
         } else if self.former > 0 {
             let text = format!("{} (musterctl service rollback {})", self.former, service.name);
-            head.row(["former".into(), text.into()]);
+            head.row(["previous".into(), text.into()]);
         }
         for (key, value) in &self.annotations {
             head.row(["annotation".into(), format!("{key} = {value}").into()]);

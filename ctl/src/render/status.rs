@@ -19,14 +19,14 @@ pub fn brief(status: &Status, screen: &Screen) -> String {
         let other: Vec<Node> = other.into_iter().cloned().collect();
         text.push_str(&node::table(&other, status.leader(), screen));
     }
-    let nodes = format!("{} of {} nodes are alive and free to use", fine.len(), status.nodes.len());
+    let nodes = format!("{} of {} nodes are alive and schedulable", fine.len(), status.nodes.len());
     text.push_str(&format!("{nodes}\n"));
     let (fine, not): (Vec<&Service>, Vec<&Service>) =
         status.services.iter().partition(|service| service.is_in_desired_state());
     if !not.is_empty() {
         text.push_str(&service::table(not, screen));
     }
-    text.push_str(&format!("{} of {} services as wished\n", fine.len(), status.services.len()));
+    text.push_str(&format!("{} of {} services in desired state\n", fine.len(), status.services.len()));
     text
 }
 
@@ -58,10 +58,10 @@ fn remarks(status: &Status, screen: &Screen) -> String {
     let mut text = String::new();
     if status.cluster.stale {
         let by = status.cluster.answered_by.as_deref().unwrap_or("one agent");
-        let note = format!("this is {by}'s own copy; it may be old");
+        let note = format!("this is the local state of {by}; it may be out of date");
         text.push_str(&format!("{}\n", Paint::Warn.on(&note, screen)));
         if !status.has_quorum() {
-            let note = "exclusive services have stopped on every host whose lease ran out";
+            let note = "exclusive services have stopped on every host whose lease expired";
             text.push_str(&format!("{}\n", Paint::Warn.on(note, screen)));
         }
     }
@@ -83,7 +83,7 @@ fn services_text(status: &Status, screen: &Screen) -> String {
         status.services.iter().partition(|s| s.is_in_desired_state());
     let mut text = String::new();
     if !not.is_empty() {
-        let title = format!("{} of {} services not as wished", not.len(), status.services.len());
+        let title = format!("{} of {} services not in desired state", not.len(), status.services.len());
         text.push_str(&format!("{}\n", Paint::Bad.on(&title, screen)));
         text.push_str(&service::table(not.iter().copied(), screen));
     }
@@ -100,12 +100,12 @@ fn fine_text(fine: &[&Service], screen: &Screen) -> String {
     let stopped = fine.iter().filter(|service| service.state == "stopped").count();
     let aside = if stopped == 0 { String::new() } else { format!(" ({stopped} of them stopped)") };
     let noun = if fine.len() == 1 { "service" } else { "services" };
-    let title = format!("{} {noun} as wished{aside}", fine.len());
+    let title = format!("{} {noun} in desired state{aside}", fine.len());
     let title = Paint::Good.on(&title, screen);
     if fine.len() <= LISTED {
         format!("{title}\n{}", service::table(fine.iter().copied(), screen))
     } else {
-        format!("{title}; 'musterctl service list' shows them\n")
+        format!("{title}; list them with 'musterctl service list'\n")
     }
 }
 

@@ -18,9 +18,9 @@ impl View for NewToken {
 impl View for TokenList {
     fn table(&self, screen: &Screen) -> String {
         if self.tokens.is_empty() {
-            return "no tokens; to let a host join: musterctl token create\n".to_owned();
+            return "no join tokens; create one with: musterctl token create\n".to_owned();
         }
-        let mut table = Table::new().fixed("TOKEN").fixed("ROLE").fixed("ENDS").right("USES LEFT");
+        let mut table = Table::new().fixed("TOKEN").fixed("ROLE").fixed("EXPIRES").right("USES LEFT");
         for token in &self.tokens {
             table.row([
                 token.id.as_str().into(),

@@ -14,7 +14,7 @@ pub fn drained(status: &pb::ClusterStatus, name: &str, ours: bool) -> Verdict {
     };
     match &node.drain {
         None if ours => Verdict::Over(Failure::Ended {
-            message: format!("the drain of {name} was ended by somebody else"),
+            message: format!("the drain of {name} was canceled by another client"),
             hint: Some(format!("'musterctl events --node {name}' shows what happened")),
         }),
         None => Verdict::Waiting(vec![format!("a drain of {name}")]),

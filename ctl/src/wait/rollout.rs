@@ -11,11 +11,13 @@ pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failu
     let (message, hint) = match rollout.state.as_str() {
         "paused" => (
             format!("the rollout of {name} is paused: {why}"),
-            format!("'musterctl service rollout revert {name}' goes back, 'rollout resume' goes on"),
+            format!(
+                "revert with 'musterctl service rollout revert {name}', or continue with 'rollout resume'"
+            ),
         ),
         // What was taken back before is no news to who declares something else.
         "reverted" if declared.is_some_and(|declared| service.revision > declared) => (
-            format!("{name} went back to the declaration before: {why}"),
+            format!("{name} was reverted to its previous spec: {why}"),
             format!("'musterctl service history {name}' shows what happened"),
         ),
         _ => return None,

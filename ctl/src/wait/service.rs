@@ -114,8 +114,11 @@ impl Running {
             return Verdict::Waiting(missing);
         }
         Verdict::Over(Failure::Ended {
-            message: format!("service {} runs nowhere: {}", service.name, service.reason),
-            hint: Some(format!("'musterctl service explain {}' shows what each node says", service.name)),
+            message: format!("service {} cannot be placed on any node: {}", service.name, service.reason),
+            hint: Some(format!(
+                "'musterctl service explain {}' shows how each node was evaluated",
+                service.name
+            )),
         })
     }
 
@@ -209,7 +212,7 @@ fn still_active(service: &pb::ServiceStatus) -> Vec<String> {
 
 fn place(instance: &pb::InstanceStatus) -> String {
     if instance.node.is_empty() {
-        format!("a place for {}", instance.id)
+        format!("a node for {}", instance.id)
     } else {
         format!("{} on {}", instance.id, instance.node)
     }
@@ -245,7 +248,7 @@ pub fn moved(status: &pb::ClusterStatus, instance: &Instance, to: Option<&str>, 
     } else {
         Verdict::Over(Failure::Ended {
             message: format!("{id} runs on {}, not{target}: {}", found.node, found.reason),
-            hint: Some(format!("'musterctl service explain {id}' shows what each node says")),
+            hint: Some(format!("'musterctl service explain {id}' shows how each node was evaluated")),
         })
     }
 }

@@ -85,7 +85,7 @@ fn editing_applies_what_the_editor_left() {
     assert_eq!(code, Some(78), "{told}");
     let [kept] = drafts().try_into().expect("one file");
     assert!(std::fs::read_to_string(&kept).unwrap().contains("exce"), "the work is not lost");
-    assert!(told.contains(&format!("is kept in {}", kept.display())), "{told}");
+    assert!(told.contains(&format!("are saved in {}", kept.display())), "{told}");
     assert_eq!(status("false"), Some(1));
     // A Ctrl-C in the editor is the editor's.
     assert_eq!(status("kill -INT $PPID; sed -i s/9090/7070/"), Some(0));

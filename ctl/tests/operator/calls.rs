@@ -49,7 +49,7 @@ fn show_names_hosts_that_do_not_answer() {
     let fake = with_web();
     fake.scene().unheard = vec!["n2".into()];
     let shown = fake.ctl(&["service", "show", "web"]).expect(0);
-    assert!(shown.stderr.contains("n2 does not say which processes run there"), "{}", shown.stderr);
+    assert!(shown.stderr.contains("n2 did not report its processes"), "{}", shown.stderr);
     assert!(!shown.stdout.contains("PID"), "{}", shown.stdout);
 }
 
@@ -63,7 +63,7 @@ fn a_signal_goes_to_whom_it_is_meant_for() {
     let fake = Fake::start();
     fake.scene().called = vec![called("web/0", "")];
     let done = fake.ctl(&["service", "signal", "web/0", "HUP"]).expect(0);
-    assert!(done.stdout.contains("web/0") && done.stdout.contains("has the signal"), "{}", done.stdout);
+    assert!(done.stdout.contains("web/0") && done.stdout.contains("signal sent"), "{}", done.stdout);
     fake.ctl(&["service", "signal", "web", "usr1", "--task", "server", "--all"]).expect(0);
     let asked = |index, task: &str, signal: &str, all_processes| pb::SignalRequest {
         service: "web".into(),
@@ -94,7 +94,7 @@ fn reload_names_the_tasks_that_were_reloaded() {
     let fake = Fake::start();
     fake.scene().called = vec![called("web/1", "")];
     let done = fake.ctl(&["service", "reload", "web/1", "--task", "server"]).expect(0);
-    assert!(done.stdout.contains("web/1") && done.stdout.contains("is reloaded"), "{}", done.stdout);
+    assert!(done.stdout.contains("web/1") && done.stdout.contains("reloaded"), "{}", done.stdout);
     let task = "server".into();
     let asked = pb::ReloadRequest { service: "web".into(), index: Some(1), task, ..Default::default() };
     assert_eq!(fake.scene().reloads, [asked]);

@@ -68,7 +68,7 @@ fn what_is_in_none_of_the_files_is_removed_once_it_is_confirmed() {
         (&"stock".into(), &"remove".into())
     );
     let ended = fake.ctl(&["service", "apply", "--prune", "-f", folder]).expect(107);
-    assert!(ended.stderr.contains("stopped and forgotten: stock"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("stopped and removed: stock"), "{}", ended.stderr);
     assert_eq!(fake.scene().specs.len(), 2, "nothing was done");
     let json =
         fake.ctl(&["service", "apply", "--prune", "--yes", "-f", folder, "-o", "json"]).expect(0).json();
@@ -145,10 +145,10 @@ fn a_rollback_may_name_its_declaration() {
     let (fake, _dir) = two();
     kept(&fake, &[(42, "1"), (77, "2")]);
     let ended = fake.ctl(&["service", "rollback", "orders", "--to", "41"]).expect(107);
-    assert!(ended.stderr.contains("it keeps those of 42 and 77 [MU1024]"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("available revisions: 42 and 77 [MU1024]"), "{}", ended.stderr);
     fake.ctl(&["service", "rollback", "orders", "stock", "--to", "42"]).expect(64);
     let ended = fake.ctl(&["service", "rollback", "orders", "--to", "42"]).expect(0);
-    assert_eq!(ended.stdout, "service orders has its declaration of revision 42\n");
+    assert_eq!(ended.stdout, "service orders is rolled back to revision 42\n");
     fake.ctl(&["service", "rollback", "orders"]).expect(0);
     let acts = fake.scene().acts.clone();
     assert_eq!(

@@ -114,7 +114,7 @@ fn check_tells_where_a_lease_nearly_ended() {
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
     assert_eq!(json["items"][0]["node"], "n2");
     let reason = json["items"][0]["reason"].as_str().unwrap();
-    assert!(reason.starts_with("only 249 of 1000 ms were left of its lease"), "{reason}");
+    assert!(reason.starts_with("the node's lease fell to 249 of 1000 ms"), "{reason}");
 }
 
 #[test]
@@ -129,14 +129,14 @@ fn check_knows_what_would_not_survive_a_loss() {
         ..Default::default()
     });
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
-    assert_eq!(json["items"][0]["reason"], "would run nowhere after the loss of n2: memory");
-    assert_eq!(json["summary"], "1 thing needs attention");
+    assert_eq!(json["items"][0]["reason"], "could not be placed after the loss of n2: memory");
+    assert_eq!(json["summary"], "1 item needs attention");
     // That there is no room for what the nodes say leaves nothing unknown.
     fake.scene().plan.incomplete = "it is too long".into();
     let json = fake.ctl(&["check", "-o", "json"]).expect(2).json();
     assert_eq!(
         (&json["summary"], &json["incomplete"]),
-        (&"1 thing needs attention".into(), &"it is too long".into())
+        (&"1 item needs attention".into(), &"it is too long".into())
     );
     fake.scene().plan.items.clear();
     fake.ctl(&["check"]).expect(0);
@@ -160,7 +160,7 @@ fn check_does_not_say_that_all_is_well_when_the_time_was_up() {
     fake.scene().plan =
         pb::PlanReply { incomplete: "the time was up".into(), cut_short: true, ..Default::default() };
     let ended = fake.ctl(&["check"]).expect(124);
-    let unknown = "whether every host may be lost is not known: the time was up";
+    let unknown = "could not determine whether the cluster survives the loss of each host: the time was up";
     assert!(ended.stdout.replace('\n', " ").contains(unknown), "{}", ended.stdout);
     assert!(ended.stderr.contains(&format!("{unknown} [MU2010]")), "{}", ended.stderr);
     fake.scene().status.nodes[2].state = "lost".into();
@@ -174,7 +174,7 @@ fn without_a_quorum_status_shows_one_agents_own_copy_and_ends_with_106() {
     fake.scene().refusals.push_back(refusal(Code::Unavailable, "no quorum", "MU2002", "106"));
     let ended = fake.ctl(&["status"]).expect(106);
     assert!(ended.stdout.contains("quorum LOST"), "{}", ended.stdout);
-    assert!(ended.stdout.contains("n1's own copy"), "{}", ended.stdout);
+    assert!(ended.stdout.contains("the local state of n1"), "{}", ended.stdout);
     assert!(ended.stderr.contains("no quorum [MU2002]"), "{}", ended.stderr);
     // An agent that knows no leader for long says the same.
     let again = refusal(Code::Unavailable, "there is no leader yet", "MU2001", "75");
@@ -187,7 +187,7 @@ fn a_live_view_needs_a_terminal() {
     let fake = Fake::start();
     let ended = fake.ctl(&["top"]).expect(64);
     assert_eq!(ended.stdout, "");
-    assert!(ended.stderr.contains("'musterctl status' prints once"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("'musterctl status' to print the status once"), "{}", ended.stderr);
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn the_audit_trail_is_one_object_a_line_and_fits_the_screen() {
 fn an_empty_audit_trail_is_said_so() {
     let fake = Fake::start();
     let ended = fake.ctl(&["audit", "--since", "1h"]).expect(0);
-    assert_eq!((ended.stdout.as_str(), ended.stderr.trim()), ("", "no such records"));
+    assert_eq!((ended.stdout.as_str(), ended.stderr.trim()), ("", "no matching records"));
     let ended = fake.ctl(&["audit", "-o", "json"]).expect(0);
     assert_eq!(ended.stdout, "");
     fake.scene().refusals.push_back(refusal(

@@ -41,11 +41,7 @@ fn what_was_taken_back_before_is_no_news_to_the_next_act() {
     fake.ctl(&["service", "scale", "web", "2"]).expect(0);
     fake.scene().status.services[1].revision = 1000;
     let ended = fake.ctl(&["service", "scale", "web", "2"]).expect(1);
-    assert!(
-        ended.stderr.contains("web went back to the declaration before: web/0 on n1"),
-        "{}",
-        ended.stderr
-    );
+    assert!(ended.stderr.contains("web was reverted to its previous spec: web/0 on n1"), "{}", ended.stderr);
 }
 
 #[test]

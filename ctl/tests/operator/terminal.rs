@@ -120,6 +120,6 @@ fn the_terminal_is_given_back_however_it_ends() {
 fn a_terminal_is_wanted_only_where_there_is_one() {
     let fake = Fake::start();
     let ended = fake.ctl(&["service", "exec", "-t", "web/1", "--", "vi"]).expect(64);
-    assert!(ended.stderr.contains("standard input is none"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("requires standard input to be a terminal"), "{}", ended.stderr);
     assert_eq!(fake.scene().orders, Vec::<pb::ExecOrder>::new());
 }

@@ -50,7 +50,7 @@ fn a_blocked_drain_ends_in_time_and_says_what_blocks_it() {
     let error = ended.error();
     let message = error["message"].as_str().unwrap();
     assert!(message.contains("orders-db/0, which is blocked: n2 has no label disk"), "{message}");
-    assert!(error["hint"].as_str().unwrap().contains("the act goes on"));
+    assert!(error["hint"].as_str().unwrap().contains("the operation continues"));
     assert!(ended.json()["items"].is_array());
 }
 
@@ -65,7 +65,7 @@ fn a_drain_at_a_shutdown_does_not_wait_for_what_has_nowhere_to_go() {
         }
     }));
     let ended = fake.ctl(&["drain", "n1", "--deadline", "60s", "--while-moving"]).expect(0);
-    assert!(ended.stderr.contains("nothing moves any more"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("no more instances can be moved"), "{}", ended.stderr);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn wait_ends_when_it_is_so_or_in_time() {
     let ended = fake.ctl(&["wait", "node/n1", "--for", "drained", "--timeout", "300ms"]).expect(124);
     assert!(ended.stderr.contains("still waiting for a drain of n1"), "{}", ended.stderr);
     // It ends before a look that could not be answered in time.
-    assert!(!ended.stderr.contains("the cluster to answer"), "{}", ended.stderr);
+    assert!(!ended.stderr.contains("the cluster to respond"), "{}", ended.stderr);
     let ended = fake.ctl(&["wait", "service/web", "--for", "stopped", "--timeout", "300ms"]).expect(124);
     assert!(ended.stderr.contains("web/0 on n1 (running)"), "{}", ended.stderr);
 }
@@ -135,7 +135,7 @@ fn only_what_may_pass_is_waited_out() {
     let late = refusal(Code::DeadlineExceeded, "timed out waiting for n1", "MU2010", "124");
     fake.scene().refusals = vec![late; 1000].into();
     let ended = wait("400ms").expect(124);
-    assert!(ended.stderr.contains("still waiting for the cluster to answer ["), "{}", ended.stderr);
+    assert!(ended.stderr.contains("still waiting for the cluster to respond ["), "{}", ended.stderr);
 }
 
 #[test]
@@ -164,7 +164,11 @@ fn ctrl_c_ends_the_waiting_and_says_that_the_act_goes_on() {
     }
     interrupt(&child);
     let ended = Ended::from(child.wait_with_output().unwrap()).expect(130);
-    assert!(ended.error()["message"].as_str().unwrap().contains("the act goes on"), "{}", ended.stderr);
+    assert!(
+        ended.error()["message"].as_str().unwrap().contains("the operation continues"),
+        "{}",
+        ended.stderr
+    );
     assert!(fake.scene().status.nodes[0].drain.is_some());
 }
 

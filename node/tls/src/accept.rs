@@ -35,10 +35,10 @@ pub enum Refused {
     #[error("the connection was lost: {0}")]
     Lost(#[source] std::io::Error),
     /// It does not speak TLS, or not this version.
-    #[error("it does not speak TLS 1.3 as agents do: {0}")]
+    #[error("the peer did not complete a TLS 1.3 handshake: {0}")]
     Protocol(#[source] rustls::Error),
     /// Its certificate.
-    #[error("its certificate is refused: {0}")]
+    #[error("the peer's certificate was rejected: {0}")]
     Certificate(#[source] CertificateError),
 }
 

@@ -94,7 +94,7 @@ impl Authority {
         let request = CertificateSigningRequestParams::from_der(&der)
             .map_err(|e| CertificateError::unreadable("certificate request", e))?;
         if request.public_key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
-            return Err(CertificateError::Unusable("keys of certificates are ECDSA P-256".to_owned()));
+            return Err(CertificateError::Unusable("the key must be ECDSA P-256".to_owned()));
         }
         let params = leaf_params(identity)?;
         let signed =

@@ -38,7 +38,7 @@ impl Certificate {
         let unreadable = |e: &dyn std::fmt::Display| CertificateError::unreadable("certificate", e);
         let (rest, parsed) = X509Certificate::from_der(der).map_err(|e| unreadable(&e))?;
         if !rest.is_empty() {
-            return Err(unreadable(&"something follows it"));
+            return Err(unreadable(&"unexpected trailing data"));
         }
         let stamp = |seconds: i64| Stamp(u64::try_from(seconds).unwrap_or_default().saturating_mul(1000));
         let key_info = parsed.public_key();
@@ -58,7 +58,7 @@ impl Certificate {
     /// [`CertificateError::Unreadable`].
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
         let first = crate::trust::certificates_of(text)?.into_iter().next();
-        first.ok_or_else(|| CertificateError::unreadable("certificate", "there is none"))
+        first.ok_or_else(|| CertificateError::unreadable("certificate", "none found"))
     }
 
     /// The bytes.

@@ -102,7 +102,8 @@ impl SecureConnector {
         let stream = connected.map_err(|error| tls_error(&error))?;
         if let Expected::Node(expected) = self.expected {
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let shown = shown.ok_or_else(|| ConnectError::Tls("no certificate was shown".to_owned()))?;
+            let shown = shown
+                .ok_or_else(|| ConnectError::Tls("the remote agent presented no certificate".to_owned()))?;
             let found = Certificate::from_der(shown)?.identity()?.subject;
             if found != Subject::Node(expected) {
                 let expected = format!("node #{expected}");
@@ -131,7 +132,7 @@ async fn resolve(address: &str) -> std::io::Result<Vec<SocketAddr>> {
 fn server_name(address: &str) -> Result<ServerName<'static>, ConnectError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let unusable = |_| ConnectError::Tls(format!("'{address}' is not an address"));
+    let unusable = |_| ConnectError::Tls(format!("'{address}' is not a valid address"));
     ServerName::try_from(host).map_err(unusable)
 }
 
@@ -140,7 +141,7 @@ fn tls_error(error: &std::io::Error) -> ConnectError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidMessage(_)) => ConnectError::Tls(
-            "something else listens there; agents listen on port 7420 unless configured otherwise".to_owned(),
+            "the server at this address is not a Muster agent; agents listen on port 7420 unless configured otherwise".to_owned(),
         ),
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
             ConnectError::UntrustedServer
@@ -161,9 +162,9 @@ fn in_words(error: &rustls::Error) -> String {
                 Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
                     "is not valid yet; compare the clocks of both hosts".to_owned()
                 }
-                other => format!("is refused: {other}"),
+                other => format!("was rejected: {other}"),
             };
-            format!("the certificate of the agent there {why}")
+            format!("the remote agent's certificate {why}")
         }
         other => other.to_string(),
     }

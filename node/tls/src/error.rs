@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// It can't be read.
-    #[error("it is not a readable {what}: {detail}")]
+    #[error("invalid {what}: {detail}")]
     Unreadable {
         /// What it should be.
         what: &'static str,
@@ -12,31 +12,31 @@ pub enum CertificateError {
         detail: String,
     },
     /// It does not say whose it is, in Muster's way.
-    #[error("it is no certificate of a Muster node or user")]
+    #[error("the certificate does not identify a Muster node or user")]
     Nameless,
     /// It belongs to another cluster.
-    #[error("it belongs to another cluster")]
+    #[error("the certificate belongs to another cluster")]
     OtherCluster,
     /// No trusted authority signed it.
-    #[error("it was not signed by this cluster's CA")]
+    #[error("the certificate was not signed by this cluster's CA")]
     Untrusted,
     /// Its time is over.
-    #[error("it has expired")]
+    #[error("the certificate has expired")]
     Expired,
     /// Its time has not come: a clock is wrong, most likely.
-    #[error("it is not valid yet; compare the clocks of both hosts")]
+    #[error("the certificate is not valid yet; compare the clocks of both hosts")]
     NotYetValid,
     /// It was made for something else.
-    #[error("it cannot be used for this: {0}")]
+    #[error("the certificate cannot be used for this purpose: {0}")]
     Unusable(String),
     /// A key and a certificate don't belong together.
-    #[error("the key and the certificate do not belong together")]
+    #[error("the private key does not match the certificate")]
     KeyMismatch,
     /// A proof of possession is wrong.
-    #[error("the signature does not prove the possession of the key")]
+    #[error("the signature does not prove possession of the private key")]
     NoProof,
     /// Making it failed.
-    #[error("it could not be made: {0}")]
+    #[error("cannot create the certificate or key: {0}")]
     NotMade(String),
 }
 
@@ -114,7 +114,7 @@ pub enum ConnectError {
     #[error("{0}")]
     Tls(String),
     /// Somebody else than expected answers there.
-    #[error("{found} answers there, not {expected}")]
+    #[error("the address belongs to {found}, not {expected}")]
     SomebodyElse {
         /// Who was expected.
         expected: String,
@@ -122,10 +122,10 @@ pub enum ConnectError {
         found: String,
     },
     /// The other side's certificate.
-    #[error("the certificate of the agent there is refused: {0}")]
+    #[error("the remote agent's certificate was rejected: {0}")]
     Certificate(#[from] CertificateError),
     /// It took too long.
-    #[error("no answer in time")]
+    #[error("connection timed out")]
     TooSlow,
 }
 

@@ -49,7 +49,7 @@ impl KeyPair {
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
         let blocks = pem::parse_many(text).map_err(|e| CertificateError::unreadable("PEM file", e))?;
         let block = blocks.iter().find(|block| block.tag() == "PRIVATE KEY");
-        let block = block.ok_or_else(|| CertificateError::unreadable("private key", "there is none"))?;
+        let block = block.ok_or_else(|| CertificateError::unreadable("private key", "none found"))?;
         Self::from_der(block.contents())
     }
 

@@ -105,7 +105,7 @@ impl Trust {
     pub fn from_pem(cluster: ClusterId, text: &str) -> Result<Self, CertificateError> {
         let authorities = certificates_of(text)?;
         if authorities.is_empty() {
-            return Err(CertificateError::unreadable("CA certificate", "there is none"));
+            return Err(CertificateError::unreadable("CA certificate", "none found"));
         }
         Ok(Self { cluster, authorities })
     }

@@ -103,7 +103,9 @@ impl Servers {
         };
         match identity.subject {
             Subject::Node(_) => Ok(identity),
-            Subject::User { .. } => Err(CertificateError::Unusable("it is a user's".to_owned())),
+            Subject::User { .. } => Err(CertificateError::Unusable(
+                "expected a node certificate, found a user certificate".to_owned(),
+            )),
         }
     }
 }

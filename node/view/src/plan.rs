@@ -103,7 +103,7 @@ impl Plan {
 impl Item {
     /// The removal of a service that is in none of the files.
     pub fn pruned(service: &str) -> Self {
-        let reason = Some("it is in none of the files".to_owned());
+        let reason = Some("not defined in any of the files".to_owned());
         Self { service: Some(service.to_owned()), action: "remove".to_owned(), reason, ..Self::default() }
     }
 }

@@ -18,7 +18,8 @@ const USUAL_TERM: &str = "xterm";
 /// When stdin is none.
 pub fn describe() -> Result<pb::Terminal, Failure> {
     if !io::stdin().is_terminal() {
-        let why = "-t needs a terminal, and standard input is none: leave -t out, what comes there reaches the command";
+        let why =
+            "-t requires standard input to be a terminal; omit -t to forward standard input to the command";
         return Err(Failure::Usage(why.to_owned()));
     }
     let name = std::env::var("TERM").ok().filter(|name| !name.is_empty());

@@ -45,7 +45,7 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
     let names = each_once(names);
     if let Some(name) = names.iter().find(|name| name.contains('/')) {
         return Err(Failure::Usage(format!(
-            "'{name}' is an instance, and this is done to a service as a whole"
+            "'{name}' is an instance, but this command applies to a whole service"
         )));
     }
     if names.len() > 1 {
@@ -60,7 +60,7 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
             Ok(reply) => asked.push((service, reply)),
             Err(failure) => {
                 if !asked.is_empty() {
-                    Asked(asked).begun(run, "was acted on before that")?;
+                    Asked(asked).begun(run, "was processed before the error")?;
                 }
                 return Err(failure);
             }
@@ -94,9 +94,9 @@ pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> 
 
 /// Changes how many instances there are.
 pub async fn scale(run: &mut Run, names: &[String], detach: bool) -> Result<Exit, Failure> {
-    let (services, count) = names_and_last(names, "how many instances there are to be, as in 'scale web 5'")?;
+    let (services, count) = names_and_last(names, "the number of instances, as in 'scale web 5'")?;
     let count: u32 =
-        count.parse().map_err(|_| Failure::Usage(format!("'{count}' is no number of instances")))?;
+        count.parse().map_err(|_| Failure::Usage(format!("'{count}' is not a valid number of instances")))?;
     let services = services.to_vec();
     act(run, &WaitingArgs { services, detach }, Act::Scale(count), &format!("is scaled to {count}")).await
 }
@@ -104,28 +104,28 @@ pub async fn scale(run: &mut Run, names: &[String], detach: bool) -> Result<Exit
 /// Goes back to a former declaration.
 pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Result<Exit, Failure> {
     let Some(made) = to else {
-        return act(run, args, Act::Rollback(true), "has its former declaration").await;
+        return act(run, args, Act::Rollback(true), "is rolled back to its previous spec").await;
     };
     let [service] = args.services.as_slice() else {
         return Err(Failure::Usage(
-            "--to names a declaration of one service: name that one alone".to_owned(),
+            "--to selects a revision of one service; specify exactly one service".to_owned(),
         ));
     };
     let (view, _) = specs::fetch(run, service).await?;
     let kept: Vec<u64> = view.kept.iter().map(|kept| kept.made).filter(|made| *made > 0).collect();
     if made != view.made && !kept.contains(&made) {
         let kept: Vec<String> = kept.iter().map(ToString::to_string).collect();
-        let others = if kept.is_empty() { "none".to_owned() } else { format!("those of {}", listed(&kept)) };
+        let others = if kept.is_empty() { "none".to_owned() } else { listed(&kept) };
         return Err(Failure::Remote {
             code: NO_WAY_BACK.to_owned(),
             message: format!(
-                "service {service} has no declaration of revision {made} to go back to; it keeps {others}"
+                "service {service} has no spec with revision {made} to roll back to; available revisions: {others}"
             ),
-            hint: Some(format!("'musterctl service history {service}' shows what each of them changed")),
+            hint: Some(format!("'musterctl service history {service}' shows the changes in each revision")),
             exit: Exit::Refused,
         });
     }
-    act(run, args, Act::RollbackTo(made), &format!("has its declaration of revision {made}")).await
+    act(run, args, Act::RollbackTo(made), &format!("is rolled back to revision {made}")).await
 }
 
 /// Stops services, which stay declared.
@@ -160,7 +160,7 @@ pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
     }
     let names = each_once(&names);
     let noun = if names.len() == 1 { "service" } else { "services" };
-    run.confirm(format!("{noun} {} will be stopped and forgotten", listed(&names)))?;
+    run.confirm(format!("{noun} {} will be stopped and removed", listed(&names)))?;
     let asked = ask(run, &names, &Act::Remove(true)).await?;
     if args.detach {
         return asked.begun(run, "is being removed");

@@ -63,7 +63,7 @@ pub fn complete_spec(view: pb::ServiceView) -> Result<ServiceSpec, Failure> {
     let spec = view.spec.unwrap_or_default();
     if view.feature_level > features::HIGHEST {
         return Err(Failure::Unreadable(format!(
-            "service {} has keys that this musterctl does not know; upgrade musterctl",
+            "service {} has keys that this musterctl does not support; upgrade musterctl",
             spec.name
         )));
     }
@@ -90,7 +90,7 @@ async fn add_processes(run: &mut Run, service: &mut Service, revision: u64) {
     let Ok(reply) = run.client.list_processes(asked).await else { return };
     service.take_processes(reply.processes);
     for host in reply.unheard {
-        run.out.note(&format!("{host} does not say which processes run there"));
+        run.out.note(&format!("{host} did not report its processes"));
     }
 }
 
@@ -125,7 +125,8 @@ pub async fn export(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     run.out.show_file(&exported, &exported.text)?;
     if !stopped.is_empty() {
         let stopped = listed(&stopped);
-        run.out.note(&format!("stopped here, but started where the file is applied first: {stopped}"));
+        run.out.note(&format!("these services are stopped, but will start if the file is applied to a cluster that does not have \
+             them: {stopped}"));
     }
     Ok(Exit::Done)
 }

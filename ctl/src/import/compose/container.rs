@@ -61,8 +61,10 @@ fn image(name: &str, table: &mut Table, place: &Place<'_>, notes: &mut Vec<Strin
     let image = table.take("image").and_then(|image| text(&image));
     let Some(build) = table.take("build") else { return image.unwrap_or_default() };
     let image = image.unwrap_or_else(|| format!("localhost/{}-{name}", place.project));
-    notes
-        .push(format!("build={}: build {image} and bring it to every host, or to a registry", shown(&build)));
+    notes.push(format!(
+        "build={}: build {image} and copy it to every host, or push it to a registry",
+        shown(&build)
+    ));
     image
 }
 
@@ -88,7 +90,7 @@ fn ports(table: &mut Table, notes: &mut Vec<String>) -> Vec<String> {
             if one.parse::<PublishedPort>().is_ok() {
                 published.push(one);
             } else {
-                notes.push(format!("port {written}: name the host's port, too: \"8080:{written}\""));
+                notes.push(format!("port {written}: specify the host port too: \"8080:{written}\""));
             }
         }
     }
@@ -161,7 +163,7 @@ fn mounted(volume: &Value, place: &Place<'_>, notes: &mut Vec<String>) -> Option
     };
     let Some(source) = source else {
         notes.push(format!(
-            "volume {target}: it is new with each start anyway, and lies in the container now"
+            "volume {target}: anonymous volume omitted; it would be recreated at each start, so the data stays in the container"
         ));
         return None;
     };
@@ -172,13 +174,12 @@ fn mounted(volume: &Value, place: &Place<'_>, notes: &mut Vec<String>) -> Option
     let source = if source.starts_with(['/', '.', '~']) {
         let path = on_host(&source, place.folder);
         notes.push(format!(
-            "volume {path}: it has to be on every host where this may run, with the same in it"
+            "volume {path}: must exist with the same contents on every host that may run this service"
         ));
         path
     } else {
         let source = place.volumes.get(&source).cloned().unwrap_or(source);
-        notes
-            .push(format!("volume {source}: each host has its own; its data does not move with the service"));
+        notes.push(format!("volume {source}: local to each host; its data does not move with the service"));
         source
     };
     Some(format!("{source}:{target}{options}"))
@@ -188,7 +189,7 @@ fn stop_signal(table: &mut Table, notes: &mut Vec<String>) -> Option<String> {
     let signal = table.take("stop_signal").and_then(|signal| text(&signal))?;
     let bare = signal.trim_start_matches("SIG").to_owned();
     if !STOP_SIGNALS.contains(&bare.as_str()) {
-        notes.push(format!("stop_signal={signal}: it is one of {}", STOP_SIGNALS.join(", ")));
+        notes.push(format!("stop_signal={signal}: must be one of {}", STOP_SIGNALS.join(", ")));
         return None;
     }
     Some(bare)
@@ -208,16 +209,16 @@ fn environment(table: &mut Table, folder: &Path, notes: &mut Vec<String>) -> BTr
                         .map(|(name, value)| (name, EnvEntry::Text(value))),
                 );
                 notes.push(format!(
-                    "env_file={file}: what it says stands in env; passwords are better in secrets"
+                    "env_file={file}: its variables were copied to env; store passwords as secrets instead"
                 ));
             }
-            Err(error) => notes.push(format!("env_file={file}: {error}; write its variables into env")),
+            Err(error) => notes.push(format!("env_file={file}: {error}; add its variables to env")),
         }
     }
     for (variable, value) in table.take("environment").map(|env| pairs(&env)).unwrap_or_default() {
         match value {
             Some(value) => drop(env.insert(variable, EnvEntry::Text(value))),
-            None => notes.push(format!("environment {variable}: write its value into env")),
+            None => notes.push(format!("environment {variable}: set its value in env")),
         }
     }
     env

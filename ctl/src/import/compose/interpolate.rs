@@ -95,7 +95,7 @@ impl Variables {
             (Some('-'), None) | (Some('+'), Some(_)) => self.text(word),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => Err(format!("{name} is not set: {word}")),
-            (Some(_), _) => Err(format!("'${{{inside}}}' is no variable")),
+            (Some(_), _) => Err(format!("'${{{inside}}}' is not a valid variable reference")),
         }
     }
 }

@@ -13,9 +13,13 @@ impl Reader {
     /// What `ExecStart` runs, as Muster runs it: without a shell, unless variables are known only on the host.
     pub(super) fn command(&mut self, env: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
         let mut commands = self.commands("ExecStart")?.into_iter();
-        let first = commands.next().ok_or("it has no ExecStart: it runs no program")?;
+        let first = commands.next().ok_or("the unit has no ExecStart, so it runs no program")?;
         for more in commands {
-            self.note("ExecStart", &typed(&more), "one program a task: add a [[service.task]] for it");
+            self.note(
+                "ExecStart",
+                &typed(&more),
+                "a task runs one program; add a [[service.task]] for this one",
+            );
         }
         Ok(self.line("ExecStart", &first, env))
     }
@@ -49,13 +53,13 @@ impl Reader {
         let (program, prefixes) = (typed.trim_start_matches(PREFIXES), prefixes(words));
         let is_main = key == "ExecStart";
         if is_main && prefixes.contains('-') {
-            self.note(key, &typed, "the '-' has no effect: an exit status other than 0 is a failure here");
+            self.note(key, &typed, "the '-' has no effect: an exit status other than 0 is a failure");
         }
         if is_main && prefixes.contains(['+', '!', '|']) {
-            self.note(key, &typed, "the program runs with the rights of 'user' and no others");
+            self.note(key, &typed, "the program runs only with the privileges of 'user'");
         }
         if prefixes.contains('@') {
-            self.note(key, &typed, "the program's own name can't be another one: that word was left out");
+            self.note(key, &typed, "overriding argv[0] is not supported; that argument was omitted");
         }
         (self.expanded(key, program), !prefixes.contains(':'))
     }

@@ -27,19 +27,20 @@ impl Reader {
             return Some(HealthEntry { notify: true, start_timeout, ..HealthEntry::default() });
         }
         if let Some(text) = text {
-            let why = "it counts until a check succeeds: add [service.task.health] with start_timeout";
+            let why =
+                "the start timeout requires a health check; add [service.task.health] with start_timeout";
             self.note("TimeoutStartSec", &text, why);
         }
         let why = match kind? {
             "simple" | "exec" | "idle" => return None,
             "forking" => {
-                "the program must stay in the foreground here: look for its option (-D, --foreground, --no-daemon)"
+                "the program must stay in the foreground; add its option for that (-D, --foreground, --no-daemon)"
             }
             "oneshot" => {
-                "it runs to its end on one host, and anew when that host is lost; what prepares another service \
-                 belongs there, as a task with once = true"
+                "the program runs to completion on one host, and again if that host is lost; if it prepares \
+                 another service, add it to that service as a task with once = true"
             }
-            _ => "a check says when it is ready: add [service.task.health]",
+            _ => "readiness requires a health check; add [service.task.health]",
         };
         self.note("Type", kind?, why);
         None
@@ -61,17 +62,17 @@ impl Reader {
             Some("no") => Restart::Never,
             Some("on-failure") => Restart::OnFailure,
             Some(other @ "on-success") => {
-                self.note("Restart", other, "restart = \"always\" comes nearest");
+                self.note("Restart", other, "restart = \"always\" is the closest equivalent");
                 return None;
             }
             Some(other) => {
-                self.note("Restart", other, "restart = \"on-failure\" comes nearest");
+                self.note("Restart", other, "restart = \"on-failure\" is the closest equivalent");
                 Restart::OnFailure
             }
             None if kind == Some("oneshot") => Restart::Never,
             None => {
-                let why = "Restart is not set: here the program is started again when it ends; \
-                           restart = \"never\" leaves it as systemd does";
+                let why = "Restart is not set: Muster restarts the program when it exits; set restart = \"never\" \
+                     for systemd's behavior";
                 self.notes.push(why.to_owned());
                 return None;
             }
@@ -114,7 +115,7 @@ impl Reader {
     pub(super) fn kill_mode(&mut self) -> Option<Choice<KillMode>> {
         let mode = self.one("KillMode")?;
         if matches!(mode.as_str(), "process" | "none") {
-            self.note("KillMode", &mode, "what is left of the program in the end is killed");
+            self.note("KillMode", &mode, "any remaining processes are killed at the end of a stop");
         }
         (mode != "control-group").then_some(Choice(KillMode::Main))
     }
@@ -125,7 +126,7 @@ impl Reader {
         if STOP_SIGNALS.contains(&bare) {
             return Some(bare.to_owned()).filter(|name| name != "TERM");
         }
-        self.note("KillSignal", &signal, &format!("stop_signal is one of {}", STOP_SIGNALS.join(", ")));
+        self.note("KillSignal", &signal, &format!("stop_signal must be one of {}", STOP_SIGNALS.join(", ")));
         None
     }
 
@@ -142,13 +143,13 @@ impl Reader {
             return Ok(signal.map(Reload::Signal));
         };
         for other in commands {
-            self.note("ExecReload", &typed(&other), "reload is one command: the last one was taken");
+            self.note("ExecReload", &typed(&other), "reload supports one command; the last one is used");
         }
         if let Some(signal) = sent_by_kill(&last) {
             return Ok(Some(Reload::Signal(signal)));
         }
         if last.iter().any(|word| word.text.contains("MAINPID")) {
-            let why = "reload is a signal to the program, or a command that finds it by itself";
+            let why = "reload must be a signal, or a command that does not need $MAINPID";
             self.note("ExecReload", &typed(&last), why);
             return Ok(None);
         }

@@ -41,8 +41,7 @@ impl Reader {
             let words = syntax::words(&value).map_err(|why| format!("RequiresMountsFor={value}: {why}"))?;
             for word in words {
                 let path = self.expanded("RequiresMountsFor", &word.text);
-                let why = "requires_path waits until it is there; if a file system is mounted just there, write \
-                           requires_mount";
+                let why = "requires_path waits until the path exists; if the path is a mount point, use requires_mount";
                 self.note("RequiresMountsFor", &path, why);
                 needs.paths.push(path);
             }
@@ -55,7 +54,8 @@ impl Reader {
                         self.note(
                             &key,
                             &value,
-                            "requires_path and requires_mount say what must be there, all of it",
+                            "negated and alternative conditions are not supported; every path in requires_path \
+                             and requires_mount must be present",
                         );
                         continue;
                     }
@@ -74,7 +74,8 @@ impl Reader {
         exec: &ExecEntry,
     ) -> Vec<TaskEntry> {
         if !commands.is_empty() {
-            let why = "ExecStartPre: it runs when an instance starts on a host, not when the program alone is started again";
+            let why = "ExecStartPre: runs when an instance starts on a host, but not when only the main program \
+                 restarts";
             self.notes.push(why.to_owned());
         }
         let is_only = commands.len() == 1;

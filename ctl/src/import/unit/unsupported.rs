@@ -7,26 +7,26 @@ const EARLIER: [&str; 5] = ["network", "-fs.target", "nss-", "syslog", "time-syn
 pub fn why_not(section: &str, key: &str, value: &str) -> &'static str {
     match section {
         "Service" => of_service(key),
-        "Install" => "Muster starts it by itself, on the host that it chooses",
+        "Install" => "not needed; Muster starts the service on the host that it selects",
         "Unit" => of_unit(key, value),
-        _ => "Muster has nothing of this kind",
+        _ => "Muster has no equivalent",
     }
 }
 
 fn of_unit(key: &str, value: &str) -> &'static str {
     let is_earlier = |unit: &str| EARLIER.iter().any(|known| unit.contains(known));
     match key {
-        "Documentation" => "for those who look after it",
+        "Documentation" => "informational only",
         "After" | "Wants" | "Requires" if value.split_whitespace().all(is_earlier) => {
-            "a host has that before Muster starts anything there"
+            "not needed; these units are active before Muster starts any service"
         }
         "After" | "Before" | "Wants" | "Requires" | "Requisite" | "BindsTo" | "PartOf" | "Upholds" => {
-            "Muster knows services, not units: name those that run under it in placement.after or placement.with"
+            "Muster has no dependencies on units; list other Muster services in placement.after or placement.with"
         }
-        "Conflicts" => "keep services apart with placement.apart",
-        "WantsMountsFor" => "name what must be mounted in requires_mount",
+        "Conflicts" => "use placement.apart for anti-affinity between services",
+        "WantsMountsFor" => "list the required mount points in requires_mount",
         _ if key.starts_with("Condition") || key.starts_with("Assert") => {
-            "say with placement.require and labels on which hosts it may run"
+            "select the eligible hosts with placement.require and node labels"
         }
         _ => "Muster has no such setting",
     }
@@ -35,21 +35,21 @@ fn of_unit(key: &str, value: &str) -> &'static str {
 fn of_service(key: &str) -> &'static str {
     let begins = |words: &[&str]| words.iter().any(|word| key.starts_with(word));
     if begins(&["ExecStartPost", "ExecCondition"]) {
-        "only what runs before the program has a place, as a task with once = true"
+        "only commands that run before the program are supported, as tasks with once = true"
     } else if key == "ExecStop" {
-        "the program is asked to stop by stop_signal alone"
+        "the program is stopped only with stop_signal"
     } else if key == "ExecStopPost" {
-        "clean_up can do this, if the command succeeds also when there is nothing to undo"
+        "use clean_up, provided that the command also succeeds when there is nothing to undo"
     } else if key.ends_with("Directory") || key.ends_with("DirectoryMode") {
-        "make the directory on every host where it may run, with the program's user as its owner"
+        "create the directory on every eligible host, owned by the program's user"
     } else if begins(&["Standard", "Syslog", "Log"]) {
         "'musterctl service logs' shows the output"
     } else if begins(&["Watchdog", "Notify"]) {
-        "a check says whether it is well: add [service.task.health]"
+        "use a health check instead: add [service.task.health]"
     } else if key == "PIDFile" || key == "GuessMainPID" {
-        "the process that is started is the program itself"
+        "not needed; the started process is the main process"
     } else if begins(&["CPU", "Memory", "IO", "Tasks", "Slice", "Delegate", "Nice", "OOM"]) {
-        "[service.task.exec.limits] has no such limit; [service.resources] keeps room free on the node"
+        "[service.task.exec.limits] has no such limit; [service.resources] reserves capacity on the node"
     } else if begins(&[
         "Private",
         "Protect",

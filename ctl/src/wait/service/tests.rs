@@ -93,7 +93,7 @@ fn a_slot_without_a_place_says_why() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut failed = status("degraded", 1, 10, vec![instance("web/0", "", "failed", 0)]);
     failed.services[0].instances[0].message = "command not found".to_owned();
-    let missing = ["a place for web/0: command not found"];
+    let missing = ["a node for web/0: command not found"];
     assert_eq!(waits_for(running.evaluate(&failed, Instant::now())), missing);
     assert_eq!(waits_for(moved(&failed, &Instance::parse("web").unwrap(), None, 10)), missing);
 }
@@ -137,7 +137,7 @@ fn a_service_that_nobody_takes_is_given_up_after_a_while() {
     assert!(matches!(running.evaluate(&none, now), Verdict::Waiting(_)));
     assert_eq!(
         waits_for(running.evaluate(&none, now + UNPLACED_FOR)),
-        ["service web runs nowhere: no node has disk == ssd"]
+        ["service web cannot be placed on any node: no node has disk == ssd"]
     );
     let mut running = running.patient();
     assert_eq!(
@@ -236,7 +236,7 @@ fn a_rollout_is_waited_for_until_it_is_settled_or_needs_an_operator() {
         ("canary", 9, web().patient(), replaced),
         ("paused", 9, web(), "the rollout of web is paused: it failed"),
         ("paused", 9, web().patient(), replaced),
-        ("reverted", 10, web().declared(9), "web went back to the declaration before: it failed"),
+        ("reverted", 10, web().declared(9), "web was reverted to its previous spec: it failed"),
         ("reverted", 10, web().declared(10), "done"),
         ("reverted", 10, web(), "done"),
     ] {

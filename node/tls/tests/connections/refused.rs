@@ -58,7 +58,7 @@ async fn a_node_that_is_not_the_expected_one() {
     let scene = Scene::new();
     let server = server(&scene).await;
     let error = server.connect(scene.live(node(2), 2), Expected::Node(NodeId(3))).await.unwrap_err();
-    assert_eq!(error.to_string(), "node #1 answers there, not node #3");
+    assert_eq!(error.to_string(), "the address belongs to node #1, not node #3");
 }
 
 #[tokio::test]

@@ -98,13 +98,6 @@ impl DisconnectWatch {
             *recorded = cause;
         }
     }
-
-    fn inspect<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if let Poll::Ready(Err(error)) = &result {
-            self.record(Disconnect::from_io(error));
-        }
-        result
-    }
 }
 
 /// A [`SecureConnector`] whose connections report to a [`DisconnectWatch`].
@@ -148,11 +141,29 @@ pub struct WatchedStream {
     watch: DisconnectWatch,
 }
 
+impl WatchedStream {
+    /// Passes on the result of a write. A server closes the connection right after its alert, so a write can fail while the
+    /// alert is still unread; it is read first. The wait is short, because a closed socket is always readable.
+    fn written<T>(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        result: io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        let cause = result.as_ref().err().and_then(Disconnect::from_io);
+        if cause == Some(Disconnect::Closed) {
+            let _recorded = ready!(self.as_mut().poll_read(cx, &mut ReadBuf::new(&mut [0])));
+        }
+        self.watch.record(cause);
+        Poll::Ready(result)
+    }
+}
+
 impl AsyncRead for WatchedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { inner, watch } = self.get_mut();
         let space = buf.remaining();
-        ready!(watch.inspect(Pin::new(inner).poll_read(cx, buf)))?;
+        ready!(Pin::new(inner).poll_read(cx, buf))
+            .inspect_err(|error| watch.record(Disconnect::from_io(error)))?;
         if space > 0 && buf.remaining() == space {
             watch.record(Some(Disconnect::Closed));
         }
@@ -161,18 +172,18 @@ impl AsyncRead for WatchedStream {
 }
 
 impl AsyncWrite for WatchedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let Self { inner, watch } = self.get_mut();
-        watch.inspect(Pin::new(inner).poll_write(cx, buf))
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let result = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
+        self.written(cx, result)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { inner, watch } = self.get_mut();
-        watch.inspect(Pin::new(inner).poll_flush(cx))
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = ready!(Pin::new(&mut self.inner).poll_flush(cx));
+        self.written(cx, result)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { inner, watch } = self.get_mut();
-        watch.inspect(Pin::new(inner).poll_shutdown(cx))
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = ready!(Pin::new(&mut self.inner).poll_shutdown(cx));
+        self.written(cx, result)
     }
 }

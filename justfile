@@ -31,7 +31,7 @@ deny:
 # Measures the figures of docs/reference/benchmarks.md: a table and JSON.
 bench *ARGS:
     cargo build --profile dist -p muster -p musterctl
-    cargo run --profile dist -p muster-tests --features tools --bin bench -- {{ARGS}}
+    cargo run --profile dist -p muster-tools --features tools --bin bench -- {{ARGS}}
 
 # What other cluster managers do on this machine when a host crashes or is cut off: rows of docs/reference/benchmarks.md. Needs root.
 bench-peers *ARGS:
@@ -44,15 +44,15 @@ mutants *ARGS:
 # The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root.
 soak MINUTES="60" *ARGS:
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
-    cargo run --release -p muster-tests --features tools --bin soak -- {{MINUTES}} {{ARGS}}
+    cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 
 # The core simulation for so many minutes, on all processors: counts, and every seed in which something went wrong.
 survey MINUTES="60":
-    cargo run --release -p muster-tests --features tools --bin sim -- survey {{MINUTES}}
+    cargo run --release -p muster-tools --features tools --bin sim -- survey {{MINUTES}}
 
 # One seed of the core simulation, line by line: of the sound protocol, or of a mutant of docs/internals/proof.md.
 replay SEED MUTANT="sound":
-    cargo run --quiet --profile test -p muster-tests --features tools --bin sim -- replay {{SEED}} {{MUTANT}}
+    cargo run --quiet --profile test -p muster-tools --features tools --bin sim -- replay {{SEED}} {{MUTANT}}
 
 # The models of the lease protocol, the large ones too.
 models:

@@ -6,8 +6,8 @@ mod agent;
 use muster_core::spec::driver::unit::OUTLIVES_REMEDY;
 use muster_core::spec::validate::SpecError;
 use muster_core::spec::{Driver, ServiceSpec, TaskSpec, delegate};
-use muster_foreign::unit::work::Kind;
-use muster_foreign::unit::{Unfit, Work, load, values};
+use muster_unit_ocf::unit::work::Kind;
+use muster_unit_ocf::unit::{Unfit, Work, load, values};
 
 /// What of it could not run here.
 ///

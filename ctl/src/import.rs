@@ -106,7 +106,7 @@ pub fn read(source: &str) -> Result<Imported, ImportError> {
         let text = std::fs::read_to_string(path).map_err(unread)?;
         return procfile::import(source, &text, &folder()?).map_err(wrong);
     }
-    unit::import(&muster_foreign::unit::load::find(source).map_err(unread)?).map_err(wrong)
+    unit::import(&muster_unit_ocf::unit::load::find(source).map_err(unread)?).map_err(wrong)
 }
 
 impl Imported {

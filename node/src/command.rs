@@ -1,22 +1,25 @@
 //! The one-shot commands of `muster`, and its command line.
 
-pub mod dev;
+pub mod dev_enrollment;
 pub mod init;
 pub mod join;
 pub mod leave;
-pub(crate) mod local;
+mod local;
 pub mod manual;
 mod systemd;
 
 use std::path::PathBuf;
 
-use crate::config::address::Address;
-use crate::foreground::ForegroundError;
-use crate::held_address::HoldError;
-use crate::held_container;
-use crate::held_mount::{self, MountError};
 use crate::node::NodeError;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+pub(crate) use muster_base::console::say;
+use muster_base::console::{note, shown};
+use muster_config::address::Address;
+use muster_dev::{Dev, DevError};
+use muster_runners::container;
+use muster_runners::foreground::ForegroundError;
+use muster_runners::mount::{self, MountError};
+use muster_runners::vip::HoldError;
 
 /// The agent and its one-shot commands.
 #[derive(Debug, Parser)]
@@ -87,7 +90,7 @@ pub enum Command {
     },
     /// Hold an address of the LAN and answer for it (what the driver vip runs)
     #[command(hide = true)]
-    HoldAddress(crate::held_address::VipArgs),
+    HoldAddress(muster_runners::vip::VipArgs),
     /// Have a resource agent do its verbs (what the driver ocf runs)
     #[command(hide = true)]
     RunResourceAgent {
@@ -127,7 +130,7 @@ pub enum Command {
     },
     /// Mount a file system for the other tasks of an instance (what 'mounts' runs)
     #[command(hide = true)]
-    HoldMount(held_mount::Order),
+    HoldMount(mount::Order),
     /// Wait until nobody on this host uses a block device (what cleans up after it)
     #[command(hide = true)]
     AwaitDevice {
@@ -233,51 +236,6 @@ pub struct Leave {
     pub timeout: u64,
 }
 
-/// `muster dev`.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct Dev {
-    /// An act on the cluster that runs.
-    #[command(subcommand)]
-    pub act: Option<CableAct>,
-    /// Number of agents
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
-    pub nodes: u16,
-    /// Directory for the agents' files [default: a new directory in the system's temporary directory]
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
-    /// Keep the directory on exit
-    #[arg(long)]
-    pub keep: bool,
-    /// Run an automated failover demonstration, print the measured downtimes, and exit
-    #[arg(long)]
-    pub tour: bool,
-    /// Run each node in its own network namespace so that it can be disconnected (requires root)
-    #[arg(long)]
-    pub netns: bool,
-}
-
-/// What `muster dev` does to the cable of a node.
-#[derive(Debug, Subcommand)]
-pub enum CableAct {
-    /// Disconnect a node from the network in both directions (requires root and 'muster dev --netns')
-    #[command(after_help = "Example:\n  sudo muster dev cut n1")]
-    Cut(Cable),
-    /// Reconnect a node to the network
-    #[command(after_help = "Example:\n  sudo muster dev heal n1")]
-    Heal(Cable),
-}
-
-/// Which cable.
-#[derive(Debug, Args)]
-pub struct Cable {
-    /// Node name
-    pub node: String,
-    /// Directory of the cluster [default: that of the most recently started cluster]
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
-}
-
 /// Why a one-shot command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
@@ -345,13 +303,13 @@ pub enum CommandError {
     Foreground(#[from] ForegroundError),
     /// A container can't be run.
     #[error(transparent)]
-    Container(#[from] held_container::HoldError),
+    Container(#[from] container::HoldError),
     /// A file system can't be held.
     #[error(transparent)]
     HoldMount(#[from] MountError),
     /// `dev` failed.
     #[error("{0}")]
-    Dev(#[from] dev::DevError),
+    Dev(#[from] DevError),
     /// A file.
     #[error("{what}: {source}")]
     Io {
@@ -401,7 +359,7 @@ impl CommandError {
 }
 
 fn node_exit_status(error: &NodeError) -> u8 {
-    use crate::storage::directory::DirectoryError;
+    use muster_storage::directory::DirectoryError;
     match error {
         NodeError::Config(_) | NodeError::NoCluster(_) | NodeError::Credentials(_) => 78,
         NodeError::Directory(DirectoryError::Taken { .. }) => 108,
@@ -409,25 +367,6 @@ fn node_exit_status(error: &NodeError) -> u8 {
         NodeError::Directory(DirectoryError::NewerFormat { .. } | DirectoryError::Damaged { .. }) => 78,
         _ => 1,
     }
-}
-
-/// What a terminal would obey is written out: names and reasons come from other hosts.
-fn shown(text: &str) -> String {
-    let is_obeyed = |c: char| c.is_control() && c != '\n';
-    text.chars().map(|c| if is_obeyed(c) { c.escape_unicode().to_string() } else { c.to_string() }).collect()
-}
-
-/// Says something to the person who runs a one-shot command.
-pub(crate) fn say(text: &str) {
-    use std::io::Write;
-    // A closed stdout is no reason to fail what was done.
-    let _written = writeln!(std::io::stdout(), "{}", shown(text));
-}
-
-/// Says something beside what was asked for.
-fn note(text: &str) {
-    use std::io::Write;
-    let _written = writeln!(std::io::stderr(), "note: {}", shown(text));
 }
 
 /// Tells on stderr why a command failed, with the causes that the message does not repeat.
@@ -462,7 +401,7 @@ fn complaint(error: &CommandError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_error::ApiError;
+    use muster_auth::api_error::ApiError;
     use muster_core::refusal::Refusal;
 
     #[test]

@@ -22,12 +22,12 @@ use muster_core::state::{State, features};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::AgentHandle;
-use crate::peers::Peers;
-use crate::proposer::Proposer;
-use crate::raft::RaftHandle;
-use crate::security::rejections::Rejections;
-use crate::submit::Submit;
+use muster_auth::rejections::Rejections;
+use muster_base::submit::Submit;
+use muster_cluster::peers::Peers;
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::RaftHandle;
+use muster_host::agent::AgentHandle;
 
 /// The interval of cheap probes, and the minimum interval between two reports.
 const TICK: Duration = Duration::from_secs(1);

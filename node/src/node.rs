@@ -21,37 +21,38 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
-use crate::acks::Acks;
-use crate::agent;
-use crate::config::{Config, ConfigError};
-use crate::controller::{self, planner::Planner};
-use crate::follow;
-use crate::followers::Followers;
-use crate::guard_link::door::GuardDoor;
-use crate::handles::{Handles, Healths};
-use crate::leader_view::LeaderView;
 use crate::monitor::Monitor;
-use crate::notify;
-use crate::peers::{Peers, sender};
-use crate::proposer::Proposer;
-use crate::raft::{self, Group, RaftHandle, RaftService};
-use crate::raft_thread::{self, RaftThread};
-use crate::renewal::Renewal;
-use crate::replica::{NodeReplica, Published};
-use crate::secrets::fetch::Fetcher;
-use crate::secrets::keeper::Keeper;
-use crate::secrets::{Keyring, KeyringError};
-use crate::security::gate::Gate;
-use crate::security::principal::Caller;
-use crate::security::recorder::Recorder;
-use crate::security::store::{Store, StoreError};
-use crate::seed::{self, Seed};
-use crate::storage::directory::{DataDirectory, DirectoryError, Identity};
-use crate::storage::history::History;
-use crate::storage::keys::{self, KeyError};
-use crate::whereabouts::Whereabouts;
 use boots::Boots;
 use ground::Ground;
+use muster_api::handles::Handles;
+use muster_auth::gate::Gate;
+use muster_auth::principal::Caller;
+use muster_auth::recorder::Recorder;
+use muster_auth::store::{Store, StoreError};
+use muster_base::notify;
+use muster_base::raft_thread::{self, RaftThread};
+use muster_cluster::address_book::Whereabouts;
+use muster_cluster::follow;
+use muster_cluster::followers::Followers;
+use muster_cluster::leader_view::LeaderView;
+use muster_cluster::lease_voter::Acks;
+use muster_cluster::peers::{Peers, sender};
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::{self, Group, RaftHandle, RaftService};
+use muster_cluster::renewal::Renewal;
+use muster_cluster::replica::{NodeReplica, Published};
+use muster_cluster::secrets::fetch::Fetcher;
+use muster_cluster::secrets::keeper::Keeper;
+use muster_cluster::secrets::{Keyring, KeyringError};
+use muster_cluster::session_health::Healths;
+use muster_config::{Config, ConfigError};
+use muster_controller::planner::Planner;
+use muster_host::agent;
+use muster_host::guard_link::door::GuardDoor;
+use muster_storage::directory::{DataDirectory, DirectoryError, Identity};
+use muster_storage::history::History;
+use muster_storage::keys::{self, KeyError};
+use muster_storage::seed::{self, Seed};
 
 /// Proofs of guards that wait for the controller: one for each session at most, repeated by the guards.
 const FENCED_QUEUE: usize = 256;
@@ -340,7 +341,7 @@ impl Parts {
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, ground.planner);
         let (stalled, report) = (controller.stalled.subscribe(), watch::Sender::default());
-        tasks.spawn(controller::run(controller, running.clone()));
+        tasks.spawn(muster_controller::run(controller, running.clone()));
         let (is_in_touch, in_touch) = watch::channel(false);
         let handles = Handles {
             me,
@@ -362,7 +363,7 @@ impl Parts {
             agent: agent.clone(),
             warnings: self.warnings().into(),
             gate: Gate::new(me, state.clone(), rejections.clone(), recorder.clone()),
-            joins: crate::security::join_rate::JoinRate::default(),
+            joins: muster_auth::join_rate::JoinRate::default(),
             live: ground.live.clone(),
             keyring: self.keyring.clone(),
             rejections,
@@ -376,10 +377,10 @@ impl Parts {
             tasks.spawn(self.monitor(report, &handles).run(running.clone()));
         }
         let incoming = (ground.incoming)(self.published.state.clone(), running);
-        let api = crate::api::serve(handles.clone(), incoming, ground.unix, service, running.clone());
+        let api = muster_api::serve(handles.clone(), incoming, ground.unix, service, running.clone());
         tasks.spawn_on(api, &ground.raft_runtime);
         let details = self.options.config.http.details;
-        tasks.spawn(crate::http::serve(handles, ground.http, details, running.clone()));
+        tasks.spawn(muster_api::http::serve(handles, ground.http, details, running.clone()));
         let follower = self.follower(follower, peers.clone(), is_in_touch);
         tasks.spawn(follower.run(running.clone()));
         self.start_duties(&proposer, peers, running, tasks)?;
@@ -505,8 +506,8 @@ impl Parts {
         fenced: mpsc::Receiver<SessionId>,
         healths: watch::Sender<Healths>,
         planner: Arc<dyn Planner>,
-    ) -> controller::Options {
-        controller::Options {
+    ) -> muster_controller::Options {
+        muster_controller::Options {
             me: self.origin.me,
             raft: self.raft.clone(),
             proposer: proposer.clone(),

@@ -9,11 +9,17 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use tokio_util::sync::CancellationToken;
 
-use crate::command::{self, Agent, Cli, Command, CommandError, StartGuard, dev, init, join, leave, manual};
-use crate::config::{self, LogFormat};
-use crate::held_container::{self, Inside};
+use crate::command::{
+    self, Agent, Cli, Command, CommandError, StartGuard, dev_enrollment, init, join, leave, manual,
+};
 use crate::node::{self, NodeError, RunOptions};
-use crate::{demo_service, foreground, held_address, held_mount, notify, telemetry};
+use crate::telemetry;
+use muster_base::notify;
+use muster_config::LogFormat;
+use muster_dev::demo_service;
+use muster_runners::container::{self, Inside};
+use muster_runners::mount;
+use muster_runners::vip;
 
 /// Threads of the agent's runtime: it is light work, and the services want the cores.
 const WORKER_THREADS: usize = 2;
@@ -52,9 +58,9 @@ fn usage(error: &clap::Error) -> ExitCode {
 /// The exit status is 0, but for what stands for another program.
 fn run(command: Command) -> Result<u8, CommandError> {
     let status = match command {
-        Command::HoldContainer => held_container::run()?,
+        Command::HoldContainer => container::run()?,
         Command::InContainer { limit_ms, command } => {
-            held_container::run_inside(&Inside { command, limit: Duration::from_millis(limit_ms) })?
+            container::run_inside(&Inside { command, limit: Duration::from_millis(limit_ms) })?
         }
         other => return run_own(other).map(|()| 0),
     };
@@ -67,31 +73,26 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::Join(args) => runtime()?.block_on(join::run(&args)),
         Command::Agent(args) => agent(&args),
         Command::Leave(args) => runtime()?.block_on(leave::run(&args)),
-        Command::Dev(args) => runtime()?.block_on(dev::run(&args)),
+        Command::Dev(args) => Ok(runtime()?.block_on(muster_dev::run(&args, &dev_enrollment::InProcess))?),
         Command::Guard { .. } | Command::HoldContainer | Command::InContainer { .. } => Ok(()),
-        Command::ContainerRuntime { arguments } => match held_container::runtime::run(&arguments) {
+        Command::ContainerRuntime { arguments } => match container::runtime::run(&arguments) {
             Ok(never) => match never {},
             Err(source) => Err(CommandError::Io { what: "starting a container".to_owned(), source }),
         },
         Command::Completion { shell } => manual::print_completion(shell),
         Command::Man { directory } => manual::write_pages(&directory),
-        Command::HoldAddress(vip) => Ok(held_address::run(&vip.into(), command::say)?),
+        Command::HoldAddress(vip) => Ok(vip::run(&vip.into(), command::say)?),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
-            Ok(foreground::run_resource_agent(
-                &agent,
-                interval,
-                Duration::from_millis(stop_ms),
-                command::say,
-            )?)
+            Ok(muster_runners::ocf::run(&agent, interval, Duration::from_millis(stop_ms), command::say)?)
         }
-        Command::RunUnit { unit } => Ok(foreground::run_unit(&unit, command::say)?),
-        Command::HoldMount(order) => Ok(held_mount::run(&order, command::say)?),
+        Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::say)?),
+        Command::HoldMount(order) => Ok(mount::run(&order, command::say)?),
         Command::AwaitDevice { device } => {
-            held_mount::await_device(&device, command::say);
+            mount::await_device(&device, command::say);
             Ok(())
         }
-        Command::TakeBackMounts { folder } => held_container::loan::take_back(&folder)
+        Command::TakeBackMounts { folder } => container::loan::take_back(&folder)
             .map_err(|source| CommandError::Io { what: folder.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
@@ -109,7 +110,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 fn agent(args: &Agent) -> Result<(), CommandError> {
     muster_guard::keep_files_private();
     let variables: Vec<_> = std::env::vars().collect();
-    let config = config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
+    let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     telemetry::start(&config.log.level, config.log.format == LogFormat::Json);
     telemetry::end_on_panic();
     // Keys and values of secrets are in memory. This is before anything else could have been read.

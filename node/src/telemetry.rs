@@ -2,11 +2,7 @@
 
 use std::io::{self, Write};
 
-use tracing_subscriber::EnvFilter;
-
-/// Libraries that call their everyday life an error: a peer that is gone, a stop, a log that a crash has cut short. What
-/// of it is wrong the agent says itself.
-const QUIET: &str = "openraft=off,h2=error,raft_log=error,chunked_wal=off,sled=error";
+use muster_config::log_filter::filter;
 
 /// Starts logging to stderr, from this level or filter on.
 pub fn start(level: &str, as_json: bool) {
@@ -47,22 +43,6 @@ impl<W: Write> Write for OneLine<W> {
     }
 }
 
-fn filter(level: &str) -> EnvFilter {
-    EnvFilter::try_new(directives(level)).unwrap_or_else(|_| EnvFilter::new("warn,muster=info"))
-}
-
-/// Whether a level or filter is one that is understood.
-#[must_use]
-pub fn is_level(level: &str) -> bool {
-    EnvFilter::try_new(directives(level)).is_ok()
-}
-
-/// A plain level is Muster's own; the libraries below say only what is wrong.
-fn directives(level: &str) -> String {
-    let plain = level.chars().all(|c| c.is_ascii_alphabetic());
-    if plain { format!("warn,muster={level},{QUIET}") } else { level.to_owned() }
-}
-
 /// A panic ends the process: a broken agent dies visibly and is started again, while its guard keeps the services.
 pub fn end_on_panic() {
     let print = std::panic::take_hook();
@@ -71,7 +51,7 @@ pub fn end_on_panic() {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default();
         // The history is derived data: sled may panic, and nothing else fails with it.
-        if !crate::storage::history::survives_panics(name) {
+        if !muster_storage::history::survives_panics(name) {
             std::process::abort();
         }
     }));

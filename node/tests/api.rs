@@ -39,7 +39,7 @@ mod solo;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use muster::leader_view::LeaderView;
+use muster_cluster::leader_view::LeaderView;
 use muster_core::id::{MembershipId, NodeId};
 use muster_core::lease::membership::Membership;
 use muster_core::state::State;

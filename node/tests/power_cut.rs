@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use muster::raft::{
+use muster_cluster::raft::{
     FatalApply, Frozen, Group, MembershipView, Options, Peer, Position, RaftHandle, RecordReader,
     RecordWriter, Replica, Reply, SnapshotError, VoterGate,
 };
@@ -101,7 +101,7 @@ fn pair(writer: u64, count: u64) -> Vec<u8> {
 /// Reaches peers without encryption. Exists in tests alone.
 struct PlainDial;
 
-impl muster::security::dial::Dial for PlainDial {
+impl muster_auth::dial::Dial for PlainDial {
     fn dial(
         &self,
         settings: &tonic::transport::Endpoint,
@@ -115,18 +115,18 @@ impl muster::security::dial::Dial for PlainDial {
 /// Starts the node on that disk; it is the only voter.
 async fn node(disk: &Path) -> (RaftHandle, Arc<Mutex<BTreeMap<u64, u64>>>) {
     let published = Arc::new(Mutex::new(BTreeMap::new()));
-    let (raft, _service) = muster::raft::start(Options {
+    let (raft, _service) = muster_cluster::raft::start(Options {
         id: 1,
         group: Group { cluster_id: 1, incarnation: 1 },
         timing: Timing::LAN,
         directory: disk.join("raft"),
-        storage_key: Arc::new(muster::storage::keys::storage_key(disk).unwrap()),
+        storage_key: Arc::new(muster_storage::keys::storage_key(disk).unwrap()),
         dialer: Arc::new(PlainDial),
         locate: Arc::new(|_| Vec::new()),
         gate: Arc::new(NoGate),
         replica: Box::new(Counters { published: Arc::clone(&published), ..Counters::default() }),
         snapshot_every: SNAPSHOT_EVERY,
-        snapshot_bytes: muster::raft::SNAPSHOT_BYTES,
+        snapshot_bytes: muster_cluster::raft::SNAPSHOT_BYTES,
     })
     .await
     .unwrap();

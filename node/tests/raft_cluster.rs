@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster::raft::{ChangeError, Group, Peer, ProposeError, ReadError, Role, TransferError};
+use muster_cluster::raft::{ChangeError, Group, Peer, ProposeError, ReadError, Role, TransferError};
 use muster_core::time::Timing;
 use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use muster_core::spec::OcfSpec;
 use muster_core::spec::validate::SpecError;
-use muster_foreign::agent::{MetaData, ROOT, path_of};
+use muster_unit_ocf::agent::{MetaData, ROOT, path_of};
 
 /// Whether it takes what is declared; an agent that is not here says nothing.
 pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {

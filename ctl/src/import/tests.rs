@@ -7,7 +7,8 @@ use super::*;
 /// The printed file, and the one service in it.
 fn of_unit(name: &str, text: &str) -> (String, ServiceSpec) {
     let files = vec![(PathBuf::from(format!("/etc/systemd/system/{name}")), text.to_owned())];
-    let imported = unit::import(&muster_foreign::unit::load::Found { name: name.to_owned(), files }).unwrap();
+    let imported =
+        unit::import(&muster_unit_ocf::unit::load::Found { name: name.to_owned(), files }).unwrap();
     let printed = imported.text().unwrap();
     let mut services =
         crate::file::parse("import.toml", &printed).unwrap_or_else(|e| panic!("{e}\n{printed}"));
@@ -231,7 +232,7 @@ fn instances_of_templates_and_prefixes_are_understood() {
 fn what_runs_no_program_is_refused() {
     let import = |name: &str, text: &str| {
         let files = vec![(PathBuf::from(name), text.to_owned())];
-        unit::import(&muster_foreign::unit::load::Found { name: name.to_owned(), files }).unwrap_err()
+        unit::import(&muster_unit_ocf::unit::load::Found { name: name.to_owned(), files }).unwrap_err()
     };
     assert!(import("a.timer", "").contains("only .service units"));
     assert!(import("a.service", "[Service]\nType=simple\n").contains("no ExecStart"));

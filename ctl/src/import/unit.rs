@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use muster_core::spec::file::{
     CommandEntry, EnvEntry, ExecEntry, LimitsEntry, ModeName, Paths, ServiceEntry, TaskEntry,
 };
-use muster_foreign::unit::load::Found;
-use muster_foreign::unit::settings::Settings;
-use muster_foreign::unit::syntax;
-use muster_foreign::unit::values::{self, Specifiers};
+use muster_unit_ocf::unit::load::Found;
+use muster_unit_ocf::unit::settings::Settings;
+use muster_unit_ocf::unit::syntax;
+use muster_unit_ocf::unit::values::{self, Specifiers};
 
 use super::{Imported, Part, main_task, service};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use muster_core::spec::HostPath;
-use muster_foreign::unit::{claim, load};
+use muster_unit_ocf::unit::{claim, load};
 
 use crate::lan::GatewayProbe;
 use crate::protocol::LOOK_PATHS_MAX;

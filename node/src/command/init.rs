@@ -9,14 +9,15 @@ use muster_core::time::Stamp;
 use muster_tls::{Authority, CertificateError, Credentials, KeyPair, Subject, Trust};
 
 use super::{Init, systemd};
-use crate::clock;
-use crate::config::own::{are_loopback, only_address_of_host};
-use crate::config::{self, Config, DEFAULT_PATH, DEFAULT_PORT};
 use crate::node::NodeError;
-use crate::security::store::Store;
-use crate::seed::{FirstToken, Seed};
-use crate::storage::directory::{DataDirectory, Identity};
-use crate::token::Token;
+use muster_auth::store::Store;
+use muster_auth::token::Token;
+use muster_base::clock;
+use muster_base::loopback::are_loopback;
+use muster_config::own::only_address_of_host;
+use muster_config::{Config, DEFAULT_PATH, DEFAULT_PORT};
+use muster_storage::directory::{DataDirectory, Identity};
+use muster_storage::seed::{FirstToken, Seed};
 
 /// How long the token that `init` prints can be used.
 pub const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -65,7 +66,7 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
         store.save(&first_credentials(&authority, cluster, now)?)?;
         store.save_authority(&authority)?;
         let seed = Seed { timing, peers: Vec::new(), bootstrap: Some(first) };
-        seed.write(directory.path()).map_err(crate::storage::directory::DirectoryError::from)?;
+        seed.write(directory.path()).map_err(muster_storage::directory::DirectoryError::from)?;
     }
     let machine_id = directory.machine_id().to_owned();
     directory.claim(Identity {
@@ -109,7 +110,7 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
         systemd::write_missing_config(args.config.config.as_deref(), None)?;
     }
     let variables: Vec<_> = std::env::vars().collect();
-    let config = config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
+    let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     let made = prepare(&config, &args.name)?;
     super::say(&format!("cluster '{}' is prepared in {}", args.name, made.data_dir.display()));
     super::say(&format!("this host is its first node, {}", made.node));

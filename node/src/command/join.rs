@@ -11,17 +11,17 @@ use muster_proto::v1::joining_client::JoiningClient;
 use muster_tls::{ConnectError, Credentials, KeyPair, Pinned, SecureConnector};
 
 use super::{CommandError, Join, systemd};
-use crate::api::joining::proven;
-use crate::clock;
-use crate::config::own::are_loopback;
-use crate::config::{self, Config, DEFAULT_PORT};
 use crate::node::NodeError;
-use crate::peers::settings;
-use crate::security::issue;
-use crate::security::store::Store;
-use crate::seed::Seed;
-use crate::storage::directory::{DataDirectory, DirectoryError, Identity};
-use crate::token;
+use muster_api::joining::proven;
+use muster_auth::issue;
+use muster_auth::store::Store;
+use muster_auth::token;
+use muster_base::clock;
+use muster_base::loopback::are_loopback;
+use muster_cluster::peers::settings;
+use muster_config::{Config, DEFAULT_PORT};
+use muster_storage::directory::{DataDirectory, DirectoryError, Identity};
+use muster_storage::seed::Seed;
 
 /// How long one agent may take to answer; joining needs a quorum's commit.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -240,7 +240,7 @@ pub async fn run(args: &Join) -> Result<(), CommandError> {
         systemd::write_missing_config(args.config.config.as_deref(), own)?;
     }
     let variables: Vec<_> = std::env::vars().collect();
-    let config = config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
+    let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     let token = match &args.token {
         Some(token) => token.clone(),
         None => ask_for_token()?,

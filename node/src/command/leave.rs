@@ -9,12 +9,12 @@ use tonic::transport::Channel;
 
 use super::local::local_agent;
 use super::{CommandError, Leave};
-use crate::clock;
-use crate::config;
+use muster_base::clock;
+
 use crate::node::NodeError;
-use crate::peers::MAX_ANSWER_BYTES;
-use crate::security::admission;
-use crate::storage::directory;
+use muster_auth::admission;
+use muster_cluster::peers::MAX_ANSWER_BYTES;
+use muster_storage::directory;
 
 /// Between two looks at the status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -27,7 +27,7 @@ const UNHEARD_AFTER: Duration = Duration::from_secs(5);
 /// When the local agent doesn't answer, the cluster refuses, or the host isn't empty in time.
 pub async fn run(args: &Leave) -> Result<(), CommandError> {
     let variables: Vec<_> = std::env::vars().collect();
-    let config = config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
+    let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     // What it joined as; the host may have another name by now, and another node that one.
     let identity = directory::identity_in(&config.node.data_dir).map_err(NodeError::from)?;
     let name = match identity {
@@ -149,12 +149,12 @@ mod tests {
     use muster_core::time::Stamp;
 
     use super::*;
-    use crate::api_error::ApiError;
-    use crate::security::principal::Principal;
+    use muster_auth::api_error::ApiError;
+    use muster_auth::principal::Principal;
 
     #[test]
     fn a_node_that_is_shut_out_by_its_own_removal_has_left() {
-        let mut state = crate::fixture::newest();
+        let mut state = muster_fixtures::newest();
         state.nodes.clear();
         let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Stamp(1) };
         let removed = admission::admit(&state, &node, Stamp(0)).unwrap_err();

@@ -1,41 +1,19 @@
 //! The agent of this host, through its Unix socket.
 
-use std::path::Path;
-use std::pin::Pin;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
+use muster_auth::local_socket;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
-use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Channel;
 
 use super::CommandError;
-use crate::clock;
-use crate::config::Config;
-use crate::peers::MAX_ANSWER_BYTES;
+use muster_base::clock;
+use muster_cluster::peers::MAX_ANSWER_BYTES;
+use muster_config::Config;
 
 /// Between two looks at the status.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-
-fn endpoint() -> Endpoint {
-    // The address is never used: the connector opens the socket.
-    Endpoint::from_static("http://local.invalid")
-}
-
-type Connecting = Pin<Box<dyn Future<Output = std::io::Result<TokioIo<UnixStream>>> + Send>>;
-
-fn connector(
-    socket: &Path,
-) -> impl tower::Service<Uri, Response = TokioIo<UnixStream>, Error = std::io::Error, Future = Connecting>
-+ Send
-+ 'static {
-    let socket = socket.to_owned();
-    tower::service_fn(move |_: Uri| -> Connecting {
-        let socket = socket.clone();
-        Box::pin(async move { UnixStream::connect(socket).await.map(TokioIo::new) })
-    })
-}
 
 /// Connects to this host's agent.
 ///
@@ -43,13 +21,8 @@ fn connector(
 /// When it does not answer.
 pub(super) async fn local_agent(config: &Config) -> Result<Channel, CommandError> {
     let path = config.api_socket();
-    let connected = endpoint().connect_with_connector(connector(&path)).await;
+    let connected = local_socket::connect(&path).await;
     connected.map_err(|e| CommandError::NobodyAnswers { tried: format!("{}: {e}", path.display()) })
-}
-
-/// A channel to the agent behind a socket, which connects when it is first used.
-pub(crate) fn local_channel(socket: &Path) -> Channel {
-    endpoint().connect_with_connector_lazy(connector(socket))
 }
 
 /// Waits until this host's node is alive in the cluster.

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::CommandError;
-use crate::config::{Config, DEFAULT_PATH};
 use crate::node::NodeError;
+use muster_config::{Config, DEFAULT_PATH};
 
 /// How long the node may take to be in.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn the_configuration_that_is_written_names_the_hosts_own_address() {
         let read =
-            |own| crate::config::read(Path::new(DEFAULT_PATH), &example(own), &[]).unwrap().node.listen;
+            |own| muster_config::read(Path::new(DEFAULT_PATH), &example(own), &[]).unwrap().node.listen;
         let own: SocketAddr = "10.0.0.2:7420".parse().unwrap();
         assert_eq!(read(Some(own)), [own]);
         assert!(read(None)[0].ip().is_loopback());

@@ -14,10 +14,10 @@ use muster_proto::v1;
 use tokio::time::Instant;
 
 use super::{Findings, Monitor, Probe, TICK, record};
-use crate::catch_up::state_at;
-use crate::clock;
-use crate::raft::Role;
-use crate::submit::{Submit, SubmitError};
+use muster_base::catch_up::state_at;
+use muster_base::clock;
+use muster_base::submit::{Submit, SubmitError};
+use muster_cluster::raft::Role;
 
 /// The interval between two comparisons on a member of Raft whose clock is right, and on any other host whose clock may be wrong.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -10,8 +10,9 @@ use muster_core::state::State;
 use muster_core::time::Stamp;
 
 use super::{Findings, HUNG_AFTER, Monitor, Probe, TICK, record};
-use crate::security::rejections::Cause;
-use crate::{blocking, clock};
+use muster_auth::rejections::Cause;
+use muster_base::blocking;
+use muster_base::clock;
 
 /// Hosts join one after another, so a single voter is reported only after this time.
 const SINGLE_VOTER_AFTER: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ impl Monitor {
             let (now, state, raft) = (clock::monotonic(), self.state(), self.raft.status());
             let mut problems: Vec<Problem> =
                 self.rejections.persistent().into_iter().map(|peer| self.refused(peer)).collect();
-            let index = |at: Option<crate::raft::Position>| at.map(|at| at.index);
+            let index = |at: Option<muster_cluster::raft::Position>| at.map(|at| at.index);
             if std::mem::replace(&mut applied, index(raft.applied)) != applied
                 || applied >= index(raft.committed)
             {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_core::problem::{Problem, kind};
 
 use super::{Findings, HUNG_AFTER, Monitor, Probe, off_thread, record};
-use crate::storage::directory::{HEADROOM_BYTES, is_short_of_space};
+use muster_storage::directory::{HEADROOM_BYTES, is_short_of_space};
 
 /// The interval between two test writes.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use muster_core::problem::{Problem, kind};
 use tokio::time::Instant;
 
 use super::{Findings, Monitor, Probe, TICK, record};
-use crate::clock;
+use muster_base::clock;
 
 /// An instance is in a restart loop if it has had this many restarts within `WINDOW`.
 const RESTARTS: usize = 3;

@@ -7,10 +7,10 @@ use muster_core::problem::{Problem, kind};
 use muster_core::spec::{Driver, ServiceSpec};
 use muster_core::state::State;
 use muster_core::state::labels::suits;
-use muster_foreign::unit::claim::{self, Claim};
+use muster_unit_ocf::unit::claim::{self, Claim};
 
 use super::{Findings, Monitor, Probe, off_thread, programs, record};
-use crate::agent::LocalInstance;
+use muster_host::agent::LocalInstance;
 
 /// The interval between two inspections. A changed service spec starts one sooner.
 const INTERVAL: Duration = Duration::from_secs(10);

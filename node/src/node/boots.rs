@@ -10,7 +10,7 @@ use muster_core::state::{State, features};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::storage::{FileError, durable};
+use muster_storage::{FileError, durable};
 
 const FILE: &str = "boots.json";
 /// So many starts may go by without one being seen in the state. After more of them, all without a quorum, the next boot in
@@ -125,7 +125,6 @@ mod tests {
     use muster_core::time::Stamp;
 
     use super::*;
-    use crate::fixture;
 
     const ME: NodeId = NodeId(1);
 
@@ -133,12 +132,12 @@ mod tests {
 
     fn cluster() -> State {
         let features = (features::LOWEST, features::HIGHEST);
-        fixture::founded(NOW, NodeDescription { features, ..NodeDescription::default() })
+        muster_fixtures::founded(NOW, NodeDescription { features, ..NodeDescription::default() })
     }
 
     fn announce(state: &mut State, boot: u64) {
         let replaces = state.nodes[&ME].boot;
-        fixture::write(state, NOW, Command::VoterUp { voter: ME, boot: BootId(boot), replaces });
+        muster_fixtures::write(state, NOW, Command::VoterUp { voter: ME, boot: BootId(boot), replaces });
     }
 
     #[tokio::test]

@@ -16,14 +16,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::boots::Boots;
-use crate::config::Config;
-use crate::config::own::{OwnAddresses, are_loopback, has_others_elsewhere};
-use crate::proposer::{Proposer, SUBMIT_TIMEOUT};
-use crate::raft::{Peer, RaftHandle, Role};
-use crate::security::store::Store;
-use crate::seed::FirstToken;
-use crate::storage::directory::Identity;
-use crate::submit::{Submit, SubmitError};
+use muster_auth::store::Store;
+use muster_base::loopback::{are_loopback, has_others_elsewhere};
+use muster_base::submit::{Submit, SubmitError};
+use muster_cluster::proposer::{Proposer, SUBMIT_TIMEOUT};
+use muster_cluster::raft::{Peer, RaftHandle, Role};
+use muster_config::Config;
+use muster_config::own::OwnAddresses;
+use muster_storage::directory::Identity;
+use muster_storage::seed::FirstToken;
 
 /// Between two tries to tell something; it doubles while nothing comes of it.
 const PAUSE: Duration = Duration::from_millis(100);

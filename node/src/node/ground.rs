@@ -14,18 +14,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::sockets::Sockets;
 use super::{NodeError, RunOptions};
-use crate::acks::{self, AckThread, Acks};
-use crate::blocking;
-use crate::controller::planner::{Aside, Planner};
-use crate::guard_link::door::{GuardDoor, LocalGuard};
-use crate::raft::{self, StartError};
-use crate::security::dial::{Dial, SecureDial};
-use crate::security::listen::{Entrance, Secured};
-use crate::security::rejections::Rejections;
-use crate::security::store::Store;
-use crate::storage::directory::DataDirectory;
-use crate::storage::history::History;
-use crate::storage::log::{EntryLog, Log};
+use muster_auth::dial::{Dial, SecureDial};
+use muster_auth::listen::{Entrance, Secured};
+use muster_auth::rejections::Rejections;
+use muster_auth::store::Store;
+use muster_base::blocking;
+use muster_cluster::lease_voter::{self, AckThread, Acks};
+use muster_cluster::raft::{self, StartError};
+use muster_controller::planner::{Aside, Planner};
+use muster_host::guard_link::door::{GuardDoor, LocalGuard};
+use muster_storage::directory::DataDirectory;
+use muster_storage::history::History;
+use muster_storage::log::{EntryLog, Log};
 
 /// Begins to answer heartbeats; what it returns ends that when it is dropped.
 pub type ServeHeartbeats =
@@ -108,7 +108,7 @@ pub(super) async fn on_this_host(
         unix,
         http,
         heartbeats: Box::new(move |acks, fenced| {
-            acks::serve(acks, udp, fenced).map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
+            lease_voter::serve(acks, udp, fenced).map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
         }),
         planner: Arc::new(Aside::default()),
         is_real_host: true,

@@ -7,8 +7,8 @@ use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::NodeError;
-use crate::config::Config;
-use crate::security::principal::Door;
+use muster_auth::principal::Door;
+use muster_config::Config;
 
 /// Room for bursts of heartbeats while the thread is not running.
 const UDP_BUFFER_BYTES: usize = 4 << 20;

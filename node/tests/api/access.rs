@@ -98,7 +98,7 @@ async fn without_a_certificate_there_is_only_joining() {
     let before = solo.revision();
     let wrong = v1::JoinRequest { token: "muster1.x.y.z".into(), name: "n2".into(), ..Default::default() };
     assert_eq!(code(JoiningClient::new(solo.stranger()).join(wrong).await), "MU1008");
-    let forged = muster::token::Token::generate(solo.authority.certificate().pin()).unwrap().text;
+    let forged = muster_auth::token::Token::generate(solo.authority.certificate().pin()).unwrap().text;
     let description = v1::NodeDescription { addresses: vec!["127.0.0.1:1".into()], ..Default::default() };
     let wrong = v1::JoinRequest {
         token: forged,
@@ -150,7 +150,7 @@ async fn a_token_is_good_for_a_month_and_a_thousand_hosts_at_most() {
     for (ttl_ms, uses, is_made) in
         [(month_ms, 1000, true), (month_ms + 1, 1, false), (1000, 1001, false), (0, 0, true)]
     {
-        let now_ms = muster::clock::wall_now().0;
+        let now_ms = muster_base::clock::wall_now().0;
         let made = api.create_token(v1::CreateTokenRequest { ttl_ms, uses, ..Default::default() }).await;
         assert_eq!(made.is_ok(), is_made, "{ttl_ms} {uses}: {made:?}");
         if ttl_ms == 0 {
@@ -212,7 +212,7 @@ async fn what_an_admin_takes_back_is_good_for_nothing() {
 async fn a_stream_ends_with_its_certificate_on_a_busy_cluster() {
     let solo = Solo::start().await;
     let issued = solo.user("alice", UserRole::Operator).await.identity().clone();
-    let now = muster::clock::wall_now();
+    let now = muster_base::clock::wall_now();
     let ends = now.plus(Duration::from_secs(3));
     let short = solo::between(&solo.authority, issued.subject, issued.certificate.0, now, ends);
     let watch = v1::WatchRequest { follow: true, ..Default::default() };
@@ -229,7 +229,7 @@ async fn a_stream_ends_with_its_certificate_on_a_busy_cluster() {
         () = busy => {}
         ended = tokio::time::timeout(Duration::from_secs(10), ended) => ended.expect("the stream ends"),
     }
-    assert!(muster::clock::wall_now() >= Stamp(ends.0 / 1000 * 1000), "it ended too early");
+    assert!(muster_base::clock::wall_now() >= Stamp(ends.0 / 1000 * 1000), "it ended too early");
     solo.stop().await;
 }
 
@@ -252,7 +252,7 @@ async fn a_role_that_only_the_certificate_claims_counts_nothing() {
 async fn certificates_out_of_time_or_of_another_ca_get_no_connection() {
     let solo = Solo::start().await;
     let user = || Subject::User { name: UserName::new("alice").unwrap(), role: UserRole::Admin };
-    let now = muster::clock::wall_now();
+    let now = muster_base::clock::wall_now();
     let ago = |hours: u64| Stamp(now.0 - hours * 3_600_000);
     let later = |hours: u64| Stamp(now.0 + hours * 3_600_000);
     let impostor = Authority::generate(CLUSTER, now).unwrap();

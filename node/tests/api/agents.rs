@@ -139,14 +139,14 @@ async fn a_host_leaves_only_when_its_guard_has_ended_everything() {
 
 #[tokio::test]
 async fn a_follower_of_a_quiet_cluster_hears_signs_of_life_and_no_flood() {
-    let (solo, begun) = (Solo::start().await, muster::clock::monotonic());
+    let (solo, begun) = (Solo::start().await, muster_base::clock::monotonic());
     let request = v1::FollowRequest { sender: Some(solo.sender()), after_revision: solo.revision() };
     let mut items = solo.link().follow(request).await.unwrap().into_inner();
     for _ in 0..5 {
         let item = items.message().await.unwrap().unwrap().item;
         assert!(matches!(item, Some(v1::follow_item::Item::Alive(_))), "{item:?}");
     }
-    assert!(begun.elapsed() >= muster::follow::speaks_every(&muster_core::time::Timing::FAST) * 5);
+    assert!(begun.elapsed() >= muster_cluster::follow::speaks_every(&muster_core::time::Timing::FAST) * 5);
     solo.stop().await;
 }
 
@@ -158,7 +158,7 @@ async fn a_longer_wait_for_a_promise_than_the_callers_is_told_and_not_waited() {
     let (session, membership) = (solo.open_session().await.0, solo.state().membership.id.0);
     let ask =
         v1::PromiseCloseRequest { sender: Some(solo.sender()), session, membership, reopens: 0, wait_ms: 50 };
-    let begun = muster::clock::monotonic();
+    let begun = muster_base::clock::monotonic();
     let reply = solo.link().promise_close(ask).await.unwrap().into_inner();
     assert!(begun.elapsed() < Duration::from_micros(reply.wait_us.unwrap()), "{reply:?}");
     solo.stop().await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use muster::storage::history::{Event, History};
 use muster_core::id::NodeId;
 use muster_proto::v1;
+use muster_storage::history::{Event, History};
 
 use crate::solo::{Solo, exec_service};
 

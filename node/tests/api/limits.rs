@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster::api_error::ApiError;
+use muster_auth::api_error::ApiError;
 use muster_core::command::Command;
 use muster_core::id::NodeId;
 use muster_core::refusal::Refusal;

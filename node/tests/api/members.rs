@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster::raft::Peer;
-use muster::security::principal::FORWARDED_KEY;
+use muster_auth::principal::FORWARDED_KEY;
+use muster_cluster::raft::Peer;
 use muster_core::command::{Command, Role};
 use muster_core::detector::SessionHealth;
 use muster_core::id::{MembershipId, NodeId, SessionId};

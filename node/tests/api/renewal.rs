@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster::peers::Peers;
-use muster::renewal::Renewal;
-use muster::security::dial::SecureDial;
-use muster::security::store::Store;
+use muster_auth::dial::SecureDial;
+use muster_auth::store::Store;
+use muster_cluster::peers::Peers;
+use muster_cluster::renewal::Renewal;
 use muster_core::command::{CertificateHolder, Command, Role, UserRole};
 use muster_core::id::{NodeId, UserName};
 use muster_core::time::Stamp;
@@ -30,7 +30,7 @@ fn renewal(solo: &Solo, me: NodeId, live: &Live, store: &Store) -> Renewal {
 #[tokio::test]
 async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let solo = Solo::start().await;
-    let (now, day) = (muster::clock::wall_now(), Duration::from_secs(24 * 3600));
+    let (now, day) = (muster_base::clock::wall_now(), Duration::from_secs(24 * 3600));
     let own = solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, now, now.plus(day * 30));
     let former = Authority::generate(solo::CLUSTER, now).unwrap();
     let both = [&solo.authority, &former].map(|authority| authority.certificate().clone()).to_vec();
@@ -75,7 +75,7 @@ async fn a_node_renews_its_certificate_by_itself() {
 #[tokio::test]
 async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
     let solo = Solo::start().await;
-    let (now, day) = (muster::clock::wall_now(), Duration::from_secs(24 * 3600));
+    let (now, day) = (muster_base::clock::wall_now(), Duration::from_secs(24 * 3600));
     let mut alone = solo.state();
     Arc::make_mut(&mut alone).membership = Default::default();
     for (days_left, is_extended) in [(15, false), (1, true)] {
@@ -125,17 +125,17 @@ async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token(
     let renew = v1::RenewRequest { sender, certificate_request: request.clone().into() };
     let mut link = NodeLinkClient::new(solo.with(credentials));
     let issued = link.renew(renew).await.unwrap().into_inner();
-    let issued = muster::security::issue::issued_from_proto(&issued).unwrap();
+    let issued = muster_auth::issue::issued_from_proto(&issued).unwrap();
     let identity = issued.chain[0].identity().unwrap();
     assert_eq!(identity.subject, Subject::Node(id));
     assert!(identity.certificate.0 > id.0);
     // Long after: the certificate has expired, and the host shows that it has the key.
-    let now = muster::clock::wall_now();
+    let now = muster_base::clock::wall_now();
     let old = solo::between(&solo.authority, Subject::Node(id), id.0, Stamp(0), Stamp(now.0 - 1000));
     let token = solo.cluster().create_token(v1::CreateTokenRequest { uses: 1, ..Default::default() }).await;
     let token = token.unwrap().into_inner().token;
     let come_back = |proof_of: &muster_tls::Credentials, shown: &muster_tls::Credentials, name: &str| {
-        let message = muster::api::joining::proven(&request, &token);
+        let message = muster_api::joining::proven(&request, &token);
         let returning = v1::Returning {
             node: id.0,
             certificate: shown.chain()[0].der().to_vec().into(),
@@ -157,7 +157,7 @@ async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token(
     }
     let reply = joining.join(come_back(&old, &old, "w1")).await.unwrap().into_inner();
     assert_eq!(reply.node, id.0);
-    let issued = muster::security::issue::issued_from_proto(&reply.certificates.unwrap()).unwrap();
+    let issued = muster_auth::issue::issued_from_proto(&reply.certificates.unwrap()).unwrap();
     assert_eq!(issued.chain[0].identity().unwrap().subject, Subject::Node(id));
     solo.stop().await;
 }
@@ -176,7 +176,7 @@ async fn a_user_gets_a_certificate_and_renews_it() {
     let issued = solo.cluster().issue_user(issue).await.unwrap().into_inner();
     let issued_as = issued.id;
     let of = |key: KeyPair, issued: v1::IssuedUser| {
-        let issued = muster::security::issue::issued_from_proto(&issued.certificates.unwrap()).unwrap();
+        let issued = muster_auth::issue::issued_from_proto(&issued.certificates.unwrap()).unwrap();
         muster_tls::Credentials::new(key, issued.chain, issued.trust).unwrap()
     };
     let mut alice = ClusterClient::new(solo.with(of(key, issued)));
@@ -229,7 +229,7 @@ async fn a_renewal_by_way_of_an_older_agent_lasts_as_long_as_what_the_user_has()
     passed_on.metadata_mut().insert("muster-forwarded", "1".parse().unwrap());
     let mut api = ClusterClient::new(solo.with(solo.node("n2", Role::Auto).await.1));
     let issued = api.renew_certificate(passed_on).await.unwrap().into_inner().certificates.unwrap();
-    let issued = muster::security::issue::issued_from_proto(&issued).unwrap();
+    let issued = muster_auth::issue::issued_from_proto(&issued).unwrap();
     assert!((3500..=3600).contains(&issued.chain[0].identity().unwrap().issued_life().as_secs()));
     solo.stop().await;
 }
@@ -261,7 +261,7 @@ async fn who_comes_under_the_name_of_a_lost_host_is_told_how_to_replace_it() {
     let session = solo.open_session_of(solo.node("w1", Role::Worker).await.0).await;
     let told = async || solo.joining().join(join_request(&solo, "w1").await).await.unwrap_err();
     let hint = |status| solo::meta(&status, "muster-hint");
-    let how = hint(muster::api_error::ApiError::NameOfLostNode("w1".into()).into());
+    let how = hint(muster_auth::api_error::ApiError::NameOfLostNode("w1".into()).into());
     assert_ne!(hint(told().await), how);
     solo.write(Command::Fenced { session, plan: Default::default() }).await;
     assert_eq!(hint(told().await), how);

@@ -136,7 +136,7 @@ async fn each_method_is_open_to_those_of_the_table_and_to_nobody_else() {
             assert_eq!(may_call(channel.clone(), method).await, expected, "{caller} calls {method}");
         }
     }
-    assert_eq!(WHO_MAY.len(), muster::security::access::METHODS.len(), "a method is missing here");
+    assert_eq!(WHO_MAY.len(), muster_auth::access::METHODS.len(), "a method is missing here");
     assert_eq!(solo.revision(), before, "nothing was done");
     solo.stop().await;
 }

@@ -9,31 +9,29 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster::acks::Acks;
-use muster::agent;
-use muster::api;
-use muster::clock;
-use muster::guard_link::door::LocalGuard;
-use muster::handles::{Handles, Healths};
-use muster::http;
-use muster::leader_view::LeaderView;
-use muster::peers::{self, Peers};
-use muster::proposer::Proposer;
-use muster::raft::{self, Group, Peer};
-use muster::replica::NodeReplica;
-use muster::secrets::Keyring;
-use muster::secrets::fetch::Fetcher;
-use muster::secrets::keeper::Keeper;
-use muster::security::dial::SecureDial;
-use muster::security::gate::Gate;
-use muster::security::join_rate::JoinRate;
-use muster::security::listen::Entrance;
-use muster::security::principal::Door;
-use muster::security::recorder::Recorder;
-use muster::security::rejections::Rejections;
-use muster::storage::history::History;
-use muster::storage::keys;
-use muster::submit::Submit;
+use muster_cluster::lease_voter::Acks;
+use muster_host::agent;
+
+use muster_api::handles::Handles;
+use muster_api::http;
+use muster_auth::dial::SecureDial;
+use muster_auth::gate::Gate;
+use muster_auth::join_rate::JoinRate;
+use muster_auth::listen::Entrance;
+use muster_auth::principal::Door;
+use muster_auth::recorder::Recorder;
+use muster_auth::rejections::Rejections;
+use muster_base::clock;
+use muster_base::submit::Submit;
+use muster_cluster::leader_view::LeaderView;
+use muster_cluster::peers::{self, Peers};
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::{self, Group, Peer};
+use muster_cluster::replica::NodeReplica;
+use muster_cluster::secrets::Keyring;
+use muster_cluster::secrets::fetch::Fetcher;
+use muster_cluster::secrets::keeper::Keeper;
+use muster_cluster::session_health::Healths;
 use muster_core::command::{
     AddNode, AuthorityKey, Bootstrap, Command, NewAuthority, NewCertificate, NodeDescription, OpenSession,
     Role, SessionKey, TokenGrant, UserRole,
@@ -46,10 +44,13 @@ use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::spec::Enforcement;
 use muster_core::state::State;
 use muster_core::time::Timing;
+use muster_host::guard_link::door::LocalGuard;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::joining_client::JoiningClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
+use muster_storage::history::History;
+use muster_storage::keys;
 use muster_tls::{Authority, Credentials, Expected, KeyPair, Live, Pinned, SecureConnector, Subject};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -230,7 +231,7 @@ impl Solo {
             data_dir: directory.path().to_owned(),
             published,
             is_in_touch: watch::channel(false).1,
-            followers: muster::followers::Followers::default(),
+            followers: muster_cluster::followers::Followers::default(),
             proposer,
             leader_view,
             raft,
@@ -247,7 +248,7 @@ impl Solo {
         servers.spawn(keeper(id, &handles).run(stop.clone()));
         let secured = Entrance::new(live, state, rejections.clone()).open(vec![(listener, Door::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
-        servers.spawn(api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
+        servers.spawn(muster_api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
         Self {
             authority: member.authority,
@@ -298,7 +299,13 @@ impl Solo {
         let entrance = Entrance::new(handles.live.clone().unwrap(), state, self.rejections.clone());
         let secured = entrance.open(vec![(listening().await.0, Door::Any)], &self.stop);
         let unix = tokio::net::UnixListener::bind(self.data_dir().join("follower.sock")).unwrap();
-        self.servers.spawn(api::serve(handles, secured, Some(unix), self.service.clone(), self.stop.clone()));
+        self.servers.spawn(muster_api::serve(
+            handles,
+            secured,
+            Some(unix),
+            self.service.clone(),
+            self.stop.clone(),
+        ));
         (ClusterClient::new(self.socket("follower.sock")), copy)
     }
 

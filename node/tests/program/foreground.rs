@@ -6,8 +6,8 @@
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use muster::driver::calls::reload_socket::{self, Client};
 use muster_core::spec::driver::{NOT_UP, UNFIT};
+use muster_runners::reload_socket::{self, Client};
 use nix::sys::signal::{Signal, kill};
 
 /// A script with a file, `$FILE`, which executes `$MUSTER` in the end. In the file, `@FILE@` stands for its own path.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster::storage::Position;
-use muster::storage::log::{Completion, EntryLog, Log, LogState, StoredVote};
-use muster::storage::snapshot::{SNAPSHOT_FORMAT, Snapshots};
 use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;
 use muster_proto::v1::snapshot_part::Part;
+use muster_storage::Position;
+use muster_storage::log::{Completion, EntryLog, Log, LogState, StoredVote};
+use muster_storage::snapshot::{SNAPSHOT_FORMAT, Snapshots};
 use prost::Message;
 use tokio::sync::RwLock;
 use tokio::time::timeout;
@@ -115,7 +115,7 @@ async fn replicate(node: &Node) -> tonic::Streaming<v1::AppendResponse> {
 /// Sends a snapshot of the whole log and returns the vote in the response.
 async fn send_snapshot(node: &Node, leader: v1::RaftVote) -> v1::RaftVote {
     let directory = tempfile::tempdir().unwrap();
-    let key = Arc::new(muster::storage::keys::storage_key(directory.path()).unwrap());
+    let key = Arc::new(muster_storage::keys::storage_key(directory.path()).unwrap());
     let snapshots = Snapshots::open(&directory.path().join("snapshots"), key).unwrap();
     let header =
         v1::SnapshotHeader { format: SNAPSHOT_FORMAT, last_applied: Some(LAST), last_membership: None };
@@ -136,7 +136,7 @@ async fn send_snapshot(node: &Node, leader: v1::RaftVote) -> v1::RaftVote {
 async fn a_snapshot_is_not_acknowledged_before_the_entries_that_it_covers_are_synced() {
     let directory = tempfile::tempdir().unwrap();
     let stall = Arc::new(RwLock::new(()));
-    let log = Log::open(&directory.path().join(muster::raft::LOG_DIRECTORY)).unwrap();
+    let log = Log::open(&directory.path().join(muster_cluster::raft::LOG_DIRECTORY)).unwrap();
     let log = Arc::new(SlowLog { log, stall: Arc::clone(&stall) });
     let node = Node::start_on(log, FOLLOWER, directory.path()).await.unwrap();
     let stalled = stall.write().await;

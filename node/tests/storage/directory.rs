@@ -11,7 +11,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use muster::storage::directory::{DataDirectory, DirectoryError, FORMAT, Identity, free_bytes};
+use muster_storage::directory::{DataDirectory, DirectoryError, FORMAT, Identity, free_bytes};
 
 fn identity() -> Identity {
     Identity {

@@ -12,10 +12,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster::storage::history::{AuditQuery, Event, History, Query, survives_panics};
 use muster_core::audit::{AuditOutcome, AuditRecord};
 use muster_core::id::Revision;
 use muster_core::time::Stamp;
+use muster_storage::history::{AuditQuery, Event, History, Query, survives_panics};
 
 fn event(revision: u64, service: Option<&str>) -> Event {
     Event {

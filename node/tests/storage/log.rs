@@ -16,8 +16,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
-use muster::storage::Position;
-use muster::storage::log::{Completion, EntryLog, Log, LogState, OpenError, StoredVote};
+use muster_storage::Position;
+use muster_storage::log::{Completion, EntryLog, Log, LogState, OpenError, StoredVote};
 
 const WRITER_DIRECTORY: &str = "MUSTER_TEST_LOG_WRITER";
 

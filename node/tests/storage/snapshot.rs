@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use crate::toy::{Node, until};
 use bytes::Bytes;
-use muster::raft::StartError;
-use muster::seal::SealingKey;
-use muster::storage::Position;
-use muster::storage::snapshot::{KEPT, SNAPSHOT_FORMAT, SnapshotError, SnapshotFile, Snapshots};
+use muster_cluster::raft::StartError;
 use muster_proto::v1;
+use muster_storage::Position;
+use muster_storage::seal::SealingKey;
+use muster_storage::snapshot::{KEPT, SNAPSHOT_FORMAT, SnapshotError, SnapshotFile, Snapshots};
 
 fn header(index: u64) -> v1::SnapshotHeader {
     v1::SnapshotHeader {

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use muster::raft::{
+use muster_cluster::raft::{
     FatalApply, Frozen, Group, Locate, MembershipView, Options, Peer, Position, RaftHandle, RecordReader,
     RecordWriter, Replica, Reply, SnapshotError, StartError, VoterGate,
 };
-use muster::storage::log::EntryLog;
 use muster_core::time::Timing;
+use muster_storage::log::EntryLog;
 use tokio::net::TcpListener;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
@@ -119,7 +119,7 @@ impl VoterGate for Gate {
 /// Reaches peers without encryption. Exists in tests alone.
 pub struct PlainDial;
 
-impl muster::security::dial::Dial for PlainDial {
+impl muster_auth::dial::Dial for PlainDial {
     fn dial(
         &self,
         settings: &tonic::transport::Endpoint,
@@ -132,7 +132,7 @@ impl muster::security::dial::Dial for PlainDial {
 
 /// Believes callers who they say they are: what a certificate proves is another test's matter.
 fn believe(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-    use muster::security::principal::{Caller, Door, Principal};
+    use muster_auth::principal::{Caller, Door, Principal};
     use prost::Message;
     let origin = request.metadata().get_bin("muster-origin-bin").and_then(|value| value.to_bytes().ok());
     if let Some(origin) = origin.and_then(|bytes| muster_proto::v1::RaftOrigin::decode(bytes).ok()) {
@@ -212,7 +212,7 @@ impl Node {
             group,
             timing: Timing::LAN,
             directory: directory.to_owned(),
-            storage_key: Arc::new(muster::storage::keys::storage_key(directory).unwrap()),
+            storage_key: Arc::new(muster_storage::keys::storage_key(directory).unwrap()),
             dialer: Arc::new(PlainDial),
             locate,
             gate: Arc::clone(&gate) as Arc<dyn VoterGate>,
@@ -221,8 +221,8 @@ impl Node {
             snapshot_bytes: SNAPSHOT_BYTES,
         };
         let (raft, service) = match log {
-            Some(log) => muster::raft::start_on(options, log).await?,
-            None => muster::raft::start(options).await?,
+            Some(log) => muster_cluster::raft::start_on(options, log).await?,
+            None => muster_cluster::raft::start(options).await?,
         };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = Server::builder()

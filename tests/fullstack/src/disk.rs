@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster::storage::Position;
-use muster::storage::log::{Completion, EntryLog, LogState, StoredVote};
 use muster_sim::rng::Rng;
+use muster_storage::Position;
+use muster_storage::log::{Completion, EntryLog, LogState, StoredVote};
 use tokio::sync::Notify;
 
 use self::image::{Image, Record};

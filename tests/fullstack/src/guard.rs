@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
-use muster::clock;
+use muster_base::clock;
 use muster_core::id::{BootId, Generation, SlotId};
 use muster_core::lease::Fenced;
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};

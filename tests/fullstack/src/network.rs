@@ -11,7 +11,7 @@ mod udp;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster::security::principal::Principal;
+use muster_auth::principal::Principal;
 use muster_sim::rng::Rng;
 
 use self::fabric::Fabric;

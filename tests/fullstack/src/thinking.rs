@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use muster::controller::planner::{Planner, Thought};
+use muster_controller::planner::{Planner, Thought};
 use muster_core::state::State;
 use muster_core::time::Stamp;
 

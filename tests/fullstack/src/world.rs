@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use muster::storage::directory::Identity;
 use muster_sim::rng::Rng;
+use muster_storage::directory::Identity;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{self, Invitation, Setting};

@@ -56,7 +56,7 @@ pub fn pairs(value: &Value) -> Vec<(String, Option<String>)> {
 pub fn duration(value: &Value) -> Option<Duration> {
     let time = text(value)?;
     let time = if time.chars().all(|c| c.is_ascii_digit()) { format!("{time}s") } else { time };
-    muster_foreign::unit::values::time(&time).filter(super::is_legal)
+    muster_unit_ocf::unit::values::time(&time).filter(super::is_legal)
 }
 
 /// Processors in thousandths.
@@ -70,7 +70,7 @@ pub fn millis(value: &Value) -> Option<u32> {
 /// A size such as `512M`, in whole mebibytes.
 pub fn size(value: &Value) -> Option<u32> {
     let size = text(value)?.to_ascii_uppercase();
-    let bytes = muster_foreign::unit::values::size(size.trim_end_matches('B').trim_end_matches('I'))?;
+    let bytes = muster_unit_ocf::unit::values::size(size.trim_end_matches('B').trim_end_matches('I'))?;
     u32::try_from(bytes.div_ceil(1 << 20)).ok()
 }
 

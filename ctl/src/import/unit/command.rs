@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_foreign::unit::command::{self, PREFIXES, Piece, plain, prefixes, skipped, split};
-use muster_foreign::unit::syntax::Word;
+use muster_unit_ocf::unit::command::{self, PREFIXES, Piece, plain, prefixes, skipped, split};
+use muster_unit_ocf::unit::syntax::Word;
 
 use super::Reader;
 use super::lifecycle::typed;

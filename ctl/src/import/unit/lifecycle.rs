@@ -7,7 +7,7 @@ use muster_core::spec::file::{Choice, HealthEntry, RestartEntry};
 use muster_core::spec::reload::RELOAD_SIGNALS;
 use muster_core::spec::validate::{MAX_DURATION, STOP_SIGNALS};
 use muster_core::spec::{KillMode, Reload, Restart, RestartPolicy};
-use muster_foreign::unit::syntax::Word;
+use muster_unit_ocf::unit::syntax::Word;
 
 use super::{Reader, values};
 

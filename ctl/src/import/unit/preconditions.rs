@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_core::id::TaskName;
 use muster_core::spec::file::{CommandEntry, ExecEntry, Paths, TaskEntry};
-use muster_foreign::unit::command::prefixes;
+use muster_unit_ocf::unit::command::prefixes;
 
 use super::{Reader, syntax, values};
 

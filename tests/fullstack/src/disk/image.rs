@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use muster::storage::Position;
-use muster::storage::log::{LogState, StoredVote};
+use muster_storage::Position;
+use muster_storage::log::{LogState, StoredVote};
 
 /// One write.
 #[derive(Clone, Debug)]

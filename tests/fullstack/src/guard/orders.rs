@@ -1,6 +1,6 @@
 //! What agents ask, and what the guard answers: the rules of the real one (LEASES.md R10, R11).
 
-use muster::clock;
+use muster_base::clock;
 use muster_core::id::{SessionId, SlotId, TaskName};
 use muster_core::time::HostInstant;
 use muster_guard::key::SessionKey;

@@ -75,7 +75,7 @@ impl Session {
         match datagram::open_answer(bytes, &self.key) {
             Ok(answer) => {
                 self.acked += 1;
-                self.lease.on_answer(muster::clock::host_now(), &answer)
+                self.lease.on_answer(muster_base::clock::host_now(), &answer)
             }
             Err(_) => {
                 self.rejected += 1;

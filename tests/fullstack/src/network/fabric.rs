@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
 
 use bytes::Bytes;
-use muster::security::principal::Principal;
+use muster_auth::principal::Principal;
 use muster_sim::rng::Rng;
 
 use super::{MS, Weather};

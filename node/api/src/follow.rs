@@ -1,0 +1,164 @@
+//! The state for nodes outside Raft: a snapshot when they have nothing usable, then entries as they are applied.
+//! Keys of sessions and CAs never leave the members of Raft.
+
+use std::time::Duration;
+
+use muster_core::id::{NodeId, Revision};
+use muster_core::state::State;
+use muster_core::time::Timing;
+use muster_proto::v1;
+use muster_proto::v1::follow_entry::Content;
+use muster_proto::v1::follow_item::Item;
+use muster_wire::SessionKeys;
+use tonic::Status;
+
+use super::caller::Caller;
+use super::{Answers, Api, Told};
+use muster_auth::api_error::ApiError;
+use muster_base::clock;
+use muster_cluster::follow;
+use muster_cluster::raft::RaftHandle;
+use muster_cluster::replica::Published;
+
+/// How many items wait for a slow follower; the entries behind them are kept by the replica.
+const ITEMS_AHEAD: usize = 256;
+
+/// The follower has gone, or can't be served.
+struct Ended;
+
+impl Api {
+    pub(super) fn follow_here(
+        &self,
+        node: NodeId,
+        after: Revision,
+    ) -> Result<Answers<v1::FollowItem>, Status> {
+        let (place, following) = (self.follower_place()?, self.handles.followers.begin(node));
+        let (published, raft) = (self.handles.published.clone(), self.handles.raft.clone());
+        Ok(self.stream(place, ITEMS_AHEAD, |out| async move {
+            let _following = following;
+            let _ended = Feed { published, raft, told: after, out }.run().await;
+        }))
+    }
+}
+
+struct Feed {
+    published: Published,
+    raft: RaftHandle,
+    told: Revision,
+    out: Told<v1::FollowItem>,
+}
+
+impl Feed {
+    async fn run(mut self) -> Result<(), Ended> {
+        let mut states = self.published.state.clone();
+        let mut speaks_at = clock::monotonic() + self.speaks_every();
+        loop {
+            let newest = states.borrow_and_update().revision;
+            self.tell_up_to(newest).await?;
+            if clock::monotonic() >= speaks_at {
+                // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
+                // An election is no such case: they might go to the very host that it is about.
+                if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
+                    let why = Status::unavailable("the agent that is followed hears no leader");
+                    return self.out.send(Err(why)).await.map_err(|_| Ended);
+                }
+                // Also between entries: only this says that they are not the past of one who is cut off.
+                self.send(Item::Alive(newest.0)).await?;
+                speaks_at = clock::monotonic() + self.speaks_every();
+            }
+            if let Ok(Err(_)) = tokio::time::timeout_at(speaks_at, states.changed()).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// How often a follower hears something at least.
+    fn speaks_every(&self) -> Duration {
+        let state = self.published.state.borrow();
+        follow::speaks_every(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
+    }
+
+    /// No further, though there may be more by then: nothing that is published is older than what was told, and in between
+    /// the follower hears that its leader is heard.
+    async fn tell_up_to(&mut self, newest: Revision) -> Result<(), Ended> {
+        while self.told < newest {
+            let told = Some(self.told).filter(|told| *told > Revision(0));
+            let Some(entries) = told.and_then(|told| self.published.entries.after(told)) else {
+                return self.tell_snapshot().await;
+            };
+            if entries.is_empty() {
+                return Ok(());
+            }
+            for entry in entries {
+                self.tell_entry(entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn tell_entry(&mut self, mut entry: v1::FollowEntry) -> Result<(), Ended> {
+        self.told = Revision(entry.revision);
+        if let Some(Content::Proposal(proposal)) = &mut entry.content
+            && muster_wire::carries_secret(proposal)
+        {
+            *proposal = muster_wire::redact_proposal(proposal);
+        }
+        self.send(Item::Entry(entry)).await
+    }
+
+    async fn tell_snapshot(&mut self) -> Result<(), Ended> {
+        let state = self.published.state.borrow().clone();
+        if state.cluster.is_none() {
+            return Ok(());
+        }
+        for record in records(&state) {
+            self.send(Item::Record(record)).await?;
+        }
+        self.send(Item::SnapshotEnd(true)).await?;
+        self.told = state.revision;
+        Ok(())
+    }
+
+    async fn send(&self, item: Item) -> Result<(), Ended> {
+        self.out.send(Ok(v1::FollowItem { item: Some(item) })).await.map_err(|_| Ended)
+    }
+}
+
+/// The state as records, without the keys of sessions and CAs.
+fn records(state: &State) -> Vec<v1::StateRecord> {
+    let mut records = Vec::new();
+    let written: Result<(), std::convert::Infallible> =
+        muster_wire::write_state(state, SessionKeys::Redact, |record| {
+            records.push(record);
+            Ok(())
+        });
+    match written {
+        Ok(()) => records,
+    }
+}
+
+impl Api {
+    /// An agent of this cluster speaks. Not of another one, and not of this one before a recovery.
+    pub(super) fn check_sender(&self, caller: &Caller, sender: Option<&v1::Sender>) -> Result<(), ApiError> {
+        let state = self.state();
+        let Some(cluster) = &state.cluster else {
+            let name = &self.handles.name;
+            return Err(ApiError::NoLeader(format!("{name} has not heard of its cluster yet")));
+        };
+        let sender = super::convert::required(sender, "sender")?;
+        caller.check_is(NodeId(sender.node))?;
+        if sender.cluster_id.as_ref() != cluster.id.0.to_be_bytes() {
+            return Err(ApiError::OtherCluster(format!(
+                "node #{} belongs to another cluster than {} ({})",
+                sender.node, self.handles.name, cluster.name
+            )));
+        }
+        if sender.incarnation != cluster.incarnation.0 {
+            return Err(ApiError::OtherCluster(format!(
+                "node #{} belongs to incarnation {} of cluster {}, which is at {}",
+                sender.node, sender.incarnation, cluster.name, cluster.incarnation
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Where the parts of an agent meet: api, controller and agent don't know each other, only these handles.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_core::id::{NodeId, SessionId};
+use muster_core::problem::HostReport;
+use muster_tls::Live;
+use tokio::sync::{mpsc, watch};
+
+use muster_auth::gate::Gate;
+use muster_auth::join_rate::JoinRate;
+use muster_auth::recorder::Recorder;
+use muster_auth::rejections::Rejections;
+use muster_cluster::followers::Followers;
+use muster_cluster::leader_view::LeaderView;
+use muster_cluster::lease_voter::Acks;
+use muster_cluster::peers::Peers;
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::RaftHandle;
+use muster_cluster::replica::Published;
+use muster_cluster::secrets::Keyring;
+use muster_cluster::session_health::Healths;
+use muster_host::agent::AgentHandle;
+use muster_storage::history::History;
+
+/// Everything that the API needs of this agent.
+#[derive(Clone)]
+pub struct Handles {
+    /// This node.
+    pub me: NodeId,
+    /// Its name.
+    pub name: Arc<str>,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// State, events and entries as they are applied.
+    pub published: Published,
+    /// Whether this node, while it is outside Raft, follows somebody who is in touch with the cluster.
+    pub is_in_touch: watch::Receiver<bool>,
+    /// The nodes outside Raft that follow this one.
+    pub followers: Followers,
+    /// Writes.
+    pub proposer: Proposer,
+    /// Who leads, as far as this node may rely on it.
+    pub leader_view: LeaderView,
+    /// Raft: leadership, barriers, membership.
+    pub raft: RaftHandle,
+    /// Channels to the other agents.
+    pub peers: Peers,
+    /// The voter's half of the leases.
+    pub acks: Acks,
+    /// The history of events.
+    pub history: History,
+    /// What the detector sees while this node leads.
+    pub healths: watch::Receiver<Healths>,
+    /// While this node leads: the members whose log does not advance.
+    pub stalled: watch::Receiver<BTreeSet<NodeId>>,
+    /// This host's current report, which the state may not have yet.
+    pub report: watch::Receiver<Arc<HostReport>>,
+    /// Sessions whose guards proved that nothing is left of them; the controller closes them.
+    pub fenced: mpsc::Sender<SessionId>,
+    /// The agent's own part: instances, guard, logs.
+    pub agent: AgentHandle,
+    /// What `status` should warn of, found at start.
+    pub warnings: Arc<[String]>,
+    /// Who may call what.
+    pub gate: Gate,
+    /// How many hosts may ask to join at once.
+    pub joins: JoinRate,
+    /// This node's credentials; none in a simulation without TLS.
+    pub live: Option<Live>,
+    /// The keys that secrets are encrypted with.
+    pub keyring: Keyring,
+    /// What was refused at the door.
+    pub rejections: Rejections,
+    /// What is refused and goes to the audit trail.
+    pub recorder: Recorder,
+}

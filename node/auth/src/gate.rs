@@ -1,0 +1,275 @@
+//! Before every handler: who calls, whether they are still admitted, and whether they may call this.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use muster_core::audit::Actor;
+use muster_core::command::{Role, UserRole};
+use muster_core::id::NodeId;
+use muster_core::state::State;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::transport::server::UdsConnectInfo;
+use tonic::{Code, Status};
+use tower::{Layer, Service};
+
+use super::access::{self, Needs};
+use super::admission::{admit, may_be_member};
+use super::note::CallNote;
+use super::principal::{Caller, Door, FORWARDED_KEY, Principal};
+use super::recorder::{AnsweredCall, Recorder};
+use super::rejections::Rejections;
+use crate::api_error::{ApiError, CODE_KEY, JUDGED_KEY};
+use muster_base::clock;
+
+/// How many calls a user may have under way on one agent; what is more waits for nobody and is refused.
+const CALLS_OF_A_USER: usize = 1024;
+/// How many calls all strangers together may have under way: each is a try to join.
+const CALLS_OF_STRANGERS: usize = 16;
+/// How the methods of Raft begin; they have no places to hold, as only other agents call them.
+pub const RAFT: &str = "/muster.v1.Raft/";
+/// The services whose calls agents pass on for others; in all else a node acts for itself.
+const FOR_CALLERS: [&str; 2] = ["/muster.v1.Cluster/", "/muster.v1.Joining/"];
+/// The header of an answer that is nothing but a status.
+const GRPC_STATUS: &str = "grpc-status";
+
+/// The table, the state, and this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Gate {
+    me: NodeId,
+    state: watch::Receiver<Arc<State>>,
+    rejections: Rejections,
+    recorder: Recorder,
+    /// The user that the agent runs as: it may do to itself what it likes.
+    own_uid: u32,
+    places: Arc<Mutex<HashMap<Principal, Arc<Semaphore>>>>,
+}
+
+impl Gate {
+    /// The gate of this node.
+    #[must_use]
+    pub fn new(
+        me: NodeId,
+        state: watch::Receiver<Arc<State>>,
+        rejections: Rejections,
+        recorder: Recorder,
+    ) -> Self {
+        let own_uid = nix::unistd::geteuid().as_raw();
+        Self { me, state, rejections, recorder, own_uid, places: Arc::default() }
+    }
+
+    /// Whoever is at the other end of the connection.
+    fn caller<T>(&self, request: &Request<T>) -> Caller {
+        if let Some(caller) = request.extensions().get::<Caller>() {
+            return caller.clone();
+        }
+        let uid =
+            request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|c| c.uid());
+        Caller { principal: self.process_of(uid), remote: None, uid, door: Door::Any }
+    }
+
+    /// A process of this host, by its user.
+    fn process_of(&self, uid: Option<u32>) -> Principal {
+        match uid.filter(|uid| *uid == 0 || *uid == self.own_uid) {
+            Some(uid) => Principal::Local { uid },
+            None => Principal::Stranger,
+        }
+    }
+
+    /// What goes with the call for the audit trail.
+    fn note(&self, caller: &Caller, is_passed_on: bool) -> CallNote {
+        let state = self.state.borrow();
+        let (own, peer) = (state.name_of(self.me), caller.principal.node().map(|node| state.name_of(node)));
+        let name = peer.as_ref().map_or_else(|| caller.principal.to_string(), |peer| format!("node {peer}"));
+        let via = peer.filter(|_| is_passed_on).unwrap_or_else(|| own.clone());
+        let actor = Actor { name, role: caller.principal.role(), from: caller.from(), via: own };
+        let speaker = caller.principal.node().filter(|_| is_passed_on);
+        let is_vouched_for = speaker.is_some_and(|node| may_be_member(&state, node));
+        CallNote::new(actor, via, is_vouched_for)
+    }
+
+    fn record(&self, note: &CallNote, path: &str, refused: Option<(String, String)>) {
+        let summary = note.summary();
+        let verb = summary.as_ref().map_or_else(|| access::verb_of(path), |summary| summary.verb).to_owned();
+        let (actor, before) = (note.actor.clone(), self.state.borrow().revision);
+        let target = summary.map(|summary| summary.target).unwrap_or_default();
+        self.recorder.take(AnsweredCall { actor, verb, target, refused, before });
+    }
+
+    /// A handler has answered: what it refused is recorded, unless that stands in the log already.
+    fn answered<B>(&self, note: &CallNote, path: &str, response: &Response<B>) {
+        let text = |key: &str| response.headers().get(key).and_then(|value| value.to_str().ok());
+        let Some(code) = text(CODE_KEY) else {
+            // A status without our code is the transport's; a good answer has its status behind it.
+            if access::is_without_command(path) && text(GRPC_STATUS).is_none() {
+                self.record(note, path, None);
+            }
+            return;
+        };
+        let status = Status::from_header_map(response.headers());
+        let is_refusal = status.as_ref().is_some_and(|status| is_refusal(status.code()));
+        if is_refusal && text(JUDGED_KEY).is_none() {
+            let message = status.map(|status| status.message().to_owned()).unwrap_or_default();
+            self.record(note, path, Some((code.to_owned(), message)));
+        }
+    }
+
+    fn judge(&self, caller: &Caller, path: &str) -> Result<(), ApiError> {
+        let principal = &caller.principal;
+        let needs =
+            access::needs(path).ok_or_else(|| ApiError::Invalid(format!("there is no method {path}")))?;
+        let state = self.state.borrow().clone();
+        admit(&state, principal, clock::wall_now())?;
+        let not_allowed = || ApiError::NotAllowed { who: principal.to_string(), needs: needs.in_words() };
+        let wrong_door = match principal {
+            Principal::User { .. } => caller.door == Door::Agents,
+            Principal::Node { .. } | Principal::Stranger => caller.door == Door::Users,
+            Principal::Local { .. } => false,
+        };
+        if wrong_door {
+            return Err(ApiError::WrongDoor(principal.to_string()));
+        }
+        let allowed = match principal {
+            Principal::Local { .. } => match needs {
+                Needs::Operator | Needs::Admin if is_worker(&state, self.me) => {
+                    return Err(ApiError::WorkerPassesNothingOn(state.name_of(self.me)));
+                }
+                Needs::Anybody
+                | Needs::Viewer
+                | Needs::Operator
+                | Needs::OwnNode
+                | Needs::Admin
+                | Needs::Local => true,
+                Needs::Node | Needs::Member | Needs::Voter => false,
+            },
+            Principal::User { role, .. } => match needs {
+                Needs::Operator | Needs::OwnNode | Needs::Admin
+                    if is_worker(&state, self.me) && *role > UserRole::Viewer =>
+                {
+                    return Err(ApiError::WorkerPassesNothingOn(state.name_of(self.me)));
+                }
+                Needs::Anybody | Needs::Viewer => true,
+                Needs::Operator | Needs::OwnNode => *role >= UserRole::Operator,
+                Needs::Admin => *role >= UserRole::Admin,
+                Needs::Node | Needs::Member | Needs::Voter | Needs::Local => false,
+            },
+            Principal::Node { id, .. } => match needs {
+                Needs::Anybody | Needs::Viewer | Needs::OwnNode | Needs::Node => true,
+                Needs::Operator | Needs::Admin | Needs::Member => may_be_member(&state, *id),
+                Needs::Voter => state.membership.contains(*id),
+                Needs::Local => false,
+            },
+            Principal::Stranger => needs == Needs::Anybody,
+        };
+        if allowed { Ok(()) } else { Err(not_allowed()) }
+    }
+
+    /// A place among the calls of this caller; other agents are bound by their connections.
+    fn place(&self, principal: &Principal) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
+        let limit = match principal {
+            Principal::Local { .. } | Principal::Node { .. } => return Ok(None),
+            Principal::User { .. } => CALLS_OF_A_USER,
+            Principal::Stranger => CALLS_OF_STRANGERS,
+        };
+        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        // Nobody is remembered who calls no more.
+        places.retain(|_, places| Arc::strong_count(places) > 1);
+        let places = places.entry(principal.clone()).or_insert_with(|| Arc::new(Semaphore::new(limit)));
+        let place = Arc::clone(places).try_acquire_owned();
+        place.map(Some).map_err(|_| ApiError::TooManyCalls { who: principal.to_string(), limit })
+    }
+}
+
+/// Whether somebody was refused, rather than not served for the moment.
+fn is_refusal(code: Code) -> bool {
+    !matches!(
+        code,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::Unknown | Code::Cancelled
+    )
+}
+
+/// Whether a node was let in as a worker.
+fn is_worker(state: &State, id: NodeId) -> bool {
+    state.nodes.get(&id).is_some_and(|node| node.role == Role::Worker)
+}
+
+impl<S> Layer<S> for Gate {
+    type Service = Gated<S>;
+
+    fn layer(&self, inner: S) -> Gated<S> {
+        Gated { gate: self.clone(), inner }
+    }
+}
+
+/// A service behind the gate.
+#[derive(Clone)]
+pub struct Gated<S> {
+    gate: Gate,
+    inner: S,
+}
+
+impl<S, B> Service<Request<B>> for Gated<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+    S::Error: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let caller = self.gate.caller(&request);
+        let path = request.uri().path().to_owned();
+        let is_passed_on = is_for_callers(&path) && request.headers().contains_key(FORWARDED_KEY);
+        let judged = self.gate.judge(&caller, &path).and_then(|()| self.gate.place(&caller.principal));
+        match judged {
+            // Raft calls all the time, as itself: there is nothing to note.
+            Ok(_) if path.starts_with(RAFT) => {
+                request.extensions_mut().insert(caller);
+                Box::pin(self.inner.call(request))
+            }
+            Ok(place) => {
+                let note = self.gate.note(&caller, is_passed_on);
+                let is_watched = access::is_recorded(&path) && !note.is_vouched_for;
+                request.extensions_mut().insert(caller);
+                request.extensions_mut().insert(note.clone());
+                let answer = self.inner.call(request);
+                let gate = self.gate.clone();
+                Box::pin(async move {
+                    let _place = place;
+                    let answer = answer.await;
+                    if is_watched && let Ok(response) = &answer {
+                        gate.answered(&note, &path, response);
+                    }
+                    answer
+                })
+            }
+            Err(error) => {
+                let note = self.gate.note(&caller, is_passed_on);
+                self.gate.rejections.call(&caller.principal, &note.actor.from, &path, &error);
+                let status = Status::from(error.clone());
+                if is_refusal(status.code()) {
+                    let refused = (error.code().to_owned(), error.to_string());
+                    self.gate.record(&note, &path, Some(refused));
+                }
+                Box::pin(std::future::ready(Ok(status.into_http())))
+            }
+        }
+    }
+}
+
+fn is_for_callers(path: &str) -> bool {
+    FOR_CALLERS.iter().any(|service| path.starts_with(service))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! How often hosts that nobody knows may ask to join.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::api_error::ApiError;
+use muster_base::clock;
+
+/// A rack of hosts that is installed at once.
+const JOIN_BURST: u32 = 64;
+/// How soon one more try is allowed. A token has 160 bits: nobody guesses one at this rate.
+const JOIN_PERIOD: Duration = Duration::from_millis(250);
+
+/// How many tries to join an agent takes from strangers: in a burst, and then one each period.
+#[derive(Clone, Debug, Default)]
+pub struct JoinRate(Arc<Mutex<Bucket>>);
+
+#[derive(Debug, Default)]
+struct Bucket {
+    taken: u32,
+    refilled: Option<Instant>,
+}
+
+impl JoinRate {
+    /// Takes one try.
+    ///
+    /// # Errors
+    /// [`ApiError::TooManyJoins`].
+    pub fn take(&self) -> Result<(), ApiError> {
+        let now = clock::monotonic();
+        let mut bucket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = bucket.refilled.map_or(Duration::ZERO, |at| now.duration_since(at));
+        let back = u32::try_from(since.as_millis() / JOIN_PERIOD.as_millis()).unwrap_or(u32::MAX);
+        if back > 0 || bucket.refilled.is_none() {
+            bucket.taken = bucket.taken.saturating_sub(back);
+            bucket.refilled = Some(now);
+        }
+        if bucket.taken >= JOIN_BURST {
+            return Err(ApiError::TooManyJoins);
+        }
+        bucket.taken += 1;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One of which all tries are taken.
+    fn taken() -> JoinRate {
+        let rate = JoinRate::default();
+        for _ in 0..JOIN_BURST {
+            rate.take().unwrap();
+        }
+        assert_eq!(rate.take(), Err(ApiError::TooManyJoins));
+        rate
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tries_to_join_are_limited_and_come_back() {
+        let rate = taken();
+        tokio::time::advance(JOIN_PERIOD * 2).await;
+        rate.take().unwrap();
+        rate.take().unwrap();
+        assert_eq!(rate.take(), Err(ApiError::TooManyJoins));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_try_that_is_refused_does_not_put_the_next_one_off() {
+        let rate = taken();
+        for _ in 0..2 {
+            tokio::time::advance(JOIN_PERIOD / 3).await;
+            assert_eq!(rate.take(), Err(ApiError::TooManyJoins));
+        }
+        tokio::time::advance(JOIN_PERIOD / 2).await;
+        rate.take().unwrap();
+    }
+}

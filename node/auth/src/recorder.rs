@@ -1,0 +1,150 @@
+//! Calls that leave no command in the log, for the audit trail: refused ones above all.
+//!
+//! ```text
+//!   Gate ──call──▶ Recorder: sums equal calls ──RecordCalls, a few a minute──▶ log ──▶ audit trail
+//! ```
+//! A flood costs memory and entries of the log that are bounded by the constants below, whoever causes it and however
+//! he varies it; what is not told one by one is told as a number.
+
+mod desk;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_core::audit::{Actor, RecordedCalls};
+use muster_core::command::Command;
+use muster_core::id::{NodeId, Revision};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use desk::Desk;
+use muster_base::clock;
+use muster_base::submit::{Submit, SubmitError};
+
+/// How long calls are collected before they are handed in: one entry for what comes together.
+const COLLECT: Duration = Duration::from_millis(500);
+/// Between two entries of one agent.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// A call that was answered without a command of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AnsweredCall {
+    /// Who called.
+    pub actor: Actor,
+    /// What, in the operator's words.
+    pub verb: String,
+    /// Of what; empty when the call was refused unread.
+    pub target: String,
+    /// The code and the message of a refusal.
+    pub refused: Option<(String, String)>,
+    /// The state that this agent had.
+    pub before: Revision,
+}
+
+/// Takes calls from everywhere, hands them in from one task. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Recorder {
+    desk: Arc<Mutex<Desk>>,
+    came: Arc<Notify>,
+}
+
+impl Recorder {
+    /// Takes a call. Never waits.
+    pub fn take(&self, call: AnsweredCall) {
+        self.lock().take(clock::wall_now(), call);
+        self.came.notify_one();
+    }
+
+    /// How many calls were told as a number only since the start.
+    #[must_use]
+    pub fn summed(&self) -> u64 {
+        self.lock().summed()
+    }
+
+    /// Hands in what comes, until `stop`. What is not handed in by then is lost.
+    pub async fn run(self, me: NodeId, proposer: Arc<dyn Submit>, stop: CancellationToken) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.hand_in(me, proposer.as_ref()) => {}
+        }
+    }
+
+    async fn hand_in(&self, me: NodeId, proposer: &dyn Submit) {
+        loop {
+            if self.lock().is_empty() {
+                self.came.notified().await;
+            }
+            tokio::time::sleep(COLLECT).await;
+            let due = self.lock().due(clock::monotonic());
+            if !due.is_empty() {
+                let calls = due.iter().map(desk::Due::call).collect();
+                let told = Command::RecordCalls(RecordedCalls { node: me, calls });
+                match proposer.submit(told).await {
+                    Ok(_) => {}
+                    Err(SubmitError::Unavailable(why)) => {
+                        tracing::debug!(why, "the audit trail could not be told yet");
+                        self.lock().put_back(due);
+                    }
+                    Err(SubmitError::Refused(refusal)) => {
+                        tracing::warn!(%refusal, calls = due.len(), "the audit trail does not take calls");
+                    }
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Desk> {
+        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use muster_core::state::apply::Reply;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// Notes when it was told, and is not there the first time.
+    #[derive(Clone, Default)]
+    struct Cluster(Arc<Mutex<Vec<Instant>>>);
+
+    impl Submit for Cluster {
+        fn submit(&self, _: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
+            let mut told = self.0.lock().unwrap();
+            told.push(clock::monotonic());
+            let is_there = told.len() > 1;
+            let answer = is_there.then(Reply::default).ok_or(SubmitError::Unavailable("no".to_owned()));
+            Box::pin(std::future::ready(answer))
+        }
+    }
+
+    fn call(verb: &str) -> AnsweredCall {
+        let (actor, verb) = (Actor::from("user alice"), verb.to_owned());
+        AnsweredCall { actor, verb, target: String::new(), refused: None, before: Revision(1) }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_is_handed_in_at_once_and_again_until_the_cluster_has_it() {
+        let (recorder, cluster, stop) = (Recorder::default(), Cluster::default(), CancellationToken::new());
+        let handing_in = recorder.clone().run(NodeId(1), Arc::new(cluster.clone()), stop.clone());
+        let handing_in = tokio::spawn(handing_in);
+        tokio::time::sleep(Duration::from_secs(3600)).await;
+        let began = clock::monotonic();
+        recorder.take(call("service signal"));
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let first = began + COLLECT;
+        assert_eq!(*cluster.0.lock().unwrap(), [first, first + PAUSE + COLLECT]);
+        stop.cancel();
+        handing_in.await.unwrap();
+    }
+
+    #[test]
+    fn what_is_told_as_a_number_only_is_counted() {
+        let recorder = Recorder::default();
+        (0..20).for_each(|number| recorder.take(call(&number.to_string())));
+        assert_eq!(recorder.summed(), 12, "eight of one caller have a line each");
+    }
+}

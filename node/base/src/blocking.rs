@@ -1,0 +1,33 @@
+//! Work that may block: files, and long thought.
+
+use tokio::runtime::RuntimeFlavor;
+use tokio::task::JoinError;
+
+use crate::raft_thread;
+
+/// Runs `work` away from the threads that serve the network, and waits for its outcome.
+///
+/// An agent on a single thread has no such threads to spare: whoever chose it wants one thing done after the other, as
+/// a simulation does, whose runs must be alike. There the work is done in place.
+///
+/// # Errors
+/// When the work panicked, or the runtime is ending.
+pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    let general = raft_thread::general();
+    if general.runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return Ok(work());
+    }
+    general.spawn_blocking(work).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nothing_blocks_on_the_thread_of_raft() {
+        let thread = raft_thread::RaftThread::start().await.unwrap();
+        let worker = raft_thread::on(&thread.runtime, run(std::thread::current)).await.unwrap();
+        assert_ne!(worker.name(), Some("raft"));
+    }
+}

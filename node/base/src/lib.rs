@@ -1,0 +1,14 @@
+//! Clocks, threads, request IDs and the interfaces shared by the crates of the agent.
+
+#![forbid(unsafe_code)]
+
+pub mod blocking;
+pub mod catch_up;
+pub mod clock;
+pub mod console;
+pub mod loopback;
+pub mod notify;
+pub mod raft_thread;
+pub mod request_ids;
+pub mod submit;
+pub mod task;

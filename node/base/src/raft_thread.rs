@@ -1,0 +1,112 @@
+//! The thread that carries a write from its connection through Raft and back, and does nothing else (decision 37).
+//!
+//! A write passes a dozen tasks. On one thread none of them has to wake another processor, and whatever else keeps the agent busy
+//! does not hold up Raft's heartbeats. So nothing that takes long may run here: it goes [`aside`], or to `blocking::run`.
+
+use std::cell::OnceCell;
+use std::thread::JoinHandle;
+
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+thread_local! {
+    /// On Raft's thread: the runtime that started it.
+    static GENERAL: OnceCell<Handle> = const { OnceCell::new() };
+}
+
+/// Ends, with all its tasks, when it is dropped.
+pub struct RaftThread {
+    /// The runtime that runs on the thread.
+    pub runtime: Handle,
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl RaftThread {
+    /// Starts it beside the current runtime.
+    pub async fn start() -> std::io::Result<Self> {
+        let (general, stop) = (Handle::current(), CancellationToken::new());
+        let (started, runtime) = tokio::sync::oneshot::channel();
+        let stopped = stop.clone().cancelled_owned();
+        let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
+            GENERAL.with(|known| drop(known.set(general)));
+            match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    if started.send(Ok(runtime.handle().clone())).is_ok() {
+                        runtime.block_on(stopped);
+                    }
+                }
+                Err(error) => drop(started.send(Err(error))),
+            }
+        })?;
+        Ok(Self { runtime: runtime.await.map_err(std::io::Error::other)??, stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for RaftThread {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        // A panic was reported where it happened.
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+/// Where work goes that must leave this thread; `None` unless it is Raft's.
+#[must_use]
+pub fn elsewhere() -> Option<Handle> {
+    GENERAL.with(|known| known.get().cloned())
+}
+
+/// The runtime for all other work.
+pub fn general() -> Handle {
+    elsewhere().unwrap_or_else(Handle::current)
+}
+
+/// Does something off Raft's thread; anywhere else it is done in place.
+pub async fn aside<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    match elsewhere() {
+        Some(general) => on(&general, work).await,
+        None => work.await,
+    }
+}
+
+/// Does something on that runtime, and gives it up when nobody waits for it any more.
+pub async fn on<T: Send + 'static>(runtime: &Handle, work: impl Future<Output = T> + Send + 'static) -> T {
+    match AbortOnDropHandle::new(runtime.spawn(work)).await.map_err(|error| error.try_into_panic()) {
+        Ok(outcome) => outcome,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The agent ends, and the caller with it.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::oneshot;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    fn is_rafts() -> bool {
+        std::thread::current().name() == Some("raft")
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_goes_aside_leaves_the_thread_and_ends_with_who_waits_for_it() {
+        let thread = RaftThread::start().await.unwrap();
+        let places = on(&thread.runtime, async { (aside(async { is_rafts() }).await, is_rafts()) });
+        assert_eq!(places.await, (false, true));
+
+        let ((begun, has_begun), (mut held, holding)) = (oneshot::channel(), oneshot::channel::<()>());
+        thread.runtime.spawn(aside(async {
+            begun.send(()).unwrap();
+            holding.await
+        }));
+        has_begun.await.unwrap();
+        drop(thread);
+        timeout(Duration::from_secs(10), held.closed()).await.expect("it is given up");
+    }
+}

@@ -1,0 +1,62 @@
+//! Task identity, start orders and the source of secret values: the types shared by the host and the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use muster_core::id::{Generation, NodeName, SecretName, SessionId, SlotId, TaskName};
+use muster_core::spec::{ServiceSpec, TaskSpec};
+use muster_guard::protocol::{Binding, EnvText};
+
+/// Which task of which instance.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TaskId {
+    /// The instance's slot.
+    pub slot: SlotId,
+    /// The task.
+    pub task: TaskName,
+}
+
+impl std::fmt::Display for TaskId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.slot, self.task)
+    }
+}
+
+/// An order to start a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartOrder {
+    /// Which.
+    pub id: TaskId,
+    /// The placement; the task sees it as `MUSTER_GENERATION`, its fencing token.
+    pub generation: Generation,
+    /// The session under which it was placed; the task sees it as `MUSTER_SESSION`.
+    pub session: SessionId,
+    /// The task sees it as `MUSTER_NODE`.
+    pub node: NodeName,
+    /// How it hangs on the lease.
+    pub binding: Binding,
+    /// Whether a task that is not exclusive is killed too when the lease ends.
+    pub stop_on_quorum_loss: bool,
+    /// How long an orderly stop may take, when the guard itself has to stop the task.
+    pub stop_timeout: Duration,
+    /// As declared.
+    pub spec: TaskSpec,
+    /// What it is part of.
+    pub service: Arc<ServiceSpec>,
+}
+
+/// The values of secrets by their names; wiped from memory when they are dropped.
+pub type SecretValues = BTreeMap<SecretName, EnvText>;
+
+/// Why the secrets that a task names can't be had now, in words without any of them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NoSecrets(pub String);
+
+/// Where the values come from that a task names.
+pub trait SecretSource: Send + Sync {
+    /// The values for this start, of which none is kept.
+    fn fetch<'a>(&'a self, order: &'a StartOrder) -> BoxFuture<'a, Result<SecretValues, NoSecrets>>;
+}

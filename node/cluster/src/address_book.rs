@@ -1,0 +1,95 @@
+//! Where the other agents are: what the replicated state says at this moment, and where one was found since.
+//!
+//! Every connection attempt asks here, so that a host whose address changed is followed as soon as anybody has told it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_core::id::NodeId;
+use muster_core::state::State;
+use tokio::sync::watch;
+
+/// Cheap to clone; all clones know the same.
+#[derive(Clone)]
+pub struct Whereabouts {
+    state: watch::Receiver<Arc<State>>,
+    found: Arc<Mutex<BTreeMap<NodeId, Found>>>,
+}
+
+/// An agent is somewhere else than the state says.
+struct Found {
+    addresses: Vec<String>,
+    /// What the state said then. Once it says something else, it knows better.
+    instead_of: Vec<String>,
+}
+
+impl From<watch::Receiver<Arc<State>>> for Whereabouts {
+    fn from(state: watch::Receiver<Arc<State>>) -> Self {
+        Self { state, found: Arc::default() }
+    }
+}
+
+impl Whereabouts {
+    /// The addresses of a node, each HOST:PORT, in the order in which they are to be tried; none of an unknown one.
+    #[must_use]
+    pub fn of(&self, node: NodeId) -> Vec<String> {
+        let told = self.told(node);
+        let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(found) = found.get(&node).filter(|found| found.instead_of == told) else { return told };
+        let others = told.iter().filter(|address| !found.addresses.contains(address));
+        found.addresses.iter().chain(others).cloned().collect()
+    }
+
+    /// The node is there: it answered, or another member knows it better.
+    pub fn found(&self, node: NodeId, addresses: &[String]) {
+        let instead_of = self.told(node);
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if addresses.iter().all(|address| instead_of.contains(address)) {
+            found.remove(&node);
+            return;
+        }
+        let new = Found { addresses: addresses.to_vec(), instead_of };
+        if found.get(&node).is_none_or(|old| old.addresses != new.addresses) {
+            tracing::info!(%node, ?addresses, "another agent is found at a new address");
+        }
+        found.insert(node, new);
+    }
+
+    fn told(&self, node: NodeId) -> Vec<String> {
+        self.state.borrow().nodes.get(&node).map(|n| n.description.addresses.clone()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::command::{Command, NodeDescription};
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+
+    fn at(address: &str) -> NodeDescription {
+        NodeDescription { addresses: vec![address.to_owned()], ..NodeDescription::default() }
+    }
+
+    #[test]
+    fn where_a_node_was_found_counts_until_the_state_says_something_new() {
+        let mut state = muster_fixtures::founded(Stamp(0), at("10.0.0.1:1"));
+        let (tell, states) = watch::channel(Arc::new(state.clone()));
+        let whereabouts = Whereabouts::from(states);
+        assert_eq!(whereabouts.of(ME), ["10.0.0.1:1"]);
+        assert_eq!(whereabouts.of(NodeId(9)), [""; 0]);
+        whereabouts.found(ME, &["10.0.5.1:1".to_owned()]);
+        assert_eq!(whereabouts.of(ME), ["10.0.5.1:1", "10.0.0.1:1"]);
+        muster_fixtures::write(
+            &mut state,
+            Stamp(0),
+            Command::DescribeNode { node: ME, description: at("n1:1") },
+        );
+        tell.send_replace(Arc::new(state));
+        assert_eq!(whereabouts.of(ME), ["n1:1"]);
+        whereabouts.found(ME, &["n1:1".to_owned()]);
+        assert_eq!(whereabouts.of(ME), ["n1:1"], "no address is named twice");
+    }
+}

@@ -1,0 +1,72 @@
+//! When each peer last took this node for its leader, by when that was sent which it answered.
+//!
+//! openraft knows that too, but takes an answer for that of every request that ends at the same entry. So a commit that was told
+//! later, and never arrived, can pass for answered; a deposed leader would serve a read on the strength of it (decision 4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_core::lease::membership::majority_of;
+use muster_proto::v1;
+use openraft::raft::{StreamAppendError, StreamAppendResult};
+use tokio::time::Instant;
+
+use super::types::TypeConfig;
+use muster_base::clock;
+
+/// When a request left, and under which leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sent {
+    pub(super) term: u64,
+    pub(super) at: Instant,
+}
+
+impl Sent {
+    pub(super) fn now(request: &v1::AppendRequest) -> Self {
+        Self { term: request.vote.map_or(0, |vote| vote.term), at: clock::monotonic() }
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Confirmations(Arc<Mutex<BTreeMap<u64, Sent>>>);
+
+impl Confirmations {
+    /// A peer has answered. One whose log differs follows all the same.
+    pub(super) fn note(&self, peer: u64, sent: Sent, answer: &StreamAppendResult<TypeConfig>) {
+        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            all.entry(peer).and_modify(|known| *known = sent.max(*known)).or_insert(sent);
+        }
+    }
+
+    /// Whether a majority of each set of voters has answered what this node sent since then, in that very term.
+    pub(super) fn by_a_quorum(&self, me: u64, voters: &[BTreeSet<u64>], since: Sent) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirms = |id: &&u64| {
+            **id == me || all.get(id).is_some_and(|sent| sent.term == since.term && sent.at >= since.at)
+        };
+        voters.iter().all(|set| set.iter().filter(confirms).count() >= majority_of(set.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::raft::types::Vote;
+
+    #[test]
+    fn only_what_was_sent_since_in_the_same_term_counts_and_in_both_halves() {
+        let (confirmations, begin) = (Confirmations::default(), clock::monotonic());
+        let sent = |term, ms| Sent { term, at: begin + Duration::from_millis(ms) };
+        confirmations.note(2, sent(5, 9), &Ok(None));
+        confirmations.note(2, sent(5, 1), &Ok(None));
+        confirmations.note(3, sent(5, 20), &Err(StreamAppendError::HigherVote(Vote::new(6, 3))));
+        let voters = [[1, 2, 3].into(), [1, 3, 4].into()];
+        let confirms = |since| confirmations.by_a_quorum(1, &voters[..1], since);
+        assert_eq!([sent(5, 8), sent(5, 10), sent(4, 8)].map(confirms), [true, false, false]);
+        assert!(!confirmations.by_a_quorum(1, &voters, sent(5, 8)));
+    }
+}

@@ -1,0 +1,120 @@
+//! Group commit: proposals that come while others are on their way go to Raft together.
+//!
+//! What a write costs is mostly what its round costs: a sync on each voter, and messages there and back. openraft begins a round
+//! for whatever is there, so a busy leader would make many small ones. In a quiet cluster a proposal waits for nothing.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use openraft::errors::{ClientWriteError, Fatal, RaftError};
+use openraft::raft::WriteResult;
+use tokio::sync::{mpsc, oneshot};
+
+use super::handle::OpenRaft;
+use super::types::{Applied, Payload, TypeConfig};
+
+/// So many proposals wait in the queue, and go in one group; others wait for a place there.
+const GROUP_MAX: usize = 1024;
+/// So long a group waits at most for the one before it. Over a long way or a slow disk several are under way at once.
+const PATIENCE: Duration = Duration::from_millis(3);
+/// The same behind a group of [`MANY`], whose round takes longer.
+const PATIENCE_WITH_MANY: Duration = Duration::from_millis(10);
+/// Writers that were answered together come back together. If there were at least so many, the next group waits for them.
+const MANY: usize = 4;
+/// It goes as soon as it has so many: while its round is under way, the rest make the next one.
+const ENOUGH: usize = 32;
+/// So long after their answers they are waited for.
+const LINGER: Duration = Duration::from_millis(2);
+
+type Written = Result<Applied, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+type Waiting = (Payload, oneshot::Sender<Written>);
+
+/// Takes proposals. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Gathering(mpsc::Sender<Waiting>);
+
+impl Gathering {
+    /// It, and the work that must run for it.
+    pub(super) fn new(raft: OpenRaft) -> (Self, impl Future<Output = ()>) {
+        let (queue, waiting) = mpsc::channel(GROUP_MAX);
+        (Self(queue), gather(raft, waiting))
+    }
+
+    /// Returns once the command is applied, or is known not to be on this node.
+    pub(super) async fn write(&self, command: Bytes) -> Written {
+        let (answer, answered) = oneshot::channel();
+        self.0.send((Payload(command), answer)).await.map_err(|_| Fatal::Stopped)?;
+        answered.await.map_err(|_| Fatal::Stopped)?
+    }
+}
+
+async fn gather(raft: OpenRaft, mut waiting: mpsc::Receiver<Waiting>) {
+    let mut group = Vec::new();
+    loop {
+        if group.is_empty() && waiting.recv_many(&mut group, GROUP_MAX).await == 0 {
+            return;
+        }
+        let all = group.drain(..).chain(std::iter::from_fn(|| waiting.try_recv().ok()));
+        let (commands, answers): (Vec<_>, Vec<_>) = all.take(GROUP_MAX).unzip();
+        let writers = answers.len();
+        // Who is not answered takes it that Raft has stopped.
+        let Ok(outcomes) = raft.client_write_many(commands).await else { return };
+        let mut telling = Box::pin(tell(outcomes, answers));
+        let is_awaited = async {
+            group.extend(waiting.recv().await);
+            tokio::time::sleep(if writers < MANY { PATIENCE } else { PATIENCE_WITH_MANY }).await;
+        };
+        tokio::select! {
+            biased;
+            () = &mut telling => linger(writers, &mut group, &mut waiting).await,
+            () = is_awaited => drop(tokio::spawn(telling)),
+        }
+    }
+}
+
+/// Lets the writers that were just answered join the next group. Otherwise the first of them would get a round for itself.
+async fn linger<T>(answered: usize, group: &mut Vec<T>, waiting: &mut mpsc::Receiver<T>) {
+    let expected = (answered + group.len() + waiting.len()).min(ENOUGH);
+    if expected >= MANY {
+        let are_back =
+            async { while group.len() < expected && waiting.recv_many(group, ENOUGH).await > 0 {} };
+        let _in_time = tokio::time::timeout(LINGER, are_back).await;
+    }
+}
+
+/// Hands each outcome to who waits for it.
+async fn tell(
+    mut outcomes: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
+    answers: Vec<oneshot::Sender<Written>>,
+) {
+    for answer in answers {
+        let Some(Ok(outcome)) = outcomes.next().await else { return };
+        // Who asked may have given up.
+        drop(answer.send(outcome.map(|written| written.response).map_err(RaftError::APIError)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_many_writers_are_waited_for_and_not_for_long() {
+        // So many were answered, and are back after 1 ms; the group's size, and how long it waited.
+        for (answered, back, expected) in [(3, 3, (0, 0)), (4, 4, (4, 1)), (9, 8, (8, 2)), (99, 32, (32, 1))]
+        {
+            let ((queue, mut waiting), mut group) = (mpsc::channel(GROUP_MAX), Vec::new());
+            let begin = muster_base::clock::monotonic();
+            let writers = async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                (0..back).for_each(|writer| queue.try_send(writer).unwrap());
+            };
+            let waited = async {
+                linger(answered, &mut group, &mut waiting).await;
+                (group.len(), begin.elapsed().as_millis())
+            };
+            assert_eq!(tokio::join!(waited, writers).0, expected);
+        }
+    }
+}

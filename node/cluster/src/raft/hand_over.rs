@@ -1,0 +1,143 @@
+//! Handing the leadership over.
+//!
+//! From the moment at which it names a successor, openraft's leader takes no write and sends no heartbeat until another node
+//! leads; it never takes that back. So it only names a voter that has just been heard, and when that one does not take over
+//! at once it names the next, and so on, until somebody leads.
+
+use std::time::Duration;
+
+use tokio_util::task::AbortOnDropHandle;
+
+use super::LeadershipWatch;
+use super::handle::{OpenRaft, RaftHandle};
+use super::status::{RaftStatus, Role};
+use muster_base::clock;
+
+/// A successor has answered a heartbeat that is no older than so many of them.
+const HEARD_HEARTBEATS: u32 = 2;
+/// How many heartbeats a successor may take to ask for votes.
+const TAKE_OVER_HEARTBEATS: u32 = 2;
+/// It may take so long in any case: it syncs its log and its vote first, and two that ask at once hold each other up.
+const TAKE_OVER_MIN: Duration = Duration::from_millis(100);
+
+/// How often is looked who has answered.
+const ANSWER_LOOK: Duration = Duration::from_millis(5);
+
+/// Why the leadership was not offered to anybody. This node goes on leading.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// This node does not lead.
+    #[error("this node is not the leader")]
+    NotLeader {
+        /// The leader, when one is known.
+        leader: Option<u64>,
+    },
+    /// The successor is no voter, or has not answered lately.
+    #[error("node {0} does not answer as a voter")]
+    Silent(u64),
+    /// Raft has stopped on this node.
+    #[error("Raft has stopped: {0}")]
+    Fatal(String),
+}
+
+impl RaftHandle {
+    /// The other voters that answered just now, those with the longest logs first: any of them can take over.
+    #[must_use]
+    pub fn successors(&self) -> Vec<u64> {
+        successors(&self.status(), self.heartbeat * HEARD_HEARTBEATS)
+    }
+
+    /// The same of those that answer from now on: one that was stopped just before looks alive for a while. More are waited
+    /// for until `suits` likes somebody among them. None when this node does not lead any more.
+    pub async fn answering(&self, limit: Duration, suits: impl Fn(&[u64]) -> bool) -> Vec<u64> {
+        let asked = clock::monotonic();
+        loop {
+            let waited = clock::monotonic().saturating_duration_since(asked);
+            let status = self.status();
+            if status.role != Role::Leader || status.is_only_voter() {
+                return Vec::new();
+            }
+            let found = successors(&status, waited);
+            let are_all = !found.is_empty() && found.len() >= self.successors().len();
+            if are_all || suits(&found) || waited >= limit {
+                return found;
+            }
+            tokio::time::sleep(ANSWER_LOOK).await;
+        }
+    }
+
+    /// Hands the leadership over to a voter, or to another one should that one not take it in time. Returns when it was
+    /// asked for; see [`Self::leadership`] for the outcome.
+    ///
+    /// # Errors
+    /// [`TransferError`].
+    pub async fn transfer_leader(&self, to: u64) -> Result<(), TransferError> {
+        let now = self.leadership().now();
+        if now.role != Role::Leader {
+            return Err(TransferError::NotLeader { leader: now.leader });
+        }
+        let mut turn = self.successors();
+        let place = turn.iter().position(|id| *id == to).ok_or(TransferError::Silent(to))?;
+        turn[..=place].rotate_right(1);
+        let leadership = self.leadership();
+        let asked = self.raft.trigger().transfer_leader(to).await;
+        asked.map_err(|fatal| TransferError::Fatal(fatal.to_string()))?;
+        let patience = (self.heartbeat * TAKE_OVER_HEARTBEATS).max(TAKE_OVER_MIN);
+        let naming = tokio::spawn(name_in_turn(self.raft.clone(), leadership, now.term, turn, patience));
+        // The newest wish counts.
+        let mut hand_over = self.hand_over.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        *hand_over = Some(AbortOnDropHandle::new(naming));
+        Ok(())
+    }
+}
+
+fn successors(status: &RaftStatus, heard_within: Duration) -> Vec<u64> {
+    let voters: std::collections::BTreeSet<u64> = status.voters.iter().flatten().copied().collect();
+    let mut found: Vec<u64> =
+        voters.into_iter().filter(|id| *id != status.id && status.has_answered(*id, heard_within)).collect();
+    found.sort_by_key(|id| std::cmp::Reverse((status.matched.get(id).copied().flatten(), *id)));
+    found
+}
+
+/// The first of `turn` has been named: names the others, one after the other, until this leadership is over.
+async fn name_in_turn(
+    raft: OpenRaft,
+    mut leadership: LeadershipWatch,
+    term: u64,
+    turn: Vec<u64>,
+    mut patience: Duration,
+) {
+    for (turns, next) in turn.iter().cycle().skip(1).enumerate() {
+        let taken = async {
+            let mut now = Some(leadership.now());
+            while now.is_some_and(|now| now.role == Role::Leader && now.term == term) {
+                now = leadership.changed().await;
+            }
+        };
+        if tokio::time::timeout(patience, taken).await.is_ok() {
+            return;
+        }
+        if turns == 0 {
+            tracing::warn!(
+                ?turn,
+                "the leadership was not taken in time: it is offered to all of these in turn"
+            );
+        }
+        if raft.trigger().transfer_leader(*next).await.is_err() {
+            return;
+        }
+        // Each naming begins an election anew: a slow one has to come to its end.
+        patience *= 2;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::status::tests::leading;
+
+    #[test]
+    fn only_a_voter_that_was_just_heard_can_take_over_and_the_furthest_goes_first() {
+        assert_eq!(successors(&leading(), Duration::from_millis(200)), [3, 2]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Connections to one peer: lazily made, kept, one per address; when one fails the next is tried.
+//!
+//! openraft keeps its client of a peer for as long as a leadership lasts, whatever becomes of the peer's addresses. So a
+//! client has no address of its own: whenever it begins a call, the link looks up where the peer is now.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_core::id::NodeId;
+use muster_tls::Expected;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::raft::types::Peer;
+use muster_auth::dial::Dial;
+
+/// How long a TCP connection may take to come up: a dead host must not slow the others down.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// A connection without any traffic is probed this often, to notice a host that vanished without a word.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the answer to such a probe may take.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The window of a stream: what may be under way to a peer that is busy with its disk.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// The window of a connection: a snapshot must not keep the log's stream waiting.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// Why an address is not usable at all.
+#[derive(Debug, thiserror::Error)]
+#[error("'{address}' is not a usable address (HOST:PORT): {detail}")]
+pub struct DialError {
+    /// The address.
+    pub address: String,
+    /// What is wrong.
+    pub detail: String,
+}
+
+/// The settings that every connection between peers has.
+///
+/// # Errors
+/// [`DialError`] when the address can't be one.
+pub fn endpoint(address: &str) -> Result<Endpoint, DialError> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| DialError { address: address.to_owned(), detail: error.to_string() })?;
+    Ok(endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
+}
+
+/// Tells where a peer is now, each address as HOST:PORT; nothing of a peer that it doesn't know.
+pub type Locate = Arc<dyn Fn(u64) -> Vec<String> + Send + Sync>;
+
+/// What the links to all peers are made with.
+struct Maker {
+    dialer: Arc<dyn Dial>,
+    locate: Locate,
+}
+
+/// The connections to one peer.
+pub(super) struct Link {
+    id: u64,
+    maker: Arc<Maker>,
+    lines: Mutex<Lines>,
+}
+
+#[derive(Default)]
+struct Lines {
+    /// As Raft's list of members has them: they count until a better source knows the peer.
+    listed: Vec<String>,
+    /// Those that the channels were made for, the unusable ones included.
+    addresses: Vec<String>,
+    channels: Vec<(String, Channel)>,
+    current: usize,
+    /// Grows with each change of the channel in use.
+    number: usize,
+}
+
+impl Link {
+    fn lock(&self) -> MutexGuard<'_, Lines> {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The channel to use now, and its number for [`Self::failed`]; none when the peer has no usable address.
+    pub(super) fn channel(&self) -> Option<(usize, Channel)> {
+        let known = (self.maker.locate)(self.id);
+        let mut lines = self.lock();
+        let addresses = if known.is_empty() { lines.listed.clone() } else { known };
+        if lines.addresses != addresses {
+            self.follow(&mut lines, addresses);
+        }
+        lines.channels.get(lines.current).map(|(_, channel)| (lines.number, channel.clone()))
+    }
+
+    /// The peer has other addresses now. What is connected to one that stays goes on.
+    fn follow(&self, lines: &mut Lines, addresses: Vec<String>) {
+        let mut old = std::mem::take(&mut lines.channels);
+        let used = old.get(lines.current).map(|(address, _)| address.clone());
+        for address in &addresses {
+            if let Some(kept) = old.iter().position(|(known, _)| known == address) {
+                lines.channels.push(old.swap_remove(kept));
+                continue;
+            }
+            match endpoint(address) {
+                Ok(settings) => {
+                    let expected = Expected::Node(NodeId(self.id));
+                    let channel = self.maker.dialer.dial(&settings, address, expected);
+                    lines.channels.push((address.clone(), channel));
+                }
+                Err(error) => tracing::warn!(peer = self.id, %error, "an address of a peer is skipped"),
+            }
+        }
+        lines.addresses = addresses;
+        match lines.channels.iter().position(|(address, _)| Some(address) == used.as_ref()) {
+            Some(still) => lines.current = still,
+            None => {
+                lines.current = 0;
+                lines.number += 1;
+            }
+        }
+    }
+
+    /// Whether the channel with that number is the one to use now.
+    pub(super) fn is_current(&self, number: usize) -> bool {
+        self.lock().number == number
+    }
+
+    /// The channel with that number has failed: the next address is tried from now on.
+    pub(super) fn failed(&self, number: usize) {
+        let mut lines = self.lock();
+        // Several calls that fail together must not skip an address.
+        if lines.number == number && lines.channels.len() > 1 {
+            lines.current = (lines.current + 1) % lines.channels.len();
+            lines.number += 1;
+            tracing::debug!(peer = self.id, to = lines.current, "trying another address of a peer");
+        }
+    }
+}
+
+/// The connections to all peers, shared by everything that talks to them.
+pub(super) struct Links {
+    maker: Arc<Maker>,
+    links: Mutex<HashMap<u64, Arc<Link>>>,
+}
+
+impl Links {
+    pub(super) fn new(dialer: Arc<dyn Dial>, locate: Locate) -> Self {
+        Self { maker: Arc::new(Maker { dialer, locate }), links: Mutex::default() }
+    }
+
+    /// The link to a peer.
+    pub(super) fn link(&self, id: u64, peer: &Peer) -> Arc<Link> {
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let link = links.entry(id).or_insert_with(|| {
+            Arc::new(Link { id, maker: Arc::clone(&self.maker), lines: Mutex::default() })
+        });
+        link.lock().listed.clone_from(&peer.addresses);
+        Arc::clone(link)
+    }
+}

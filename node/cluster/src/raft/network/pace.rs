@@ -1,0 +1,121 @@
+//! Fewer and larger appends while writes come by the hundred (decision 37).
+//!
+//! openraft tells each commit at once, by an append without entries, although the next entries tell it as well. And it sends each
+//! round to all followers, although a majority commits it: the slowest may as well get several rounds in one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use muster_proto::v1::AppendRequest;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use muster_base::clock;
+
+/// Each entry counts as so much load, which passes as time does: it builds up from 250 entries a second on.
+const LOAD_OF_ENTRY: Duration = Duration::from_millis(4);
+/// With more load a stream is busy. The entries of a move or a failover are too few for that.
+const BUSY: Duration = Duration::from_millis(500);
+/// So it is quiet again a quarter of a second after the last write.
+const MOST_LOAD: Duration = Duration::from_millis(750);
+/// So long a commit waits for the next entries.
+const COMMIT_WAITS: Duration = Duration::from_millis(3);
+/// Between two appends to a follower that the commits don't wait for.
+const REST: Duration = Duration::from_millis(10);
+
+/// Held by the follower that rests. Two that were each late once would otherwise stop all commits.
+pub(super) type Resting = Arc<Mutex<()>>;
+
+/// The requests to one follower; `matched` says up to which index it has acknowledged. openraft makes a request when it is asked for
+/// one, of all that is there by then.
+pub(super) fn paced(
+    requests: impl Stream<Item = AppendRequest> + Unpin,
+    matched: impl Fn() -> u64,
+    resting: Resting,
+) -> impl Stream<Item = AppendRequest> {
+    let pace =
+        Pace { requests: requests.fuse(), matched, resting, load_ends: clock::monotonic(), is_spare: false };
+    futures::stream::unfold(pace, |mut pace| async move { Some((pace.next().await?, pace)) })
+}
+
+struct Pace<S, M> {
+    requests: S,
+    matched: M,
+    resting: Resting,
+    load_ends: Instant,
+    /// The last commit was made without this follower.
+    is_spare: bool,
+}
+
+impl<S: Stream<Item = AppendRequest> + Unpin, M: Fn() -> u64> Pace<S, M> {
+    fn is_busy(&self) -> bool {
+        self.load_ends > clock::monotonic() + BUSY
+    }
+
+    async fn next(&mut self) -> Option<AppendRequest> {
+        if self.is_spare
+            && self.is_busy()
+            && let Ok(_alone) = self.resting.try_lock()
+        {
+            sleep(REST).await;
+        }
+        let mut request = self.requests.next().await?;
+        let reaches = request.previous.map_or(0, |previous| previous.index) + request.entries.len() as u64;
+        // Who is still short of the commit after this catches up, and the next commit may need it.
+        self.is_spare =
+            request.committed.is_some_and(|at| (self.matched)() < at.index && at.index <= reaches);
+        if request.entries.is_empty()
+            && self.is_busy()
+            && let Ok(Some(next)) = timeout(COMMIT_WAITS, self.requests.next()).await
+        {
+            // It begins at the same place of the log, and its commit is no older.
+            request = next;
+        }
+        let (now, entries) = (clock::monotonic(), u32::try_from(request.entries.len()).unwrap_or(u32::MAX));
+        self.load_ends = (self.load_ends.max(now) + LOAD_OF_ENTRY * entries).min(now + MOST_LOAD);
+        Some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::v1::RaftLogId;
+
+    use super::*;
+
+    const COMMITTED: u64 = 150;
+
+    /// Requests of so many entries each, every one after a pause; those that are sent, each with its time in ms.
+    async fn sent(sizes: &[usize], pause_ms: u64, matched: u64, resting: &Resting) -> Vec<(usize, u128)> {
+        let made = futures::stream::iter(sizes.to_vec()).then(|size| async move {
+            sleep(Duration::from_millis(pause_ms)).await;
+            let [previous, committed] =
+                [matched, COMMITTED].map(|index| Some(RaftLogId { index, ..Default::default() }));
+            AppendRequest { entries: vec![Default::default(); size], previous, committed, vote: None }
+        });
+        let begin = clock::monotonic();
+        let requests = paced(made.chain(futures::stream::pending()).boxed(), || matched, resting.clone());
+        let seen = requests.map(|request| (request.entries.len(), begin.elapsed().as_millis()));
+        seen.take_until(sleep(Duration::from_secs(5))).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_on_a_busy_stream_a_commit_waits_and_the_last_one_is_told_all_the_same() {
+        let sent = async |sizes, pause_ms| sent(sizes, pause_ms, COMMITTED, &Resting::default()).await;
+        assert_eq!(sent(&[100, 0, 1, 0], 1).await, [(100, 1), (0, 2), (1, 3), (0, 4)]);
+        assert_eq!(sent(&[100, 100, 0, 1, 0], 1).await, [(100, 1), (100, 2), (1, 4), (0, 8)]);
+        assert_eq!(sent(&[1000, 0], 250).await, [(1000, 250), (0, 500)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_the_followers_that_commits_did_not_wait_for_one_rests_while_it_is_busy() {
+        let resting = Resting::default();
+        let late = |sizes| sent(sizes, 1, COMMITTED - 1, &resting);
+        assert_eq!(late(&[100, 1]).await, [(100, 1), (1, 2)], "it is quiet");
+        assert_eq!(sent(&[149, 1], 1, 0, &resting).await, [(149, 1), (1, 2)], "it catches up");
+        let mut both: [_; 2] = tokio::join!(late(&[200, 1]), late(&[200, 1])).into();
+        both.sort();
+        assert_eq!(both, [[(200, 1), (1, 2)], [(200, 1), (1, 12)]]);
+    }
+}

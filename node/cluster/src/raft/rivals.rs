@@ -1,0 +1,205 @@
+//! Of two voters that ask each other for a pre-vote at the same moment, only one stands for election.
+//!
+//! openraft grants a pre-vote while it asks for one itself. Two whose questions cross both stand, each votes for itself, and
+//! the next election comes too late for a failover. Only pre-votes are held back here, which bind nobody: that can delay an
+//! election by a round, and never make a second leader.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_core::time::Timing;
+use openraft::errors::{RPCError, Unreachable};
+use openraft::raft::{VoteRequest, VoteResponse};
+use tokio::time::Instant;
+
+use super::types::{LogId, TypeConfig};
+use muster_base::clock;
+
+type Answer = Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>;
+
+/// Who goes first: the one with the later term, then with the longer log, then with the higher id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    term: u64,
+    last_log: Option<LogId>,
+    node: u64,
+}
+
+impl Rank {
+    /// That of the node which asks this.
+    pub(super) fn of(node: u64, request: &VoteRequest<TypeConfig>) -> Self {
+        Self { term: request.vote.leader_id().term, last_log: request.last_log_id, node }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stance {
+    /// It has asked for pre-votes.
+    Asks(Rank),
+    /// It has got one, which among more than three voters is not enough.
+    Stands(Rank),
+    /// It has given one, and leaves this round to the other.
+    GaveWay,
+}
+
+#[derive(Default)]
+struct Memory {
+    stance: Option<(Stance, Instant)>,
+    /// The last term for which a pre-vote was held back, and when that began.
+    held_back: Option<(u64, Instant)>,
+}
+
+/// What this node has done about pre-votes just now; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Rivals {
+    /// So long a stance holds: half of the shortest election timeout, so that it is over before the next round.
+    holds: Duration,
+    memory: Arc<Mutex<Memory>>,
+}
+
+impl Rivals {
+    pub(super) fn new(timing: &Timing) -> Self {
+        Self { holds: Duration::from_millis(timing.raft_election_min_ms.into()) / 2, memory: Arc::default() }
+    }
+
+    /// Asks a voter for its pre-vote by `call`. It does not count if this node gives way before or meanwhile.
+    pub(super) async fn ask(&self, own: Rank, call: impl Future<Output = Answer>) -> Answer {
+        if !self.may_ask(own) {
+            return Err(Unreachable::from_string("this node has just given way to another one").into());
+        }
+        let mut response = call.await?;
+        response.vote_granted = response.vote_granted && self.may_stand(own);
+        Ok(response)
+    }
+
+    fn may_ask(&self, own: Rank) -> bool {
+        self.change(own.term, |stance| match stance {
+            Some(Stance::GaveWay) => None,
+            Some(Stance::Stands(_)) => stance,
+            Some(Stance::Asks(_)) | None => Some(Stance::Asks(own)),
+        })
+    }
+
+    fn may_stand(&self, own: Rank) -> bool {
+        self.change(own.term, |stance| (stance != Some(Stance::GaveWay)).then_some(Stance::Stands(own)))
+    }
+
+    /// Whether a pre-vote may be given that Raft would give.
+    pub(super) fn may_grant(&self, rival: Rank) -> bool {
+        self.change(rival.term, |stance| match stance {
+            // The rival gives way when this node's question arrives. It may never: then the rival has to win.
+            Some(Stance::Asks(own)) if own > rival => stance,
+            // A higher id is no reason to step back any more. A longer log is: its holder would refuse this node.
+            Some(Stance::Stands(own)) if (own.term, own.last_log) >= (rival.term, rival.last_log) => None,
+            Some(_) | None => Some(Stance::GaveWay),
+        })
+    }
+
+    /// Takes the stance that follows from the one that holds. False: none does, and the pre-vote is held back.
+    fn change(&self, term: u64, next: impl FnOnce(Option<Stance>) -> Option<Stance>) -> bool {
+        let (mut memory, now) =
+            (self.memory.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
+        let is_recent = |since: Instant| now.saturating_duration_since(since) < self.holds;
+        let holding = memory.stance.filter(|(_, since)| is_recent(*since));
+        if let Some(stance) = next(holding.map(|(stance, _)| stance)) {
+            memory.stance = Some((stance, now));
+            return true;
+        }
+        // Only in one round for each term: who was preferred then has not won, and perhaps reaches nobody.
+        let (_, since) = memory.held_back.filter(|(of, _)| *of == term).unwrap_or((term, now));
+        memory.held_back = Some((term, since));
+        !is_recent(since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::raft::types::{Vote, log_id};
+    use muster_storage::Position;
+
+    fn rank(term: u64, index: u64, node: u64) -> Rank {
+        Rank { term, last_log: Some(log_id(Position { term: 1, index })), node }
+    }
+
+    /// Each takes three steps: it asks, is answered, and hears the answer. A bit of `order` says whose turn it is.
+    fn who_stands(ranks: [Rank; 2], order: u8) -> [bool; 2] {
+        let nodes = [(); 2].map(|()| Rivals::new(&Timing::LAN));
+        let (mut steps, mut goes_on) = ([0; 2], [true; 2]);
+        for who in (0..6).map(|turn| usize::from(order >> turn & 1)) {
+            goes_on[who] = goes_on[who]
+                && match steps[who] {
+                    0 => nodes[who].may_ask(ranks[who]),
+                    1 => nodes[1 - who].may_grant(ranks[who]),
+                    _ => nodes[who].may_stand(ranks[who]),
+                };
+            steps[who] += 1;
+        }
+        goes_on
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_two_rivals_one_stands_however_their_messages_cross() {
+        for order in (0..64_u8).filter(|order| order.count_ones() == 3) {
+            let [first, second] = who_stands([rank(2, 5, 1), rank(2, 5, 2)], order);
+            assert!(first != second, "{order:06b}: {first} and {second}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_later_term_goes_first_and_then_the_longer_log() {
+        for better in [rank(3, 4, 1), rank(2, 6, 1), rank(2, 5, 3)] {
+            assert_eq!(who_stands([better, rank(2, 5, 2)], 0b01_01_01), [true, false], "{better:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_has_a_pre_vote_gives_way_only_to_one_that_it_cannot_beat() {
+        let (node, own) = (Rivals::new(&Timing::LAN), rank(2, 5, 1));
+        assert!(node.may_ask(own) && node.may_stand(own) && node.may_ask(own));
+        assert_eq!([rank(2, 5, 2), rank(2, 6, 2)].map(|rival| node.may_grant(rival)), [false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_gives_way_neither_counts_an_answer_nor_asks_on() {
+        let (node, own) = (Rivals::new(&Timing::LAN), rank(2, 5, 1));
+        let granted = || Ok(VoteResponse::new(Vote::new(1, 3), None, true));
+        assert!(Rivals::new(&Timing::LAN).ask(own, async { granted() }).await.unwrap().vote_granted);
+        let crossed = async {
+            assert!(node.may_grant(rank(2, 5, 2)));
+            granted()
+        };
+        assert!(!node.ask(own, crossed).await.unwrap().vote_granted);
+        node.ask(own, async { granted() }).await.unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stance_is_over_before_the_next_round() {
+        for (ms, may) in [(99, false), (100, true)] {
+            let node = Rivals::new(&Timing::LAN);
+            assert!(node.may_grant(rank(2, 5, 2)));
+            advance(Duration::from_millis(ms)).await;
+            assert_eq!(node.may_ask(rank(2, 5, 3)), may);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_that_never_arrives_holds_up_nobody() {
+        let [better, other] = [(); 2].map(|()| Rivals::new(&Timing::LAN));
+        let own = rank(2, 5, 1);
+        assert!(better.may_ask(rank(2, 5, 2)));
+        assert!(other.may_ask(own) && better.may_grant(own) && other.may_stand(own));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rival_that_cannot_win_holds_up_one_round_of_a_term() {
+        let node = Rivals::new(&Timing::LAN);
+        for (term, may) in [(2, false), (2, true), (2, true), (3, false)] {
+            assert!(node.may_grant(rank(term, 5, 2)));
+            assert_eq!(node.may_ask(rank(term, 5, 3)), may);
+            advance(Duration::from_millis(200)).await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! What can be said about Raft on this node, in plain types.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use muster_core::id::NodeId;
+use openraft::{Instant, RaftMetrics, ServerState};
+
+use super::types::{Peer, TypeConfig, position};
+use muster_storage::Position;
+
+/// A member that has answered the leader within this time is up.
+const UP_WITHIN: Duration = Duration::from_secs(1);
+/// One that is so many entries behind the leader may take a vote over.
+const CAUGHT_UP_ENTRIES: u64 = 64;
+
+/// What this node is in the Raft group right now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Follows without a vote.
+    Learner,
+    /// Follows.
+    Follower,
+    /// Asks for votes.
+    Candidate,
+    /// Leads.
+    Leader,
+    /// Has stopped.
+    Stopped,
+}
+
+impl Role {
+    pub(super) fn of(state: ServerState) -> Self {
+        match state {
+            ServerState::Learner => Self::Learner,
+            ServerState::Follower => Self::Follower,
+            ServerState::Candidate => Self::Candidate,
+            ServerState::Leader => Self::Leader,
+            ServerState::Shutdown => Self::Stopped,
+        }
+    }
+}
+
+/// Who leads, as this node knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leadership {
+    /// The term.
+    pub term: u64,
+    /// The leader, when one is known.
+    pub leader: Option<u64>,
+    /// What this node is.
+    pub role: Role,
+}
+
+/// A snapshot of Raft's state on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// This node.
+    pub id: u64,
+    /// The term.
+    pub term: u64,
+    /// What this node is.
+    pub role: Role,
+    /// The leader, when one is known and has been heard of lately; on the leader itself, while a quorum answers.
+    pub leader: Option<u64>,
+    /// The last entry of this node's log.
+    pub last_log_index: Option<u64>,
+    /// The last entry that this node knows to be committed.
+    pub committed: Option<Position>,
+    /// The last entry that this node has applied.
+    pub applied: Option<Position>,
+    /// The newest snapshot.
+    pub snapshot: Option<Position>,
+    /// The last entry that was purged from the log.
+    pub purged: Option<Position>,
+    /// The membership entry that is in force; it may not be committed yet.
+    pub membership_at: Option<Position>,
+    /// Whether that entry is known to be committed.
+    pub membership_committed: bool,
+    /// The voters: one set, or the two halves of a change under way.
+    pub voters: Vec<BTreeSet<u64>>,
+    /// The members without a vote.
+    pub learners: BTreeSet<u64>,
+    /// All members with their addresses.
+    pub peers: BTreeMap<u64, Peer>,
+    /// On the leader: how long ago a quorum last answered.
+    pub since_quorum_ack: Option<Duration>,
+    /// On the leader: the last entry known to be on each follower's disk.
+    pub matched: BTreeMap<u64, Option<u64>>,
+    /// On the leader: how long ago each follower last answered; none when it never has.
+    pub since_ack: BTreeMap<u64, Option<Duration>>,
+    /// Bytes that were cut off the log's end at start, because a crash had left them half-written.
+    pub torn_tail_bytes: u64,
+    /// The size of the log on the disk.
+    pub log_bytes: u64,
+    /// Why Raft has stopped, if it has.
+    pub stopped: Option<String>,
+}
+
+impl RaftStatus {
+    /// On the leader: the members that are up, itself among them.
+    #[must_use]
+    pub fn up(&self) -> BTreeSet<NodeId> {
+        let is_up = |id: &u64| *id == self.id || self.has_answered(*id, UP_WITHIN);
+        self.peers.keys().copied().filter(is_up).map(NodeId).collect()
+    }
+
+    /// Those of them whose logs are nearly as long as its own.
+    #[must_use]
+    pub fn caught_up(&self) -> BTreeSet<NodeId> {
+        let last = self.last_log_index.unwrap_or_default();
+        let matched = |id: &NodeId| self.matched.get(&id.0).copied().flatten();
+        self.up()
+            .into_iter()
+            .filter(|id| matched(id).is_some_and(|m| m + CAUGHT_UP_ENTRIES >= last))
+            .collect()
+    }
+
+    /// On the leader: whether another node has answered within a time.
+    pub(super) fn has_answered(&self, id: u64, within: Duration) -> bool {
+        self.since_ack.get(&id).copied().flatten().is_some_and(|age| age <= within)
+    }
+
+    /// Whether this node is a quorum by itself.
+    pub(super) fn is_only_voter(&self) -> bool {
+        self.voters == [BTreeSet::from([self.id])]
+    }
+
+    pub(super) fn of(metrics: &RaftMetrics<TypeConfig>, torn_tail_bytes: u64, log_bytes: u64) -> Self {
+        let membership = metrics.membership_config.membership();
+        let replication = metrics.replication.iter().flatten();
+        let heartbeats = metrics.heartbeat.iter().flatten();
+        Self {
+            id: metrics.id,
+            term: metrics.current_term,
+            role: Role::of(metrics.state),
+            leader: metrics.current_leader,
+            last_log_index: metrics.last_log_index,
+            committed: metrics.local_committed.as_ref().map(position),
+            applied: metrics.last_applied.as_ref().map(position),
+            snapshot: metrics.snapshot.as_ref().map(position),
+            purged: metrics.purged.as_ref().map(position),
+            membership_at: metrics.membership_config.log_id().as_ref().map(position),
+            membership_committed: metrics.membership_config == metrics.committed_membership_config,
+            voters: membership.get_joint_config().clone(),
+            learners: membership.learner_ids().collect(),
+            peers: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
+            since_quorum_ack: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            matched: replication.map(|(id, at)| (*id, at.as_ref().map(|at| at.index()))).collect(),
+            since_ack: heartbeats.map(|(id, at)| (*id, at.map(|at| at.elapsed()))).collect(),
+            torn_tail_bytes,
+            log_bytes,
+            stopped: metrics.running_state.as_ref().err().map(ToString::to_string),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Node 1 leads five voters and a standby.
+    pub fn leading() -> RaftStatus {
+        let ms = |ms| Some(Duration::from_millis(ms));
+        RaftStatus {
+            id: 1,
+            term: 1,
+            role: Role::Leader,
+            leader: Some(1),
+            last_log_index: Some(9),
+            committed: None,
+            applied: None,
+            snapshot: None,
+            purged: None,
+            membership_at: None,
+            membership_committed: true,
+            voters: vec![BTreeSet::from([1, 2, 3, 4, 5])],
+            learners: BTreeSet::from([6]),
+            peers: (1..=6).map(|id| (id, Peer::default())).collect(),
+            since_quorum_ack: None,
+            matched: BTreeMap::from([(2, Some(7)), (3, Some(9)), (4, Some(9)), (6, Some(9))]),
+            since_ack: BTreeMap::from([(2, ms(200)), (3, ms(5)), (4, ms(201)), (5, None), (6, ms(1))]),
+            torn_tail_bytes: 0,
+            log_bytes: 0,
+            stopped: None,
+        }
+    }
+
+    #[test]
+    fn who_has_answered_is_up_and_may_be_far_behind() {
+        let ids = |ids: &[u64]| -> BTreeSet<NodeId> { ids.iter().copied().map(NodeId).collect() };
+        let mut status = leading();
+        status.since_ack.insert(2, Some(UP_WITHIN * 2));
+        assert_eq!(status.up(), ids(&[1, 3, 4, 6]));
+        assert_eq!(status.caught_up(), ids(&[3, 4, 6]));
+        status.last_log_index = Some(9 + CAUGHT_UP_ENTRIES + 1);
+        assert_eq!(status.caught_up(), ids(&[]));
+    }
+}

@@ -1,0 +1,351 @@
+//! The replicated state on this node: applies entries, publishes the state, and tells those who must know.
+
+mod entries;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use muster_core::command::{Command, Proposal};
+use muster_core::event::Event;
+use muster_core::id::{NodeId, Revision};
+use muster_core::state::State;
+use muster_core::state::apply::Outcome;
+use muster_proto::v1;
+use muster_wire::{SessionKeys, StateReader};
+use prost::Message;
+use tokio::sync::{broadcast, watch};
+
+pub use self::entries::Entries;
+use crate::lease_voter::Acks;
+use crate::raft::{FatalApply, Frozen, MembershipView, Position, Replica, Reply};
+use muster_storage::history::{self, History};
+use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError};
+
+/// How many batches of events a slow watcher may be behind before it has to read the history again.
+const EVENT_QUEUE: usize = 1024;
+
+/// What the replica tells the rest of the agent.
+#[derive(Clone)]
+pub struct Published {
+    /// The state after each batch.
+    pub state: watch::Receiver<Arc<State>>,
+    /// The same state, but nobody is woken for observations: they are most of all entries, and give an agent
+    /// nothing to do on its own host.
+    pub calm: watch::Receiver<Arc<State>>,
+    /// The last revision that changed the topology or what is observed; told after the state that holds it.
+    pub to_control: watch::Receiver<Revision>,
+    /// The events of each entry that had some.
+    pub events: broadcast::Sender<Arc<Vec<Event>>>,
+    /// The last entries, for followers by stream.
+    pub entries: Entries,
+}
+
+/// The state machine behind Raft, or behind the stream that a worker follows.
+pub struct NodeReplica {
+    state: State,
+    publish: watch::Sender<Arc<State>>,
+    publish_calmly: watch::Sender<Arc<State>>,
+    tell_controller: watch::Sender<Revision>,
+    /// The first and the last of the newest entries in a row that wake nobody there.
+    quiet: (u64, u64),
+    events: broadcast::Sender<Arc<Vec<Event>>>,
+    entries: Entries,
+    acks: Acks,
+    history: History,
+}
+
+impl NodeReplica {
+    /// An empty replica, and what it publishes.
+    #[must_use]
+    pub fn new(acks: Acks, history: History) -> (Self, Published) {
+        let (publish, state) = watch::channel(Arc::default());
+        let (publish_calmly, calm) = watch::channel(Arc::default());
+        let (tell_controller, to_control) = watch::channel(Revision::default());
+        let (events, _) = broadcast::channel(EVENT_QUEUE);
+        let entries = Entries::default();
+        let published =
+            Published { state, calm, to_control, events: events.clone(), entries: entries.clone() };
+        (
+            Self {
+                state: State::default(),
+                publish,
+                publish_calmly,
+                tell_controller,
+                quiet: (0, 0),
+                events,
+                entries,
+                acks,
+                history,
+            },
+            published,
+        )
+    }
+
+    /// Another empty replica that publishes to the same readers: for a node outside Raft, which grants no leases.
+    #[must_use]
+    pub fn beside(&self, acks: Acks) -> Self {
+        Self {
+            state: State::default(),
+            publish: self.publish.clone(),
+            publish_calmly: self.publish_calmly.clone(),
+            tell_controller: self.tell_controller.clone(),
+            quiet: (0, 0),
+            events: self.events.clone(),
+            entries: self.entries.clone(),
+            acks,
+            history: self.history.clone(),
+        }
+    }
+
+    /// The state as applied so far.
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Applies an encoded proposal.
+    ///
+    /// # Errors
+    /// When it can't be decoded: the agent must stop then.
+    pub fn apply_encoded(&mut self, index: u64, payload: &Bytes) -> Result<Outcome, FatalApply> {
+        let proposal = muster_wire::decode_proposal(payload).map_err(|error| FatalApply {
+            detail: format!("{error}; install the version of Muster that the other agents run"),
+        })?;
+        let outcome = self.state.apply(Revision(index), &proposal);
+        let is_noted_only = matches!(proposal.command, Command::Observe(_));
+        // An observation may end a rollout.
+        if is_noted_only && self.state.topology.0 < index {
+            self.quiet = (if self.quiet.1 + 1 == index { self.quiet.0 } else { index }, index);
+        }
+        self.tell_acks(&proposal, outcome.reply.is_ok());
+        self.entries.push(index, v1::follow_entry::Content::Proposal(payload.clone()));
+        self.tell_events(outcome.events.clone());
+        outcome.audit.iter().for_each(|record| self.history.append_audit(record));
+        Ok(outcome)
+    }
+
+    /// Applies a membership.
+    pub fn apply_members(&mut self, index: u64, configs: Vec<BTreeSet<NodeId>>, standbys: BTreeSet<NodeId>) {
+        let content = follow_membership(&configs, &standbys);
+        let events = self.state.apply_membership(Revision(index), configs, standbys);
+        self.acks.applied(|entry| {
+            entry.list(&self.state);
+            entry.up_to(self.state.revision);
+        });
+        self.entries.push(index, content);
+        self.tell_events(events);
+    }
+
+    /// Applies an entry without content.
+    pub fn apply_nothing(&mut self, index: u64) {
+        self.state.apply_blank(Revision(index));
+        self.acks.applied(|entry| entry.up_to(Revision(index)));
+        self.entries.push(index, v1::follow_entry::Content::Blank(true));
+    }
+
+    /// Replaces the state.
+    pub fn replace(&mut self, state: State) {
+        self.state = state;
+        self.acks.snapshot_installed(&self.state);
+        self.entries.clear();
+        // What was applied elsewhere went past this history.
+        let mut records: Vec<_> = self.state.audit.records().collect();
+        records.sort_by_key(|record| (record.revision, record.sequence));
+        records.into_iter().for_each(|record| self.history.append_audit(record));
+        self.publish_state();
+    }
+
+    /// Publishes the state, unless what is published is newer.
+    pub fn publish_state(&mut self) {
+        let state = Arc::new(self.state.clone());
+        self.publish_calmly.send_if_modified(|published| {
+            let (known, now) = (published.revision.0, state.revision.0);
+            if now > known {
+                *published = Arc::clone(&state);
+            }
+            now > known && (self.quiet.0 > known + 1 || self.quiet.1 < now)
+        });
+        self.publish.send_if_modified(|published| {
+            // A worker that became a standby has two replicas for a while: the newer one counts.
+            let newer = self.state.revision > published.revision;
+            if newer {
+                *published = Arc::clone(&state);
+            }
+            newer
+        });
+        let newest = state.topology.max(state.observed);
+        self.tell_controller.send_if_modified(|told| std::mem::replace(told, newest.max(*told)) < newest);
+    }
+
+    fn tell_events(&self, events: Vec<Event>) {
+        if events.is_empty() {
+            return;
+        }
+        for (sequence, event) in (0u32..).zip(&events) {
+            self.history.append(history_event(sequence, event));
+        }
+        let events = Arc::new(events);
+        // Without a watcher there is nobody to tell.
+        let _watchers = self.events.send(events);
+    }
+
+    /// LEASES.md R2: what the voter's half must know is told before anything of the next entry is applied.
+    fn tell_acks(&self, proposal: &Proposal, accepted: bool) {
+        self.acks.applied(|entry| {
+            if accepted {
+                match &proposal.command {
+                    Command::VoterUp { voter, boot, .. } => entry.voter_up(*voter, *boot),
+                    Command::OpenSession(open) => {
+                        if let Some(session) = self.state.session_of(open.node) {
+                            entry.opened(session);
+                        }
+                    }
+                    Command::CloseSession(close) => entry.closed(close.session),
+                    Command::Fenced { session, .. } => entry.closed(*session),
+                    Command::Reopen { session, to } => entry.reopened(*session, *to),
+                    Command::DescribeNode { .. } | Command::Bootstrap(_) => entry.list(&self.state),
+                    _ => {}
+                }
+            }
+            entry.up_to(self.state.revision);
+        });
+    }
+}
+
+fn history_event(sequence: u32, event: &Event) -> history::Event {
+    history::Event {
+        revision: event.revision.0,
+        sequence,
+        time_ms: event.time.0,
+        kind: event.kind.as_str().to_owned(),
+        node: event.node.as_ref().map(ToString::to_string),
+        service: event.service.as_ref().map(ToString::to_string),
+        detail: serde_json::json!({
+            "instance": event.instance.as_ref().map(ToString::to_string),
+            "message": event.message,
+        }),
+    }
+}
+
+fn follow_membership(configs: &[BTreeSet<NodeId>], standbys: &BTreeSet<NodeId>) -> v1::follow_entry::Content {
+    let set = |nodes: &BTreeSet<NodeId>| v1::VoterSet { nodes: nodes.iter().map(|n| n.0).collect() };
+    v1::follow_entry::Content::Membership(v1::FollowMembership {
+        configs: configs.iter().map(set).collect(),
+        standbys: standbys.iter().map(|n| n.0).collect(),
+    })
+}
+
+impl Replica for NodeReplica {
+    fn apply(&mut self, at: Position, payload: Bytes) -> Result<Option<Reply>, FatalApply> {
+        let outcome = self.apply_encoded(at.index, &payload)?;
+        Ok(Some(Arc::new(outcome.reply)))
+    }
+
+    fn apply_membership(&mut self, membership: &MembershipView) {
+        let index = membership.at.map_or(0, |at| at.index);
+        let (configs, standbys) = members(membership);
+        self.apply_members(index, configs, standbys);
+    }
+
+    fn apply_blank(&mut self, at: Position) {
+        self.apply_nothing(at.index);
+    }
+
+    fn publish(&mut self) {
+        self.publish_state();
+    }
+
+    fn freeze(&self) -> Box<dyn Frozen> {
+        Box::new(FrozenState(self.state.clone()))
+    }
+
+    fn install(
+        &mut self,
+        _at: Position,
+        _membership: &MembershipView,
+        records: &mut RecordReader,
+    ) -> Result<(), SnapshotError> {
+        let mut reader = StateReader::new();
+        while let Some(bytes) = records.next()? {
+            let record = v1::StateRecord::decode(bytes).map_err(|e| unusable(&e))?;
+            reader.push(record).map_err(|e| unusable(&e))?;
+        }
+        let state = reader.finish().map_err(|e| unusable(&e))?;
+        self.replace(state);
+        Ok(())
+    }
+}
+
+fn members(view: &MembershipView) -> (Vec<BTreeSet<NodeId>>, BTreeSet<NodeId>) {
+    let configs: Vec<BTreeSet<NodeId>> =
+        view.configs.iter().map(|set| set.iter().map(|id| NodeId(*id)).collect()).collect();
+    let standbys = view
+        .peers
+        .keys()
+        .map(|id| NodeId(*id))
+        .filter(|id| !configs.iter().any(|c| c.contains(id)))
+        .collect();
+    (configs, standbys)
+}
+
+fn unusable(error: &dyn std::fmt::Display) -> SnapshotError {
+    SnapshotError::Record { detail: error.to_string() }
+}
+
+struct FrozenState(State);
+
+impl Frozen for FrozenState {
+    fn write(self: Box<Self>, records: &mut RecordWriter) -> Result<(), SnapshotError> {
+        // Snapshots of Raft stay among its members, which may all become voters: they hold the keys.
+        muster_wire::write_state(&self.0, SessionKeys::Include, |record| {
+            records.record(&record.encode_to_vec())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::{BootId, ClusterId, Incarnation, RequestId, ServiceName};
+    use muster_core::lease::voter::VoterIdentity;
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn the_calm_state_is_always_the_newest_and_wakes_for_all_but_observations() {
+        let identity = VoterIdentity {
+            cluster: ClusterId(1),
+            incarnation: Incarnation(1),
+            node: NodeId(1),
+            boot: BootId(1),
+        };
+        let (mut replica, Published { mut calm, .. }) =
+            NodeReplica::new(Acks::new(identity), History::nowhere());
+        let service = ServiceName::new("web").unwrap();
+        let command = Command::Observe(muster_core::command::Observation {
+            slot: muster_core::id::SlotId { service, index: 0 },
+            node: NodeId(1),
+            generation: muster_core::id::Generation(1),
+            state: muster_core::state::slot::InstanceState::Running,
+            restarts: 0,
+            message: None,
+            restarted_for: None,
+        });
+        let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "".into(), command };
+        for batch in ["-", "a", "aa", "-a", "a-", "a-a", "a", ""] {
+            for entry in batch.chars() {
+                let index = replica.state().revision.0 + 1;
+                match entry {
+                    'a' => {
+                        drop(replica.apply_encoded(index, &muster_wire::encode_proposal(&proposal)).unwrap())
+                    }
+                    _ => replica.apply_nothing(index),
+                }
+            }
+            replica.publish_state();
+            assert_eq!(calm.has_changed().unwrap(), batch.contains('-'), "{batch}");
+            assert_eq!(calm.borrow_and_update().revision, replica.state().revision);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The addresses under which this host makes itself known.
+//!
+//! The other agents may be given names, which are resolved anew at each connection. Guards send their heartbeats to IP
+//! addresses only, and a failover must not wait for a name server: so a name is told together with what it leads to now.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use nix::sys::socket::SockaddrIn;
+
+use super::ConfigError;
+use super::address::Address;
+use muster_base::loopback::{is_loopback, is_loopback_ip};
+
+/// How often names are resolved to see whether they lead elsewhere now. Until the others are told, no guard's heartbeats
+/// arrive here.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The same while a name leads nowhere.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// What the configuration says of them.
+#[derive(Clone, Debug)]
+pub struct OwnAddresses {
+    pub(super) told: Vec<Address>,
+    pub(super) listen: Vec<SocketAddr>,
+}
+
+impl OwnAddresses {
+    /// What others are told, each HOST:PORT: IP addresses first.
+    ///
+    /// # Errors
+    /// A name that can't be resolved.
+    pub async fn now(&self) -> Result<Vec<String>, ConfigError> {
+        let mut found = Vec::new();
+        for address in &self.told {
+            match address.ip() {
+                Some(ip) => found.push(ip),
+                None => found.extend(self.resolve(address).await?),
+            }
+        }
+        let names = self.told.iter().filter(|address| address.ip().is_none());
+        let mut all: Vec<String> = Vec::new();
+        for address in found.iter().map(ToString::to_string).chain(names.map(ToString::to_string)) {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn resolve(&self, name: &Address) -> Result<Vec<SocketAddr>, ConfigError> {
+        let unusable =
+            |problem| ConfigError::Value { key: "node.advertise", value: name.to_string(), problem };
+        let resolved = tokio::net::lookup_host(name.as_str()).await;
+        let resolved = resolved.map_err(|error| unusable(format!("the name can't be resolved: {error}")))?;
+        let usable = self.usable(resolved.collect());
+        match usable.first() {
+            Some(here) if is_loopback_ip(here.ip()) && !is_loopback(name.as_str()) => Err(unusable(format!(
+                "this host takes its name for {}, which leads nowhere from others: correct /etc/hosts, or write the host's \
+                 IP address as node.listen",
+                here.ip()
+            ))),
+            _ => Ok(usable),
+        }
+    }
+
+    /// Of what a name leads to, what others can use. Many a host has its own name on the loopback interface; what it
+    /// listens on says more then.
+    fn usable(&self, resolved: BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
+        let serves = |found: &&SocketAddr| {
+            // A socket on [::] takes both families.
+            let is_any = |listen: &SocketAddr| listen.is_ipv6() && listen.ip().is_unspecified();
+            self.listen.iter().any(|listen| listen.is_ipv4() == found.is_ipv4() || is_any(listen))
+        };
+        let is_elsewhere = |address: &&SocketAddr| !is_loopback_ip(address.ip());
+        let outside: Vec<SocketAddr> = resolved.iter().filter(is_elsewhere).filter(serves).copied().collect();
+        if !outside.is_empty() {
+            return outside;
+        }
+        let own = self.listen.iter().filter(|address| !address.ip().is_unspecified());
+        let own: Vec<SocketAddr> = own.filter(is_elsewhere).copied().collect();
+        if own.is_empty() { resolved.into_iter().collect() } else { own }
+    }
+
+    /// [`Self::now`], as soon as all names can be resolved.
+    pub async fn known(&self) -> Vec<String> {
+        let mut is_told = false;
+        loop {
+            match self.now().await {
+                Ok(addresses) => return addresses,
+                Err(error) if !is_told => {
+                    tracing::warn!(%error, "the others are not told yet where this node is");
+                    is_told = true;
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Waits until they are others than those; for ever if no name is among them.
+    pub async fn changed(&self, old: &[String]) {
+        if self.told.iter().all(|address| address.ip().is_some()) {
+            std::future::pending::<()>().await;
+        }
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            // A name server that is away for a while changes nothing.
+            if self.now().await.is_ok_and(|now| now != old) {
+                return;
+            }
+        }
+    }
+}
+
+/// The one address of this host that others may reach; none where there are several to choose from.
+#[must_use]
+pub fn only_address_of_host() -> Option<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
+    let addresses =
+        interfaces.filter_map(|interface| interface.address?.as_sockaddr_in().map(SockaddrIn::ip));
+    let mut others = addresses.filter(|ip| !ip.is_loopback() && !ip.is_link_local());
+    others.next().filter(|_| others.next().is_none()).map(IpAddr::V4)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_base::loopback::are_loopback;
+
+    use super::*;
+
+    fn own(told: &[&str], listen: &[&str]) -> OwnAddresses {
+        let told = told.iter().map(|text| Address::parse(text).unwrap()).collect();
+        OwnAddresses { told, listen: listen.iter().map(|text| text.parse().unwrap()).collect() }
+    }
+
+    #[tokio::test]
+    async fn addresses_are_told_as_they_are_and_names_with_what_they_lead_to() {
+        let plain = own(&["10.0.0.1:7420", "10.1.0.1:7420"], &["10.0.0.1:7420"]);
+        assert_eq!(plain.now().await.unwrap(), ["10.0.0.1:7420", "10.1.0.1:7420"]);
+        let named = own(&["localhost:7420"], &["10.0.0.1:7420"]);
+        assert_eq!(named.now().await.unwrap(), ["10.0.0.1:7420", "localhost:7420"]);
+        let alone = own(&["localhost:7420"], &["127.0.0.1:7420"]).now().await.unwrap();
+        assert!(alone.contains(&"127.0.0.1:7420".to_owned()) && are_loopback(&alone), "{alone:?}");
+    }
+
+    #[test]
+    fn of_what_a_name_leads_to_only_what_is_served_counts() {
+        let host = own(&["n1:7420"], &["0.0.0.0:7420"]);
+        let found = |texts: &[&str]| {
+            let resolved = texts.iter().map(|text| text.parse().unwrap()).collect();
+            host.usable(resolved).iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(found(&["127.0.1.1:7420", "10.0.0.7:7420"]), ["10.0.0.7:7420"]);
+        assert_eq!(found(&["127.0.1.1:7420"]), ["127.0.1.1:7420"], "nothing better is known");
+    }
+}

@@ -1,0 +1,209 @@
+//! The close round (LEASES.md R5, R7, R9): asks voters for ages and promises, and proposes what follows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::detector::Request;
+use muster_core::id::{BootId, NodeId, SessionId};
+use muster_core::lease::voter::{AgeReport, AgeReports, AgentHeard, CloseRequest, Promise, Refusal};
+use muster_core::state::State;
+use muster_core::time::HostInstant;
+use muster_proto::v1;
+
+use super::failover::Loss;
+use super::{Controller, Leading, News, PROPOSAL_REPEAT, Proposed};
+use muster_base::clock;
+use muster_cluster::peers::sender;
+use muster_cluster::session_health::Healths;
+
+/// How long a voter may take to answer. A dead one is asked again later; nobody waits for it.
+const ASK_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long a voter may wait for a session's age to reach W before it refuses.
+const PROMISE_WAIT_MS: u32 = 60;
+
+/// What a voter answered.
+pub(super) enum VoterAnswer {
+    Ages { at: HostInstant, reports: AgeReports, followers: Vec<NodeId> },
+    Promised(Promise),
+    Refused { at: HostInstant, voter: NodeId, session: SessionId, refusal: Refusal },
+}
+
+impl Controller {
+    pub(super) fn run_detector(&self, leading: &mut Leading, state: &Arc<State>) {
+        // The own voter answers at once, so a few turns settle everything that needs no other voter.
+        for _turn in 0..4 {
+            let requests = leading.detector.poll(clock::host_now());
+            if requests.is_empty() {
+                break;
+            }
+            let closes = requests.into_iter().filter_map(|request| self.carry_out(leading, state, request));
+            let closes = closes.collect();
+            Self::fail_over(leading, closes);
+        }
+        self.publish_healths(leading, state);
+    }
+
+    /// Does what the detector wishes; a close needs a plan first.
+    fn carry_out(&self, leading: &mut Leading, state: &Arc<State>, request: Request) -> Option<Loss> {
+        match request {
+            Request::AskAges { voters } => {
+                // Those that have no vote are asked for their followers only.
+                let standbys = state.standbys.iter().copied().filter(|standby| !voters.contains(standby));
+                for member in voters.iter().copied().chain(standbys) {
+                    self.ask_ages(leading, state, member);
+                }
+            }
+            Request::AskPromise { voters, request } => {
+                for voter in voters {
+                    self.ask_promise(leading, state, voter, request);
+                }
+            }
+            Request::Close(proof) => return Some(Loss::GivenUp(proof)),
+            Request::Reopen { session, to } => {
+                self.propose(Proposed::Reopen(session), Command::Reopen { session, to });
+            }
+        }
+        None
+    }
+
+    fn ask_ages(&self, leading: &mut Leading, state: &Arc<State>, voter: NodeId) {
+        if voter == self.me {
+            self.acks.set_release(&leading.released);
+            leading.detector.on_ages(clock::host_now(), &self.acks.ages());
+            leading.followed.heard(clock::monotonic(), self.followers.now());
+            return;
+        }
+        let Ok(mut link) = self.peers.link(voter) else { return };
+        let (peers, news) = (self.peers.clone(), self.news.clone());
+        let has_vote = state.membership.contains(voter);
+        let release = leading.released.iter().map(|e| e.0).collect();
+        let request =
+            v1::LeaseAgesRequest { sender: Some(sender(state, self.me)), sessions: Vec::new(), release };
+        tokio::spawn(async move {
+            match tokio::time::timeout(ASK_TIMEOUT, link.lease_ages(request)).await {
+                Ok(Ok(reply)) => {
+                    let mut reply = reply.into_inner();
+                    let followers = std::mem::take(&mut reply.followers).into_iter().map(NodeId).collect();
+                    reply.ages.retain(|_| has_vote);
+                    // The ages were read before now, so they are taken for a little younger than they are.
+                    let (at, reports) = (clock::host_now(), age_reports(&reply));
+                    let answer = VoterAnswer::Ages { at, reports, followers };
+                    let _told = news.send(News::Voter(answer)).await;
+                }
+                Ok(Err(_)) | Err(_) => peers.failed(voter),
+            }
+        });
+    }
+
+    fn ask_promise(&self, leading: &mut Leading, state: &Arc<State>, voter: NodeId, request: CloseRequest) {
+        if voter == self.me {
+            let at = clock::host_now();
+            match self.acks.promise(request) {
+                Ok(promise) => leading.detector.on_promise(promise),
+                Err(refusal) => leading.detector.on_refusal(at, voter, request.session, refusal),
+            }
+            return;
+        }
+        let Ok(mut link) = self.peers.link(voter) else { return };
+        let (peers, news) = (self.peers.clone(), self.news.clone());
+        let message = v1::PromiseCloseRequest {
+            sender: Some(sender(state, self.me)),
+            session: request.session.0,
+            membership: request.membership.0,
+            reopens: request.reopens.0,
+            wait_ms: PROMISE_WAIT_MS,
+        };
+        tokio::spawn(async move {
+            match tokio::time::timeout(ASK_TIMEOUT, link.promise_close(message)).await {
+                Ok(Ok(reply)) => {
+                    let answer = promise_answer(voter, request, &reply.into_inner());
+                    let _told = news.send(News::Voter(answer)).await;
+                }
+                Ok(Err(_)) | Err(_) => peers.failed(voter),
+            }
+        });
+    }
+
+    /// A guard proved that nothing of its session is left (R4, R7).
+    pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
+        let (at, what) = (clock::monotonic(), Proposed::Fenced(session));
+        if !state.sessions.contains_key(&session) || !leading.proposed.is_due(at, what, PROPOSAL_REPEAT) {
+            return;
+        }
+        Self::fail_over(leading, vec![Loss::Fenced(session)]);
+    }
+
+    /// Passes a guard's proof on to the leader; the guard repeats it until it is answered.
+    pub(super) fn relay_fenced(&self, session: SessionId) {
+        let Some(leader) = self.raft.leader().map(NodeId).filter(|l| *l != self.me) else { return };
+        let Ok(mut link) = self.peers.link(leader) else { return };
+        let state = self.state.borrow().clone();
+        let request = v1::RelayFencedRequest { sender: Some(sender(&state, self.me)), session: session.0 };
+        tokio::spawn(async move {
+            if let Ok(Err(status)) = tokio::time::timeout(ASK_TIMEOUT, link.relay_fenced(request)).await {
+                tracing::debug!(%session, status = status.message(), "a guard's proof could not be passed on");
+            }
+        });
+    }
+
+    fn publish_healths(&self, leading: &mut Leading, state: &State) {
+        let at = clock::host_now();
+        let health = |e: &SessionId| leading.detector.health(at, *e).map(|h| (*e, h));
+        let healths: Healths = Arc::new(state.sessions.keys().filter_map(health).collect());
+        self.look_after_agents(leading, state, &healths);
+        self.healths.send_replace(healths);
+    }
+}
+
+impl Leading {
+    pub(super) fn hear_voter(&mut self, answer: VoterAnswer) {
+        match answer {
+            VoterAnswer::Ages { at, reports, followers } => {
+                self.detector.on_ages(at, &reports);
+                self.followed.heard(clock::monotonic(), followers);
+            }
+            VoterAnswer::Promised(promise) => self.detector.on_promise(promise),
+            VoterAnswer::Refused { at, voter, session, refusal } => {
+                self.detector.on_refusal(at, voter, session, refusal);
+            }
+        }
+    }
+}
+
+fn age_reports(reply: &v1::LeaseAgesReply) -> AgeReports {
+    let report = |age: &v1::LeaseAge| AgeReport {
+        session: SessionId(age.session),
+        age: Duration::from_micros(age.age_us),
+        promised: age.promised.map(muster_core::id::Reopens),
+        seq: age.seq,
+        agent: match age.agent_absent_us {
+            None => AgentHeard::Nothing,
+            Some(0) => AgentHeard::Present,
+            Some(micros) => AgentHeard::Absent(Duration::from_micros(micros)),
+        },
+    };
+    AgeReports {
+        voter: NodeId(reply.voter),
+        boot: BootId(reply.boot),
+        sessions: reply.ages.iter().map(report).collect(),
+    }
+}
+
+fn promise_answer(voter: NodeId, request: CloseRequest, reply: &v1::PromiseCloseReply) -> VoterAnswer {
+    if let Some(boot) = reply.boot {
+        return VoterAnswer::Promised(Promise {
+            session: request.session,
+            membership: request.membership,
+            reopens: request.reopens,
+            voter,
+            boot: BootId(boot),
+        });
+    }
+    // Only how long to wait is of use here; the other refusals end by themselves and are asked again.
+    let refusal = match reply.wait_us {
+        Some(wait_us) => Refusal::TooYoung { wait: Duration::from_micros(wait_us) },
+        None => Refusal::NotUp,
+    };
+    VoterAnswer::Refused { at: clock::host_now(), voter, session: request.session, refusal }
+}

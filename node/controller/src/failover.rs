@@ -1,0 +1,121 @@
+//! Closes of sessions, each with the plan for what it held: one commit for the whole failover (LEASES.md R7).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use muster_core::command::{CloseSession, Command};
+use muster_core::id::SessionId;
+use muster_core::lease::close;
+use muster_core::plan::Plan;
+use muster_core::scheduler::Losses;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::planner::until_it_ends;
+use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
+use muster_base::blocking;
+use muster_base::clock;
+
+/// Rounds that may wait while plans are made for those before them. What finds no room is given up again.
+const ROUNDS: usize = 1024;
+
+/// Why a session is closed.
+pub(super) enum Loss {
+    /// A majority of voters has given it up.
+    GivenUp(close::CloseSession),
+    /// Its guard proved that nothing of it is left (R4).
+    Fenced(SessionId),
+}
+
+/// What is given up at once, and the hosts that may be given up a moment later.
+pub(super) struct Round {
+    losses: Vec<Loss>,
+    silent: BTreeSet<SessionId>,
+}
+
+/// Where rounds wait for their plans, for as long as one leadership lasts.
+pub(super) struct Failovers {
+    rounds: mpsc::Sender<Round>,
+    _planning: AbortOnDropHandle<()>,
+}
+
+impl Controller {
+    /// Has plans made for what these sessions held, beside this loop; each is closed as soon as its plan is there.
+    pub(super) fn fail_over(leading: &Leading, losses: Vec<Loss>) {
+        if losses.is_empty() {
+            return;
+        }
+        let now = clock::host_now();
+        let silent = leading.detector.sessions().filter(|session| leading.detector.overdue(now, *session));
+        let round = Round { losses, silent: silent.collect() };
+        if leading.failovers.rounds.try_send(round).is_err() {
+            tracing::warn!("too many hosts wait for a plan; they are given up again");
+        }
+    }
+
+    pub(super) fn start_failovers(&self) -> Failovers {
+        let (rounds, waiting) = mpsc::channel(ROUNDS);
+        let planning = tokio::spawn(self.clone().plan_failovers(waiting));
+        Failovers { rounds, _planning: AbortOnDropHandle::new(planning) }
+    }
+
+    /// A zone is not given up at one moment: what comes while a plan is made is planned together, on what came of that plan.
+    async fn plan_failovers(self, mut waiting: mpsc::Receiver<Round>) {
+        while let Some(Round { losses, mut silent }) = waiting.recv().await {
+            let by_session = |losses: Vec<Loss>| losses.into_iter().map(|loss| (loss.session(), loss));
+            let mut all: BTreeMap<SessionId, Loss> = by_session(losses).collect();
+            while let Ok(next) = waiting.try_recv() {
+                all.extend(by_session(next.losses));
+                silent = next.silent;
+            }
+            self.close_all(all, silent).await;
+        }
+    }
+
+    async fn close_all(&self, mut losses: BTreeMap<SessionId, Loss>, mut silent: BTreeSet<SessionId>) {
+        let state = Arc::clone(&self.state.borrow());
+        // Some were given up again while their plan was made.
+        losses.retain(|session, _| state.sessions.contains_key(session));
+        if losses.is_empty() {
+            return;
+        }
+        silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
+        let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
+        let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));
+        let Ok(mut planned) = until_it_ends(looking).await else { return };
+        let mut proposals = Vec::new();
+        for (session, loss) in losses {
+            let planning = blocking::run(move || {
+                let plan = planned.plan(session);
+                (planned, plan)
+            });
+            let Ok((rest, plan)) = until_it_ends(planning).await else { return };
+            planned = rest;
+            tracing::info!(%session, steps = plan.actions.len(), "closing a session");
+            let (what, command) = loss.close_with(plan);
+            proposals.push(self.propose(what, command));
+        }
+        // Nobody waits longer for entries that may never come.
+        let _outcomes = tokio::time::timeout(PROPOSAL_REPEAT, join_all(proposals)).await;
+    }
+}
+
+impl Loss {
+    fn session(&self) -> SessionId {
+        match self {
+            Self::GivenUp(proof) => proof.session,
+            Self::Fenced(session) => *session,
+        }
+    }
+
+    fn close_with(self, plan: Plan) -> (Proposed, Command) {
+        match self {
+            Self::GivenUp(close::CloseSession { session, membership, reopens, promises }) => {
+                let close = CloseSession { session, membership, reopens, promises, plan };
+                (Proposed::Close(session), Command::CloseSession(close))
+            }
+            Self::Fenced(session) => (Proposed::Fenced(session), Command::Fenced { session, plan }),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The feature level in force follows the oldest agent: its rules hold once every agent knows them.
+
+use muster_core::command::Command;
+use muster_core::state::State;
+
+use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
+use muster_base::clock;
+
+impl Controller {
+    pub(super) fn raise_features(&self, leading: &mut Leading, state: &State) {
+        let Some(to) = state.features_to_raise() else { return };
+        if leading.proposed.is_due(clock::monotonic(), Proposed::Features, PROPOSAL_REPEAT) {
+            self.propose(Proposed::Features, Command::RaiseFeatures { to });
+        }
+    }
+}

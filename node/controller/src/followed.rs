@@ -1,0 +1,117 @@
+//! Whether the nodes outside Raft follow the log: each member says who follows there. One that follows nobody, because it has
+//! old addresses or a firewall is between them, would not hear of what is placed on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_core::id::NodeId;
+use muster_core::state::{State, features};
+use muster_core::time::Timing;
+use tokio::time::Instant;
+
+/// On top of a lease's TTL, in which a node finds another member when the one that it follows is lost.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Members are asked at least so often in a TTL: one answer may be lost.
+const WORDS_IN_TTL: u32 = 2;
+
+/// What this leader has heard of the nodes outside Raft.
+#[derive(Debug, Default)]
+pub(super) struct Followed(BTreeMap<NodeId, Word>);
+
+/// When a node was last said to follow; until then, when it was first looked for.
+#[derive(Clone, Copy, Debug)]
+struct Word {
+    at: Instant,
+    follows: bool,
+}
+
+/// A node that is not said to follow anybody now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Missed {
+    pub node: NodeId,
+    /// That has been so for too long to count on it.
+    pub is_deaf: bool,
+}
+
+impl Followed {
+    /// A member said who follows there.
+    pub fn heard(&mut self, at: Instant, followers: impl IntoIterator<Item = NodeId>) {
+        self.0.extend(followers.into_iter().map(|node| (node, Word { at, follows: true })));
+    }
+
+    /// Which nodes outside Raft follow nobody, of those whose agents are there.
+    pub fn missed(&mut self, at: Instant, state: &State, is_there: impl Fn(NodeId) -> bool) -> Vec<Missed> {
+        // Older agents don't say who follows them.
+        if !state.has_features(features::LOOKS) {
+            return Vec::new();
+        }
+        // Sessions keep the timing with which they were opened, and members are asked as seldom as those allow.
+        let declared = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
+        let ttl = state.sessions.values().map(|session| session.timing.ttl()).fold(declared, Duration::max);
+        let is_outside = |node: &NodeId| is_there(*node) && !state.is_in_raft(*node);
+        self.0.retain(|node, _| is_outside(node));
+        let outside = state.nodes.keys().copied().filter(is_outside);
+        let missed = outside.filter_map(|node| {
+            let word = *self.0.entry(node).or_insert(Word { at, follows: false });
+            let silence = at.saturating_duration_since(word.at);
+            let is_missed = !word.follows || silence >= ttl / WORDS_IN_TTL;
+            is_missed.then_some(Missed { node, is_deaf: silence >= ttl + PATIENCE })
+        });
+        missed.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::SessionId;
+
+    use super::*;
+    use crate::agents::tests::cluster;
+
+    #[test]
+    fn a_node_that_follows_nobody_is_deaf_after_a_while() {
+        let (mut state, _) = cluster(&[Some(0), Some(0)]);
+        let (first, second) = (NodeId(1), NodeId(2));
+        state.standbys.insert(first);
+        let begin = Instant::now();
+        let after = |ms| begin + Duration::from_millis(ms);
+        let missed = |is_deaf| [Missed { node: second, is_deaf }];
+        let mut followed = Followed::default();
+        assert_eq!(followed.missed(begin, &state, |_| true), [], "agents of that level tell nobody");
+        state.features = features::LOOKS;
+        assert_eq!(
+            followed.missed(begin, &state, |_| true),
+            missed(false),
+            "a new leader has heard of nobody"
+        );
+        followed.heard(after(100), [first, second]);
+        assert_eq!(followed.missed(after(550), &state, |_| true), []);
+        assert_eq!(
+            followed.missed(after(600), &state, |_| true),
+            missed(false),
+            "it may look for another one"
+        );
+        assert_eq!(followed.missed(after(3050), &state, |_| true), missed(false));
+        assert_eq!(followed.missed(after(3100), &state, |_| true), missed(true));
+        followed.heard(after(3200), [second]);
+        assert_eq!(followed.missed(after(3300), &state, |_| true), []);
+        assert_eq!(followed.missed(after(9000), &state, |_| false), [], "its agent is gone");
+        assert_eq!(followed.missed(after(9999), &state, |_| true), missed(false), "it has just come back");
+    }
+
+    #[test]
+    fn members_are_asked_as_seldom_as_the_longest_lease_allows() {
+        let (mut state, _) = cluster(&[Some(0), Some(0)]);
+        state.features = features::LOOKS;
+        state.standbys.insert(NodeId(1));
+        // It was opened before the timing was shortened.
+        state.sessions.get_mut(&SessionId(101)).unwrap().timing.lease_ttl_ms = 10_000;
+        let begin = Instant::now();
+        let mut followed = Followed::default();
+        followed.heard(begin, [NodeId(2)]);
+        let mut missed = |ms| followed.missed(begin + Duration::from_millis(ms), &state, |_| true);
+        assert_eq!(missed(4999), []);
+        assert_eq!(missed(11_999), [Missed { node: NodeId(2), is_deaf: false }]);
+        assert_eq!(missed(12_000), [Missed { node: NodeId(2), is_deaf: true }]);
+    }
+}

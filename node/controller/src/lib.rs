@@ -1,0 +1,365 @@
+//! What only the leader does: it watches sessions, closes expired ones, plans placements, and looks after the
+//! control plane's membership. It proposes; every replica judges at apply.
+//!
+//! ```text
+//!   voters' ages ─▶ Detector ─▶ AskPromise / Close / Reopen ┐
+//!   state ────────▶ Planner ───▶ ApplyPlan ─────────────────┼─▶ Raft log
+//!   state ────────▶ control_plane ─▶ learners, voters ──────┘
+//! ```
+//! One task owns everything here. Calls to other agents, proposals and plans run beside it and report back through one
+//! bounded channel, so that neither a dead peer nor long thought holds anything up.
+
+#![forbid(unsafe_code)]
+
+mod agents;
+mod close_round;
+mod failover;
+mod features;
+mod followed;
+mod lately;
+mod members;
+mod placing;
+pub mod planner;
+mod progress;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use muster_core::command::{Command, Proposal};
+use muster_core::detector::Detector;
+use muster_core::id::{NodeId, RequestId, Revision, SessionId};
+use muster_core::lease::voter::OpenSession;
+use muster_core::plan::Action;
+use muster_core::refusal::Refusal;
+use muster_core::state::State;
+use muster_core::state::apply::Reply;
+use muster_core::time::Stamp;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use close_round::VoterAnswer;
+use lately::Lately;
+use muster_base::clock;
+use muster_cluster::followers::Followers;
+use muster_cluster::lease_voter::Acks;
+use muster_cluster::peers::Peers;
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::{LeadershipWatch, RaftHandle, Role};
+use muster_cluster::session_health::Healths;
+use planner::{Planner, Thought};
+
+/// Answers of voters and outcomes of proposals that wait for the controller: a few for each session and voter.
+const NEWS_QUEUE: usize = 4096;
+/// How often at least the controller looks at everything, for what only time changes.
+const LONGEST_WAIT: Duration = Duration::from_millis(500);
+/// What is not applied yet is not proposed again sooner than this.
+const PROPOSAL_REPEAT: Duration = Duration::from_millis(300);
+
+/// What the controller needs.
+pub struct Options {
+    /// This node.
+    pub me: NodeId,
+    /// Raft.
+    pub raft: RaftHandle,
+    /// Writes of the leader.
+    pub proposer: Proposer,
+    /// The other voters.
+    pub peers: Peers,
+    /// The nodes outside Raft that follow this one.
+    pub followers: Followers,
+    /// This node's own half as a voter.
+    pub acks: Acks,
+    /// The state as applied.
+    pub state: watch::Receiver<Arc<State>>,
+    /// The last revision that it has to look at.
+    pub to_control: watch::Receiver<Revision>,
+    /// Sessions that were proven to be over.
+    pub fenced: mpsc::Receiver<SessionId>,
+    /// Where the health of all sessions is told.
+    pub healths: watch::Sender<Healths>,
+    /// Publishes the members whose log does not advance.
+    pub stalled: watch::Sender<BTreeSet<NodeId>>,
+    /// Makes the plans.
+    pub planner: Arc<dyn Planner>,
+}
+
+/// Something that came back to the controller.
+enum News {
+    Voter(VoterAnswer),
+    Proposed { what: Proposed, outcome: Result<Reply, Refusal> },
+    NotProposed { what: Proposed, why: String },
+    Members(Result<(), String>),
+    Thought(Thought),
+}
+
+/// What was proposed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Proposed {
+    Close(SessionId),
+    Fenced(SessionId),
+    Reopen(SessionId),
+    Agent(SessionId),
+    Features,
+    Plan,
+}
+
+#[derive(Clone)]
+struct Controller {
+    me: NodeId,
+    raft: RaftHandle,
+    proposer: Proposer,
+    peers: Peers,
+    followers: Followers,
+    acks: Acks,
+    state: watch::Receiver<Arc<State>>,
+    healths: watch::Sender<Healths>,
+    stalled: watch::Sender<BTreeSet<NodeId>>,
+    planner: Arc<dyn Planner>,
+    news: mpsc::Sender<News>,
+}
+
+/// What lives as long as one leadership.
+struct Leading {
+    detector: Detector,
+    failovers: failover::Failovers,
+    synced: Option<Revision>,
+    /// The plan that is being made; whoever drops this gives it up.
+    thinking: Option<AbortOnDropHandle<()>>,
+    plan_in_flight: bool,
+    planned_for: Option<(Revision, Revision)>,
+    replan_at: Option<Stamp>,
+    last_plan: Option<(Vec<Action>, tokio::time::Instant)>,
+    members_in_flight: bool,
+    members_checked: Option<tokio::time::Instant>,
+    proposed: Lately<Proposed>,
+    handed_over: Lately<()>,
+    released: BTreeSet<SessionId>,
+    noted: agents::Noted,
+    out_of_reach: agents::OutOfReach,
+    followed: followed::Followed,
+    progress: progress::LogProgress,
+    /// Why nothing could be proposed lately: told once, not with every try.
+    obstacle: Option<String>,
+}
+
+/// Runs until `stop`.
+pub async fn run(options: Options, stop: CancellationToken) {
+    let Options {
+        me,
+        raft,
+        proposer,
+        peers,
+        followers,
+        acks,
+        state,
+        mut to_control,
+        mut fenced,
+        healths,
+        stalled,
+        planner,
+    } = options;
+    let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
+    let mut leadership = raft.leadership();
+    let controller =
+        Controller { me, raft, proposer, peers, followers, acks, state, healths, stalled, planner, news };
+    loop {
+        if leadership.now().role == Role::Leader {
+            tracing::info!(term = leadership.now().term, "this node leads");
+            while heard.try_recv().is_ok() {}
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut heard) => {}
+            }
+            controller.healths.send_replace(Healths::default());
+            controller.stalled.send_replace(BTreeSet::new());
+            tracing::info!("this node no longer leads");
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            changed = leadership.changed() => if changed.is_none() { return },
+            // Not the leader: a guard's proof goes to the one who is.
+            Some(session) = fenced.recv() => controller.relay_fenced(session),
+        }
+    }
+}
+
+impl Controller {
+    async fn lead(
+        &self,
+        leadership: &mut LeadershipWatch,
+        to_control: &mut watch::Receiver<Revision>,
+        fenced: &mut mpsc::Receiver<SessionId>,
+        heard: &mut mpsc::Receiver<News>,
+    ) {
+        let mut leading = Leading::new(&self.state.borrow(), self.start_failovers());
+        loop {
+            let view = Arc::clone(&self.state.borrow());
+            self.act(&mut leading, &view);
+            let wait = self.next_wakeup(&leading, &view);
+            // A turn looks at every session: it is not taken for each annotation, token or secret.
+            let matters = |changed: &Revision| *changed > view.revision;
+            tokio::select! {
+                changed = leadership.changed() => match changed {
+                    Some(now) if now.role == Role::Leader => {}
+                    _ => return,
+                },
+                is_over = async { to_control.wait_for(matters).await.is_err() } => if is_over { return },
+                Some(session) = fenced.recv() => self.fenced(&mut leading, &view, session),
+                Some(news) = heard.recv() => {
+                    self.hear(&mut leading, &view, news);
+                    while let Ok(more) = heard.try_recv() {
+                        self.hear(&mut leading, &view, more);
+                    }
+                }
+                () = tokio::time::sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Everything that may have to be done now. Safe to run at any time.
+    fn act(&self, leading: &mut Leading, state: &Arc<State>) {
+        leading.sync(state);
+        self.run_detector(leading, state);
+        self.raise_features(leading, state);
+        if self.hands_over_when_drained(leading, state) {
+            // Its successor plans; unless there is none, and it goes on itself.
+            if leading.thinking.take().is_some() {
+                leading.planned_for = None;
+            }
+            return;
+        }
+        self.place(leading, state);
+        self.look_after_members(leading, state);
+    }
+
+    fn next_wakeup(&self, leading: &Leading, state: &State) -> Duration {
+        let detector = leading.detector.next_wakeup(clock::host_now());
+        let replan = leading.replan_at.map_or(LONGEST_WAIT, |at| at.since(self.proposer.now(state)));
+        detector.min(replan.max(Duration::from_millis(1))).min(LONGEST_WAIT)
+    }
+
+    fn hear(&self, leading: &mut Leading, state: &State, news: News) {
+        match news {
+            News::Voter(answer) => leading.hear_voter(answer),
+            News::Thought(thought) => self.act_on(leading, state, thought),
+            News::Proposed { what, outcome } => {
+                leading.finished(&what);
+                leading.obstacle = None;
+                match outcome {
+                    Ok(_) => tracing::debug!(?what, "applied"),
+                    // Another leader's or an earlier try's entry came first, or the state moved on.
+                    Err(refusal) => {
+                        tracing::debug!(?what, code = refusal.code(), %refusal, "refused at apply");
+                        if matches!(refusal, Refusal::StalePlan { .. }) {
+                            // Nobody has judged its steps: they may be the same in the next one.
+                            leading.last_plan = None;
+                        }
+                    }
+                }
+            }
+            News::NotProposed { what, why } => {
+                leading.finished(&what);
+                if leading.obstacle.as_ref() == Some(&why) {
+                    tracing::debug!(?what, why, "could not be proposed again");
+                } else {
+                    tracing::warn!(?what, why, "could not be proposed; it will be tried until it can");
+                    leading.obstacle = Some(why);
+                }
+            }
+            News::Members(result) => {
+                leading.members_in_flight = false;
+                if let Err(why) = result {
+                    tracing::warn!(
+                        why,
+                        "a change of the control plane's members failed; it will be tried again"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Proposes on this leader, without waiting. The task ends when the outcome is known.
+    fn propose(&self, what: Proposed, command: Command) -> JoinHandle<()> {
+        let proposal =
+            Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "muster".into(), command };
+        let encoded: Bytes = muster_wire::encode_proposal(&proposal);
+        let (proposer, news) = (self.proposer.clone(), self.news.clone());
+        tokio::spawn(async move {
+            let told = match proposer.propose_here(&encoded).await {
+                Ok(outcome) => News::Proposed { what, outcome },
+                Err(error) => News::NotProposed { what, why: error.to_string() },
+            };
+            // The controller is gone only when the agent stops.
+            let _told = news.send(told).await;
+        })
+    }
+}
+
+impl Leading {
+    fn new(state: &State, failovers: failover::Failovers) -> Self {
+        let timing = state.cluster.as_ref().map_or(muster_core::time::Timing::LAN, |c| c.timing);
+        Self {
+            detector: Detector::new(timing, state.membership.clone()),
+            failovers,
+            synced: None,
+            thinking: None,
+            plan_in_flight: false,
+            planned_for: None,
+            replan_at: None,
+            last_plan: None,
+            members_in_flight: false,
+            members_checked: None,
+            proposed: Lately::default(),
+            handed_over: Lately::default(),
+            noted: agents::Noted::default(),
+            out_of_reach: agents::OutOfReach::default(),
+            followed: followed::Followed::default(),
+            progress: progress::LogProgress::default(),
+            released: BTreeSet::new(),
+            obstacle: None,
+        }
+    }
+
+    /// Feeds the detector with what was applied since the last time.
+    fn sync(&mut self, state: &State) {
+        if self.synced == Some(state.topology) {
+            return;
+        }
+        self.synced = Some(state.topology);
+        if let Some(cluster) = &state.cluster {
+            self.detector.timing_applied(cluster.timing);
+        }
+        self.detector.membership_applied(state.membership.clone());
+        for node in state.nodes.values() {
+            if let Some(boot) = node.boot {
+                self.detector.voter_up_applied(node.id, boot);
+            }
+        }
+        for session in state.sessions.values() {
+            self.detector.session_opened(OpenSession {
+                session: session.id,
+                node: session.node,
+                ttl_ms: session.timing.lease_ttl_ms,
+                reopens: session.reopens,
+            });
+            self.detector.session_reopened(session.id, session.reopens);
+        }
+        for closed in self.detector.sessions().filter(|e| !state.sessions.contains_key(e)).collect::<Vec<_>>()
+        {
+            self.detector.session_closed(closed);
+        }
+    }
+
+    fn finished(&mut self, what: &Proposed) {
+        match what {
+            Proposed::Plan => self.plan_in_flight = false,
+            Proposed::Fenced(_) => self.proposed.forget(what),
+            // Asked for again at its own pace.
+            Proposed::Close(_) | Proposed::Reopen(_) | Proposed::Agent(_) | Proposed::Features => {}
+        }
+    }
+}

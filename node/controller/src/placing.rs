@@ -1,0 +1,80 @@
+//! Placing instances: whenever the state changed, the scheduler is asked for a plan. That takes its time beside this loop, so the
+//! state may have changed again when the plan comes: `apply` leaves out what does not hold any more, and the next plan is made
+//! from the newest state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::plan::Action;
+use muster_core::state::{State, features};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::planner::Thought;
+use super::{Controller, Leading, News, Proposed};
+use muster_base::clock;
+
+/// The same steps are not proposed again sooner than this: should apply refuse what the scheduler wishes, the log
+/// must not fill with it.
+const SAME_PLAN_PAUSE: Duration = Duration::from_millis(500);
+
+impl Controller {
+    pub(super) fn place(&self, leading: &mut Leading, state: &Arc<State>) {
+        let at = self.proposer.now(state);
+        let time_is_up = leading.replan_at.is_some_and(|due| due <= at);
+        let seen = Some((state.topology, state.observed));
+        let is_busy = leading.thinking.is_some() || leading.plan_in_flight;
+        if is_busy || (leading.planned_for == seen && !time_is_up) {
+            return;
+        }
+        (leading.planned_for, leading.replan_at) = (seen, None);
+        let (thinking, news) = (self.planner.think(Arc::clone(state), at), self.news.clone());
+        leading.thinking = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            if let Some(thought) = thinking.await {
+                let _told = news.send(News::Thought(thought)).await;
+            }
+        })));
+    }
+
+    /// A plan was made.
+    pub(super) fn act_on(&self, leading: &mut Leading, state: &State, thought: Thought) {
+        let Thought { plan, wakeup } = thought;
+        if leading.thinking.take().is_none() {
+            // Nobody waits for it any more.
+            return;
+        }
+        leading.replan_at = wakeup;
+        if plan.actions.is_empty() {
+            return;
+        }
+        if plan.base != state.topology && !state.has_features(features::DRIVERS) {
+            // By the older rules it would be refused as a whole.
+            leading.planned_for = None;
+            return;
+        }
+        if let Some(wait) = leading.repeated_too_soon(&plan.actions) {
+            leading.replan_at = Some(self.proposer.now(state).plus(wait));
+            return;
+        }
+        tracing::debug!(base = %plan.base, steps = plan.actions.len(), "proposing a plan");
+        leading.plan_in_flight = true;
+        // What is left out of it is planned on the newest state when the answer is here.
+        leading.planned_for = None;
+        self.propose(Proposed::Plan, Command::ApplyPlan(plan));
+    }
+}
+
+impl Leading {
+    /// How long the same steps as last time have to wait; remembers them otherwise.
+    fn repeated_too_soon(&mut self, actions: &[Action]) -> Option<Duration> {
+        let at = clock::monotonic();
+        if let Some((last, proposed)) = &self.last_plan
+            && last == actions
+            && at - *proposed < SAME_PLAN_PAUSE
+        {
+            return Some(SAME_PLAN_PAUSE - (at - *proposed));
+        }
+        self.last_plan = Some((actions.to_vec(), at));
+        None
+    }
+}

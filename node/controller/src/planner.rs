@@ -1,0 +1,110 @@
+//! Where plans are made: beside everything else, so that no plan, however long it takes, holds up a close round.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use muster_core::plan::Plan;
+use muster_core::scheduler;
+use muster_core::state::State;
+use muster_core::time::Stamp;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use muster_base::blocking;
+
+/// A plan that takes so many seconds is told, and one that takes so many more hangs. The largest clusters need a few.
+const SLOW_SECONDS: u32 = 10;
+const LONGEST_SECONDS: u32 = 120;
+
+/// Thinks about states.
+pub trait Planner: Send + Sync {
+    /// What is to be done in this state; nothing when the agent ends before that is known.
+    fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>>;
+}
+
+/// What came of it.
+#[derive(Clone, Debug)]
+pub struct Thought {
+    /// What is to be done now.
+    pub plan: Plan,
+    /// When time alone will change that.
+    pub wakeup: Option<Stamp>,
+}
+
+impl Thought {
+    /// Thinks, here and now.
+    #[must_use]
+    pub fn about(state: &State, now: Stamp) -> Self {
+        Self { plan: scheduler::plan(state, now), wakeup: scheduler::next_wakeup(state, now) }
+    }
+}
+
+/// Thinks on a thread of its own, about one state at a time: what a former leadership began is finished first.
+pub struct Aside(Arc<Semaphore>);
+
+impl Default for Aside {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(1)))
+    }
+}
+
+impl Planner for Aside {
+    fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>> {
+        let turns = Arc::clone(&self.0);
+        let thought = async move {
+            let turn = turns.acquire_owned().await.ok()?;
+            let thinking = blocking::run(move || {
+                let thought = Thought::about(&state, now);
+                drop(turn);
+                thought
+            });
+            thinking.await.ok()
+        };
+        until_it_ends(thought).boxed()
+    }
+}
+
+/// Waits for a plan. One that hangs ends the process, as a panic would: another host leads then, and the guard keeps the services.
+pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
+    if let Some(thought) = patiently(thinking).await {
+        return thought;
+    }
+    tracing::error!(seconds = LONGEST_SECONDS, "a plan does not come to its end: the agent stops");
+    std::process::abort();
+}
+
+/// None if it hangs. Seconds are counted one by one, so that a process that was stopped for hours has lost but one of them.
+async fn patiently<T>(thinking: impl Future<Output = T>) -> Option<T> {
+    let mut thinking = pin!(thinking);
+    for second in 1..=LONGEST_SECONDS {
+        if let Ok(thought) = timeout(Duration::from_secs(1), thinking.as_mut()).await {
+            return Some(thought);
+        }
+        if second == SLOW_SECONDS {
+            tracing::warn!(seconds = second, "a plan takes long; nothing new is placed meanwhile");
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_who_thinks_for_ever_is_given_up() {
+        let slow = async {
+            sleep(Duration::from_secs(100)).await;
+            "a plan"
+        };
+        assert_eq!(patiently(slow).await, Some("a plan"));
+        assert_eq!(patiently(pending::<()>()).await, None);
+    }
+}

@@ -1,0 +1,48 @@
+//! Detects members of Raft that answer the leader but do not store new log entries, for example because a disk is hung.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use muster_core::id::NodeId;
+use tokio::time::Instant;
+
+/// A member is stalled if it is behind and has stored nothing for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// For each member that is behind: its last stored index, and since when it has been at that index.
+#[derive(Debug, Default)]
+pub(super) struct LogProgress(BTreeMap<NodeId, (Option<u64>, Instant)>);
+
+impl LogProgress {
+    /// Takes the leader's last index and each member's last stored index.
+    pub(super) fn observe(&mut self, now: Instant, last: Option<u64>, matched: &BTreeMap<u64, Option<u64>>) {
+        let behind =
+            matched.iter().filter(|(_, index)| **index < last).map(|(id, index)| (NodeId(*id), *index));
+        let unchanged = |id, index| self.0.get(&id).copied().filter(|(before, _)| *before == index);
+        self.0 = behind.map(|(id, index)| (id, unchanged(id, index).unwrap_or((index, now)))).collect();
+    }
+
+    pub(super) fn stalled(&self, now: Instant) -> BTreeSet<NodeId> {
+        self.0.iter().filter(|(_, (_, since))| now - *since >= STALLED_AFTER).map(|(id, _)| *id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_that_is_behind_and_does_not_advance_is_stalled() {
+        let (mut progress, start) = (LogProgress::default(), muster_base::clock::monotonic());
+        let mut stalled = |second: u64, hung: u64| {
+            let now = start + Duration::from_secs(second);
+            // Member 1 is up to date and member 2 is slow.
+            progress.observe(now, Some(100), &[(1, Some(100)), (2, Some(second)), (3, Some(hung))].into());
+            Vec::from_iter(progress.stalled(now))
+        };
+        assert_eq!(
+            [stalled(0, 7), stalled(4, 7), stalled(5, 7), stalled(6, 8)],
+            [vec![], vec![], vec![NodeId(3)], vec![]]
+        );
+    }
+}

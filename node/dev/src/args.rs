@@ -1,0 +1,50 @@
+//! The command line of `muster dev`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// `muster dev`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Dev {
+    /// An act on the cluster that runs.
+    #[command(subcommand)]
+    pub act: Option<CableAct>,
+    /// Number of agents
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
+    pub nodes: u16,
+    /// Directory for the agents' files [default: a new directory in the system's temporary directory]
+    #[arg(long)]
+    pub dir: Option<PathBuf>,
+    /// Keep the directory on exit
+    #[arg(long)]
+    pub keep: bool,
+    /// Run an automated failover demonstration, print the measured downtimes, and exit
+    #[arg(long)]
+    pub tour: bool,
+    /// Run each node in its own network namespace so that it can be disconnected (requires root)
+    #[arg(long)]
+    pub netns: bool,
+}
+
+/// What `muster dev` does to the cable of a node.
+#[derive(Debug, Subcommand)]
+pub enum CableAct {
+    /// Disconnect a node from the network in both directions (requires root and 'muster dev --netns')
+    #[command(after_help = "Example:\n  sudo muster dev cut n1")]
+    Cut(Cable),
+    /// Reconnect a node to the network
+    #[command(after_help = "Example:\n  sudo muster dev heal n1")]
+    Heal(Cable),
+}
+
+/// Which cable.
+#[derive(Debug, Args)]
+pub struct Cable {
+    /// Node name
+    pub node: String,
+    /// Directory of the cluster [default: that of the most recently started cluster]
+    #[arg(long)]
+    pub dir: Option<PathBuf>,
+}

@@ -1,0 +1,77 @@
+//! What an earlier `muster dev` left in its directory: a cluster to go on with, and perhaps its processes.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use super::DevError;
+use super::node::{end, is_alive};
+use muster_base::clock;
+
+use muster_storage::seed::Seed;
+
+/// The most nodes that a cluster has.
+const NODES_MAX: u16 = 16;
+/// How long killed processes may take to be gone.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many nodes the cluster in this directory has; 0: there is none.
+pub(super) fn nodes(dir: &Path) -> u16 {
+    let is_there = |number: &u16| is_member(&dir.join(format!("n{number}")));
+    (1..=NODES_MAX).rev().find(is_there).unwrap_or(0)
+}
+
+/// Whether the node with these files belongs to a cluster.
+pub(super) fn is_member(node: &Path) -> bool {
+    Seed::read(&node.join("data")).ok().flatten().is_some()
+}
+
+/// Where the node listened, for agents and for HTTP: the others know it by that.
+pub(super) fn addresses(node: &Path) -> Option<(SocketAddr, SocketAddr)> {
+    let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok().filter(|_| is_member(node))?;
+    Some((*config.node.listen.first()?, *config.http.listen.first()?))
+}
+
+/// Whether it can listen there again.
+pub(super) fn check_free(address: SocketAddr) -> Result<(), DevError> {
+    let what = format!("the cluster in the directory needs {address} again");
+    TcpListener::bind(address).map(drop).map_err(DevError::io(what))
+}
+
+/// Ends agents and guards that a killed `muster dev` left with the files of this node.
+pub(super) fn end_processes(node: &Path) -> Result<(), DevError> {
+    let until = clock::monotonic() + KILL_TIMEOUT;
+    loop {
+        let left = processes(node);
+        if left.is_empty() {
+            return Ok(());
+        }
+        if clock::monotonic() > until {
+            let what = format!("the processes of an earlier run in {} to end", node.display());
+            return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
+        }
+        left.into_iter().for_each(|pid| end(pid, Signal::SIGKILL));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn processes(node: &Path) -> Vec<Pid> {
+    let [config, run_dir] = ["agent.toml", "run"].map(|name| node.join(name).display().to_string());
+    // A guard that was upgraded is called otherwise, but has written down who it is.
+    let guard = std::fs::read_to_string(node.join("run").join("guard.pid")).unwrap_or_default();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let is_of_node = |pid: &i32| {
+        let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let words: Vec<&str> = line.split('\0').collect();
+        match words.get(1) {
+            Some(&"agent") => words.contains(&config.as_str()),
+            Some(&"guard") => words.contains(&run_dir.as_str()) || guard.trim() == pid.to_string(),
+            _ => false,
+        }
+    };
+    pids.filter(is_of_node).map(Pid::from_raw).filter(|pid| is_alive(*pid)).collect()
+}

@@ -1,0 +1,340 @@
+//! `muster dev`: a whole cluster of real agents, each with its own guard and storage, on loopback or on hosts made of
+//! network namespaces.
+
+#![forbid(unsafe_code)]
+
+mod args;
+mod cable;
+mod client;
+mod cluster;
+pub mod demo_service;
+mod earlier;
+mod netns;
+mod node;
+mod paths;
+mod registry;
+mod tour;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use args::{Cable, CableAct, Dev};
+use client::Client;
+use cluster::DevCluster;
+use futures::future::BoxFuture;
+use muster_config::Config;
+use node::DevNode;
+
+/// How long the cluster may take to form.
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The user whose context is written.
+const DEV_USER: &str = "dev";
+
+/// Creates the data directories of the nodes, as `muster init` and `muster join` do. The binary implements it.
+pub trait Enrollment: Sync {
+    /// Creates a cluster on the node and returns its join token.
+    ///
+    /// # Errors
+    /// The message that `muster init` would print.
+    fn init(&self, config: &Config, cluster: &str) -> Result<String, String>;
+
+    /// Joins the node to the cluster of these agents. An error is the message that `muster join` would print.
+    fn join<'a>(
+        &self,
+        config: &'a Config,
+        token: &'a str,
+        agents: &'a [String],
+    ) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// Why a development cluster failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DevError {
+    /// A file or process.
+    #[error("{what}: {source}")]
+    Io {
+        /// What was tried.
+        what: String,
+        /// Why it failed.
+        source: std::io::Error,
+    },
+    /// An agent ended by itself.
+    #[error("agent {node} ended ({status}); the end of its log {}:\n{tail}", log.display())]
+    AgentEnded {
+        /// Which.
+        node: String,
+        /// How.
+        status: String,
+        /// Its log.
+        log: PathBuf,
+        /// The last lines.
+        tail: String,
+    },
+    /// Something did not happen in time.
+    #[error("waited {waited_s} s in vain for {what}")]
+    TimedOut {
+        /// For what.
+        what: String,
+        /// How long.
+        waited_s: u64,
+    },
+    /// The API said no.
+    #[error("{what}: {message}")]
+    Refused {
+        /// What was asked.
+        what: &'static str,
+        /// The answer.
+        message: String,
+    },
+    /// Not root.
+    #[error("{what} needs root: use sudo")]
+    NeedsRoot {
+        /// What was asked.
+        what: &'static str,
+    },
+    /// No iproute2.
+    #[error(
+        "network namespaces are made with the command 'ip', which is not here: install the package iproute2"
+    )]
+    NoIpTool,
+    /// `ip` failed.
+    #[error("'ip {line}' failed: {detail}")]
+    Ip {
+        /// Its arguments.
+        line: String,
+        /// What it said.
+        detail: String,
+    },
+    /// Nothing to act on.
+    #[error("no development cluster of root runs {}: start one with 'muster dev --netns'", place(.dir.as_deref()))]
+    NoCluster {
+        /// The directory that was named.
+        dir: Option<PathBuf>,
+    },
+    /// Its nodes have no cables.
+    #[error(
+        "the development cluster in {} runs on loopback, where no cable can be pulled: end it and start it with \
+         'muster dev --netns'",
+        dir.display()
+    )]
+    NotNamespaces {
+        /// Its directory.
+        dir: PathBuf,
+    },
+    /// No node of that name.
+    #[error("there is no node {name} in the development cluster; there are {nodes}")]
+    NoNode {
+        /// What was asked for.
+        name: String,
+        /// All that there are.
+        nodes: String,
+    },
+    /// Another one uses the directory.
+    #[error("another 'muster dev' runs in {}", dir.display())]
+    InUse {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The tour measures by what it finds in the directory.
+    #[error("an earlier run left its cluster in {}: the tour needs a directory of its own", dir.display())]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The cluster's nodes know each other by addresses that they would not have.
+    #[error(
+        "the cluster in {} was made {}: start it the same way, or name another directory",
+        dir.display(),
+        if *in_namespaces { "with --netns" } else { "without --netns" }
+    )]
+    OtherNetwork {
+        /// The directory.
+        dir: PathBuf,
+        /// How it was made.
+        in_namespaces: bool,
+    },
+    /// The promise was broken.
+    #[error("{0}")]
+    Broken(String),
+}
+
+impl DevError {
+    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
+        let what = what.into();
+        move |source| Self::Io { what, source }
+    }
+
+    /// The stable exit status.
+    pub fn exit_status(&self) -> u8 {
+        match self {
+            Self::NeedsRoot { .. } => 77,
+            Self::NoCluster { .. } | Self::NoNode { .. } => 105,
+            Self::NotNamespaces { .. }
+            | Self::InUse { .. }
+            | Self::NotEmpty { .. }
+            | Self::OtherNetwork { .. } => 107,
+            Self::TimedOut { .. } => 124,
+            _ => 1,
+        }
+    }
+}
+
+fn place(dir: Option<&Path>) -> String {
+    dir.map_or_else(|| "here".to_owned(), |dir| format!("in {}", dir.display()))
+}
+
+/// Runs the command until Ctrl-C, or until the tour is over; or pulls or plugs a cable of the cluster that runs.
+///
+/// # Errors
+/// When the cluster does not form, or the tour finds a promise broken; without such a cluster or node.
+pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), DevError> {
+    if let Some(act) = &args.act {
+        return cable::run(act);
+    }
+    let mut interrupted = signals().map_err(DevError::io("signals"))?;
+    let mut cluster = DevCluster::create(args, enrollment)?;
+    let outcome = tokio::select! {
+        result = play(&mut cluster, args) => result,
+        _ = interrupted.recv() => Ok(()),
+    };
+    let stopped = cluster.stop().await;
+    if args.keep || cluster.is_earlier() || (outcome.is_err() && !args.tour) {
+        say(&format!("the files stay in {}", cluster.dir().display()));
+    } else if let Err(error) = cluster.remove_files() {
+        say(&error.to_string());
+    }
+    outcome.and(stopped)
+}
+
+fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (tell, told) = tokio::sync::mpsc::channel(1);
+    for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
+        let (mut stream, tell) = (signal(kind)?, tell.clone());
+        tokio::spawn(async move {
+            stream.recv().await;
+            // The first signal is enough; nobody listens for more.
+            let _told = tell.send(()).await;
+        });
+    }
+    Ok(told)
+}
+
+async fn play(cluster: &mut DevCluster, args: &Dev) -> Result<(), DevError> {
+    let dir = cluster.dir().display().to_string();
+    if cluster.is_earlier() {
+        say(&format!("going on with the cluster that an earlier run left in {dir}"));
+    } else {
+        say(&format!("starting {} agents under {dir}", args.nodes));
+    }
+    let client = form(cluster).await?;
+    if args.tour {
+        return tour::play(cluster, &client).await;
+    }
+    let context = match cluster.network() {
+        None => client.create_user(DEV_USER).await?,
+        Some(_) => through_sockets(&cluster.sockets()),
+    };
+    invite(cluster, &context)?;
+    std::future::pending().await
+}
+
+async fn form(cluster: &mut DevCluster) -> Result<Client, DevError> {
+    let started = muster_base::clock::monotonic();
+    cluster.prepare()?;
+    let client = Client::new(cluster.sockets());
+    if cluster.is_earlier() {
+        // One alone has no majority.
+        cluster.start_members()?;
+        until(cluster, &client, "the agents to have a leader again", |s| !s.leader.is_empty()).await?;
+        if cluster.lacks_members() {
+            cluster.invite(client.create_token().await?);
+        }
+    } else {
+        cluster.start_first()?;
+        until(cluster, &client, "the first agent to lead", |s| !s.leader.is_empty()).await?;
+        client.until_there_is_a_token(FORM_TIMEOUT).await?;
+    }
+    cluster.start_others().await?;
+    let nodes = cluster.size();
+    let voters = if nodes >= 3 { 3 } else { 1 };
+    until(cluster, &client, "all agents to be in", |s| {
+        let alive = s.nodes.iter().filter(|n| n.state == "alive").count();
+        alive == nodes && s.voters == voters && s.voters_alive == voters
+    })
+    .await?;
+    let took_ms = (muster_base::clock::monotonic() - started).as_millis();
+    say(&format!("{nodes} agents, {voters} of them voters, are up after {took_ms} ms"));
+    Ok(client)
+}
+
+/// Looks at the status until `is_so`; an agent that ends instead is told at once.
+async fn until(
+    cluster: &mut DevCluster,
+    client: &Client,
+    what: &str,
+    is_so: impl Fn(&muster_proto::v1::ClusterStatus) -> bool,
+) -> Result<(), DevError> {
+    tokio::select! {
+        reached = client.until(FORM_TIMEOUT, what, is_so) => reached.map(drop),
+        ended = cluster.first_end() => Err(ended),
+    }
+}
+
+/// A context without addresses: the host has no way into the namespaces, but all of them share its files. One agent
+/// that is cut off leaves the others.
+fn through_sockets(sockets: &[PathBuf]) -> String {
+    let endpoints: Vec<String> = sockets.iter().map(|socket| format!("unix:{}", socket.display())).collect();
+    format!("endpoints = {endpoints:?}\n")
+}
+
+fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
+    let context = cluster.write_context(context)?;
+    let example = cluster.write_example()?;
+    let ctl = paths::musterctl(cluster.exe());
+    say(&format!(
+        "\ntalk to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}\n\ntry next:",
+        context.display(),
+        metrics(&cluster.nodes()[0])
+    ));
+    say(&format!("  export MUSTER_CONTEXT={}", context.display()));
+    say(&format!("  {ctl} service apply -f {}", example.display()));
+    say(&format!("  {ctl} status"));
+    say(&format!("  {ctl} events --follow      # in a second terminal"));
+    if cluster.network().is_some() {
+        let dev = format!("{} dev", cluster.exe().display());
+        let dir = cluster.dir().display();
+        say(&format!("  {dev} cut n1 --dir {dir}      # pull the cable of n1"));
+        say(&format!("  {dev} heal n1 --dir {dir}"));
+    }
+    say(&format!("  {ctl} drain n1"));
+    for node in cluster.nodes() {
+        say(&format!(
+            "  kill -9 {}      # the agent and the guard of {}",
+            node.pids().join(" "),
+            node.name()
+        ));
+    }
+    if let Some(network) = cluster.network() {
+        let middle = network.middle();
+        say(&format!("  ip netns exec {middle} bash      # a shell where the cluster's clients are"));
+    }
+    say("\nCtrl-C ends all of it.");
+    Ok(())
+}
+
+fn metrics(node: &DevNode) -> String {
+    let address = node.http_address();
+    match node.namespace() {
+        None => format!("http://{address}/"),
+        Some(namespace) => format!("ip netns exec {namespace} curl -s http://{address}/metrics"),
+    }
+}
+
+/// Prints a line for the person who watches.
+fn say(text: &str) {
+    use std::io::Write;
+    // A closed stdout is no reason to leave processes behind.
+    let _written = writeln!(std::io::stdout(), "{text}");
+}

@@ -1,0 +1,102 @@
+//! What operators ask of tasks that run on this host.
+
+use std::time::Duration;
+
+use muster_core::spec::Reload;
+use muster_guard::protocol::{Call, ExitHow, Request, RunOutcome, TaskCall};
+
+use nix::sys::signal::Signal;
+
+use super::AgentHandle;
+use crate::driver::TaskId;
+use crate::driver::beside::Beside;
+use crate::driver::beside::terminal::Terminal;
+use crate::driver::calls::{CallError, Delivered, ORDER_TIME};
+use crate::guard_link::GuardError;
+use muster_runners::reload_socket;
+use muster_runners::signal::signal_number;
+
+/// How long a command that reloads a task may take.
+const RELOAD_TIME: Duration = Duration::from_secs(30);
+
+impl AgentHandle {
+    /// Sends a signal to the main process of a task, or to all of its processes.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn signal(&self, id: TaskId, signal: i32, to_all: bool) -> Result<(), CallError> {
+        let TaskId { slot, task } = id;
+        let request = if to_all {
+            Request::Call(TaskCall { slot, task, call: Call::SignalAll { signal } })
+        } else {
+            Request::Signal { slot, task, signal }
+        };
+        Ok(self.guard.order(request, ORDER_TIME).await?)
+    }
+
+    /// Has a task read its configuration anew.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn reload(&self, id: TaskId, how: Reload) -> Result<(), CallError> {
+        let argv = match how {
+            Reload::Signal(name) => {
+                let signal = signal_number(&name).ok_or(GuardError::Unexpected)?;
+                return self.signal(id, signal, false).await;
+            }
+            Reload::Command(argv) => argv,
+        };
+        let beside = self.run_beside(id, argv, None).await?;
+        let Ok(ended) = tokio::time::timeout(RELOAD_TIME, beside.finish()).await else {
+            let limit = RELOAD_TIME.as_secs();
+            return Err(CallError::ReloadFailed(format!("the command did not exit within {limit} s")));
+        };
+        let (outcome, said) = ended?;
+        let failed = match outcome {
+            RunOutcome::Ended(ExitHow::Code(0)) => return Ok(()),
+            RunOutcome::Ended(ExitHow::Code(status)) => format!("exited with status {status}"),
+            RunOutcome::Ended(ExitHow::Signal(signal)) => format!("was killed by signal {signal}"),
+            RunOutcome::Failed { reason, .. } => format!("can't be executed: {reason}"),
+        };
+        let said = said.map(|line| format!(": {line}")).unwrap_or_default();
+        Err(CallError::ReloadFailed(format!("the command {failed}{said}")))
+    }
+
+    /// Reloads a `unit` or `ocf` task through its runner, and waits at most `limit` for the result. `node` is this host.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn reload_by_runner(
+        &self,
+        node: &str,
+        id: TaskId,
+        limit: Duration,
+    ) -> Result<Delivered, CallError> {
+        let instances = self.local_instances();
+        let runner = instances.iter().filter(|instance| instance.slot == id.slot).find_map(|instance| {
+            let (_, pid) = instance.pids.iter().find(|(task, _)| *task == id.task)?;
+            Some((reload_socket::name(node, &id, instance.generation), *pid))
+        });
+        let (socket, pid) = runner.ok_or(CallError::NotRunning)?;
+        let Some(client) = reload_socket::Client::connect(&socket, pid).await? else {
+            return self.signal(id, Signal::SIGHUP as i32, false).await.map(|()| Delivered::Unconfirmed);
+        };
+        let late = |_| CallError::ReloadPending(limit);
+        let reloaded = tokio::time::timeout(limit, client.reload()).await.map_err(late)?;
+        reloaded.map(|()| Delivered::Done).map_err(CallError::ReloadFailed)
+    }
+
+    /// Runs a command beside a task: in its namespaces, as its user, with its environment. Without a terminal it has pipes.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn run_beside(
+        &self,
+        id: TaskId,
+        argv: Vec<String>,
+        terminal: Option<Terminal>,
+    ) -> Result<Beside, CallError> {
+        let run_dir = self.run_dir.as_deref().ok_or(CallError::NotRunning)?;
+        Beside::start(&self.guard, run_dir, id, argv, terminal).await
+    }
+}

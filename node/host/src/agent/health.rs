@@ -1,0 +1,350 @@
+//! Health checks: one watcher for each running task that declares one. A watcher tells only changes; what
+//! follows from them is decided by the life cycle.
+
+mod probe;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::scheduler::span;
+use muster_core::spec::task::DEFAULT_START_TIMEOUT;
+use muster_core::spec::{Check, HealthSpec, TaskSpec};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use crate::driver::{Driver, TaskId};
+use muster_base::clock;
+
+/// Until a task was healthy once it is tried at this pace for a while, so that it is known to be up soon after it is.
+const STARTUP_PACE: Duration = Duration::from_millis(50);
+/// In its first moments it is tried after this part of the time that it has had, and no sooner than that: the next task waits for it.
+const EAGER: (u32, Duration) = (4, Duration::from_millis(4));
+/// The pace for commands, each of which is a process.
+const STARTUP_PACE_EXEC: Duration = Duration::from_millis(250);
+/// Who takes longer than this to start is in no hurry.
+const STARTUP_PACE_FOR: Duration = Duration::from_secs(10);
+/// A start that takes longer than this is told, with its reason.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+/// A change of a task's health.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HealthReport {
+    /// Which task.
+    pub id: TaskId,
+    /// Which run of it, as given to [`HealthChecks::watch`].
+    pub run: u64,
+    /// What it says.
+    pub verdict: Verdict,
+}
+
+/// What a task's checks come to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It is healthy.
+    Healthy,
+    /// It is still starting: why it is not healthy yet.
+    NotYet(String),
+    /// It is not healthy, or was not in time, and why.
+    Unhealthy(String),
+}
+
+/// The watchers of all tasks of this host.
+pub struct HealthChecks {
+    driver: Arc<dyn Driver>,
+    reports: mpsc::Sender<HealthReport>,
+    watchers: HashMap<TaskId, Watched>,
+}
+
+struct Watched {
+    run: u64,
+    spec: HealthSpec,
+    task: AbortHandle,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl HealthChecks {
+    /// Nothing watched yet; changes go to `reports`.
+    #[must_use]
+    pub fn new(driver: Arc<dyn Driver>, reports: mpsc::Sender<HealthReport>) -> Self {
+        Self { driver, reports, watchers: HashMap::new() }
+    }
+
+    /// How the health of a task is judged; none: running is healthy.
+    #[must_use]
+    pub fn spec_of(&self, task: &TaskSpec) -> Option<HealthSpec> {
+        self.driver.health(task)
+    }
+
+    /// Watches this run of a task, unless it is watched so already. `was_healthy`: its start is over.
+    pub fn watch(&mut self, id: &TaskId, run: u64, spec: &HealthSpec, was_healthy: bool) {
+        if self.watchers.get(id).is_some_and(|w| w.run == run && w.spec == *spec) {
+            return;
+        }
+        let watcher = Watcher {
+            id: id.clone(),
+            run,
+            spec: spec.clone(),
+            was_healthy,
+            driver: Arc::clone(&self.driver),
+            reports: self.reports.clone(),
+        };
+        let task = tokio::spawn(watcher.run()).abort_handle();
+        self.watchers.insert(id.clone(), Watched { run, spec: spec.clone(), task });
+    }
+
+    /// Stops watching a task.
+    pub fn forget(&mut self, id: &TaskId) {
+        self.watchers.remove(id);
+    }
+}
+
+struct Watcher {
+    id: TaskId,
+    run: u64,
+    spec: HealthSpec,
+    was_healthy: bool,
+    driver: Arc<dyn Driver>,
+    reports: mpsc::Sender<HealthReport>,
+}
+
+impl Watcher {
+    async fn run(self) {
+        let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
+        loop {
+            let began = clock::monotonic();
+            let result = probe::probe(&self.spec, &self.id, self.driver.as_ref()).await;
+            if let Some(verdict) = result.and_then(|health| tally.count(health, clock::monotonic())) {
+                let report = HealthReport { id: self.id.clone(), run: self.run, verdict };
+                if self.reports.send(report).await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep_until(began + tally.pace(began)).await;
+        }
+    }
+}
+
+/// Turns results into verdicts. Before the first success failures are part of the start, for as long as that may take.
+struct Tally<'a> {
+    spec: &'a HealthSpec,
+    healthy: Option<bool>,
+    failures: u32,
+    began: Instant,
+    /// When it may be told again why the start takes so long, the pause after that, and what was told.
+    tell_at: Instant,
+    tell_pause: Duration,
+    told: Option<String>,
+}
+
+impl<'a> Tally<'a> {
+    fn new(spec: &'a HealthSpec, was_healthy: bool, now: Instant) -> Self {
+        Self {
+            spec,
+            healthy: was_healthy.then_some(true),
+            failures: 0,
+            began: now,
+            tell_at: now + SLOW_AFTER,
+            tell_pause: SLOW_AFTER,
+            told: None,
+        }
+    }
+
+    fn count(&mut self, result: Result<(), String>, now: Instant) -> Option<Verdict> {
+        let why = match result {
+            Ok(()) => {
+                self.failures = 0;
+                return (self.healthy.replace(true) != Some(true)).then_some(Verdict::Healthy);
+            }
+            Err(why) => why,
+        };
+        if self.healthy.is_none() {
+            let limit = self.spec.start_timeout.unwrap_or(DEFAULT_START_TIMEOUT);
+            if now - self.began < limit {
+                return self.not_yet(why, now);
+            }
+            self.healthy = Some(false);
+            return Some(Verdict::Unhealthy(format!("not once healthy in {}; {why}", span(limit))));
+        }
+        self.failures = self.failures.saturating_add(1);
+        let is_verdict = self.failures >= self.spec.failures && self.healthy != Some(false);
+        is_verdict.then(|| {
+            self.healthy = Some(false);
+            Verdict::Unhealthy(why)
+        })
+    }
+
+    /// Each word about it goes through the cluster's log, so they become rarer.
+    fn not_yet(&mut self, why: String, now: Instant) -> Option<Verdict> {
+        if now < self.tell_at || self.told.as_ref() == Some(&why) {
+            return None;
+        }
+        self.tell_pause *= 2;
+        self.tell_at = now + self.tell_pause;
+        self.told = Some(why.clone());
+        Some(Verdict::NotYet(why))
+    }
+
+    fn pace(&self, now: Instant) -> Duration {
+        let startup = match self.spec.check {
+            Check::Tcp(_) | Check::Http(_) | Check::Notify => {
+                ((now - self.began) / EAGER.0).clamp(EAGER.1, STARTUP_PACE)
+            }
+            Check::Exec(_) => STARTUP_PACE_EXEC,
+        };
+        let is_quick = self.healthy.is_none() && now - self.began < STARTUP_PACE_FOR;
+        if is_quick { startup.min(self.spec.interval) } else { self.spec.interval }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures::future::BoxFuture;
+    use muster_core::id::{ServiceName, SlotId, TaskName};
+    use muster_guard::protocol::ExitHow;
+
+    use super::*;
+    use crate::driver::{DriverError, StartOrder};
+
+    fn spec() -> HealthSpec {
+        HealthSpec {
+            check: Check::Tcp("127.0.0.1:1".to_owned()),
+            interval: Duration::from_secs(1),
+            timeout: Duration::from_secs(1),
+            failures: 3,
+            start_timeout: Some(Duration::from_secs(60)),
+        }
+    }
+
+    fn bad() -> Result<(), String> {
+        Err("refused".to_owned())
+    }
+
+    #[test]
+    fn a_start_has_its_own_time_and_says_ever_more_rarely_what_it_waits_for() {
+        let spec = spec();
+        let begin = Instant::now();
+        let mut tally = Tally::new(&spec, false, begin);
+        let pace_ms = |ms| tally.pace(begin + Duration::from_millis(ms)).as_millis();
+        assert_eq!([0, 40, 200, 900].map(pace_ms), [4, 10, 50, 50]);
+        let (mut now, mut told) = (begin + STARTUP_PACE * EAGER.0, Vec::new());
+        loop {
+            let why = format!("refused {}", (now - begin).as_millis());
+            if let Some(verdict) = tally.count(Err(why), now) {
+                told.push((now - begin).as_secs());
+                if let Verdict::Unhealthy(why) = verdict {
+                    assert_eq!(why, "not once healthy in 60 s; refused 60000");
+                    break;
+                }
+            }
+            now += tally.pace(now);
+        }
+        assert_eq!(told, [1, 3, 7, 15, 31, 60]);
+        assert_eq!(tally.pace(now), spec.interval);
+    }
+
+    #[test]
+    fn the_same_cause_is_told_once() {
+        let spec = spec();
+        let begin = Instant::now();
+        let mut tally = Tally::new(&spec, false, begin);
+        let told = (0..50).filter(|s| tally.count(bad(), begin + Duration::from_secs(*s)).is_some()).count();
+        assert_eq!(told, 1);
+    }
+
+    #[test]
+    fn failures_in_a_row_count_and_one_success_clears_them() {
+        let spec = spec();
+        let now = Instant::now();
+        let mut tally = Tally::new(&spec, false, now);
+        assert_eq!(tally.count(Ok(()), now), Some(Verdict::Healthy));
+        assert_eq!(tally.pace(now), spec.interval);
+        assert_eq!(tally.count(bad(), now), None);
+        assert_eq!(tally.count(bad(), now), None);
+        assert_eq!(tally.count(Ok(()), now), None);
+        assert_eq!(tally.count(bad(), now), None);
+        assert_eq!(tally.count(bad(), now), None);
+        assert_eq!(tally.count(bad(), now), Some(Verdict::Unhealthy("refused".to_owned())));
+        assert_eq!(tally.count(bad(), now), None, "told once");
+        assert_eq!(tally.count(Ok(()), now), Some(Verdict::Healthy));
+    }
+
+    #[test]
+    fn what_was_healthy_before_the_agent_came_does_not_start_again() {
+        let spec = spec();
+        let now = Instant::now();
+        let mut tally = Tally::new(&spec, true, now);
+        let verdicts: Vec<_> = (0..3).filter_map(|_| tally.count(bad(), now)).collect();
+        assert_eq!(verdicts, [Verdict::Unhealthy("refused".to_owned())]);
+    }
+
+    /// Counts the commands that check tasks; each succeeds.
+    #[derive(Default)]
+    pub struct Checks(AtomicU32);
+
+    impl Driver for Checks {
+        fn start(&self, _: StartOrder) -> BoxFuture<'_, Result<(), DriverError>> {
+            Box::pin(std::future::ready(Err(DriverError::NotRunning)))
+        }
+
+        fn stop(&self, _: TaskId, _: Duration) -> BoxFuture<'_, Result<(), DriverError>> {
+            Box::pin(std::future::ready(Err(DriverError::NotRunning)))
+        }
+
+        fn kill(&self, _: TaskId) -> BoxFuture<'_, Result<(), DriverError>> {
+            Box::pin(std::future::ready(Err(DriverError::NotRunning)))
+        }
+
+        fn check(
+            &self,
+            _: TaskId,
+            _: Vec<String>,
+            _: Duration,
+        ) -> BoxFuture<'_, Result<Option<ExitHow>, DriverError>> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::ready(Ok(Some(ExitHow::Code(0)))))
+        }
+
+        fn is_ready(&self, _: TaskId) -> BoxFuture<'_, Result<bool, DriverError>> {
+            Box::pin(std::future::ready(Err(DriverError::NotRunning)))
+        }
+    }
+
+    pub(super) fn task() -> TaskId {
+        let slot = SlotId { service: ServiceName::new("db").unwrap(), index: 0 };
+        TaskId { slot, task: TaskName::new("server").unwrap() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_watcher_checks_a_run_of_a_task_and_ends_with_it() {
+        let spec = HealthSpec { check: Check::Exec(vec!["true".to_owned()]), ..spec() };
+        let (driver, (sender, mut reports)) = (Arc::new(Checks::default()), mpsc::channel(9));
+        let mut checks = HealthChecks::new(Arc::clone(&driver) as Arc<dyn Driver>, sender);
+        let ten_seconds = async || {
+            let before = driver.0.load(Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(9900)).await;
+            driver.0.load(Ordering::Relaxed) - before
+        };
+        checks.watch(&task(), 1, &spec, true);
+        assert_eq!(ten_seconds().await, 10);
+        checks.watch(&task(), 1, &spec, true);
+        assert_eq!(ten_seconds().await, 10, "it is watched already");
+        checks.watch(&task(), 2, &spec, false);
+        assert_eq!(ten_seconds().await, 10);
+        let run = reports.try_recv().map(|report| report.run);
+        assert_eq!(run, Ok(2), "what it says is about the new run");
+        let slower = HealthSpec { interval: Duration::from_secs(5), ..spec };
+        checks.watch(&task(), 2, &slower, true);
+        assert_eq!(ten_seconds().await, 2);
+        checks.forget(&task());
+        assert_eq!(ten_seconds().await, 0);
+    }
+}

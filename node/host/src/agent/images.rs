@@ -1,0 +1,308 @@
+//! The images of containers that may run on this host. They are fetched when a service is declared, so that nothing has to be when
+//! one fails over. [`muster_core::state::image`] describes the reports, and how tags are pinned to digests.
+
+mod progress;
+mod pull;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_core::id::{NodeId, Revision};
+use muster_core::spec::HostPath;
+use muster_core::spec::driver::container::{Engine as Wanted, Pull};
+use muster_core::state::image::{in_engine, is_about};
+use muster_core::state::session::Session;
+use muster_core::state::{State, features};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use muster_base::clock;
+use muster_runners::engine::{Engine, EngineError, Sockets};
+use pull::{has, pull, resolve, said};
+
+/// An image that is there is looked for again after this time: somebody may have removed it.
+const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// One that is missing is looked for sooner: somebody may bring it.
+const MISS_AGAIN: Duration = Duration::from_secs(5);
+/// The pause after a failed pull doubles between these bounds, because registries count requests.
+const RETRY_MIN: Duration = Duration::from_secs(15);
+const RETRY_MAX: Duration = Duration::from_secs(900);
+
+/// How an image gets into one engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Wish {
+    /// The tag, or the pinned reference.
+    image: String,
+    engine: Wanted,
+    /// [`Pull::Always`] only until this host has reported the image for the service's spec.
+    pull: Pull,
+    declared: Revision,
+    /// A service waits for the digest of the tag.
+    resolves: bool,
+    /// Another engine needs the same image, so the report names this one.
+    names_engine: bool,
+}
+
+impl Wish {
+    /// Whether an image that is present has to be pulled or resolved again for a newer spec.
+    fn is_stale(&self, known: &Known) -> bool {
+        // A host that cannot reach the registry tries to resolve a tag once, not whenever the service is scaled.
+        let may_resolve = known.fetched_for.is_none() || known.digest.is_some();
+        (self.pull == Pull::Always || (self.resolves && may_resolve))
+            && known.fetched_for < Some(self.declared)
+    }
+
+    /// Adds the wish of another service for the same image and engine.
+    fn merge(&mut self, other: &Self) {
+        let rank =
+            |pull: &Pull| [Pull::Never, Pull::Missing, Pull::Always].iter().position(|one| one == pull);
+        self.pull = std::cmp::max_by_key(self.pull, other.pull, rank);
+        self.declared = self.declared.max(other.declared);
+        self.resolves |= other.resolves;
+    }
+
+    fn report(&self, known: &Known) -> Option<HostPath> {
+        let name = if self.names_engine { in_engine(&self.image, self.engine) } else { self.image.clone() };
+        let text = match &known.image {
+            Image::There => format!("{} {}", self.image, known.digest.as_ref().filter(|_| self.resolves)?),
+            Image::Fetched(percent) => format!("{name} {percent}%"),
+            Image::Missing(why) => format!("{name} {why}").trim_end().to_owned(),
+        };
+        Some(HostPath::Image(text))
+    }
+}
+
+/// The images that this host should have, by image and engine.
+pub(super) type Wishes = BTreeMap<String, Wish>;
+
+/// The images of all containers that may be placed on this node, including those of a version that a rollout falls back to.
+pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
+    let Some(node) = state.nodes.get(&node) else { return BTreeMap::new() };
+    let (labels, session) = (node.all_labels(), state.session_of(node.id));
+    let mut all = Wishes::new();
+    for service in state.services.values() {
+        let mut required = service.spec.placement.require.iter();
+        if !required.all(|required| required.holds(node.name.as_str(), &labels)) {
+            continue;
+        }
+        let versions =
+            std::iter::once((service.current(), true)).chain(service.fallback().map(|old| (old, false)));
+        for (version, is_current) in versions {
+            for container in version.spec.containers() {
+                let (image, engine, declared) =
+                    (version.reference(container), container.engine, service.declared);
+                // Perhaps an earlier agent has reported it.
+                let has_it = |session: &Session| {
+                    session.looked >= declared && !session.missing.iter().any(|e| is_about(e, &image, engine))
+                };
+                let is_new = is_current && image == container.image && !session.is_some_and(has_it);
+                let pull =
+                    if container.pull == Pull::Always && !is_new { Pull::Missing } else { container.pull };
+                let resolves = is_new && state.accepts_pin(node, service, container);
+                let wish = Wish { image, engine, pull, declared, resolves, names_engine: false };
+                all.entry(in_engine(&wish.image, engine))
+                    .and_modify(|known| known.merge(&wish))
+                    .or_insert(wish);
+            }
+        }
+    }
+    // An older leader would not recognise a name with an engine.
+    if state.has_features(features::SAFE_ROLLOUTS) {
+        let mut engines = BTreeMap::<String, usize>::new();
+        all.values().for_each(|wish| *engines.entry(wish.image.clone()).or_default() += 1);
+        all.values_mut().for_each(|wish| wish.names_engine = engines.get(&wish.image) > Some(&1));
+    }
+    all
+}
+
+/// What is known of them; cheap to clone.
+#[derive(Clone)]
+pub(super) struct Images {
+    known: Arc<Mutex<BTreeMap<String, Known>>>,
+    /// One has come, or could not be fetched.
+    news: Arc<Notify>,
+    sockets: Sockets,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Known {
+    image: Image,
+    /// When the engine is asked again; `None`: at once.
+    valid_until: Option<Instant>,
+    /// The newest declaration for which it was fetched.
+    fetched_for: Option<Revision>,
+    /// What the tag resolved to then.
+    digest: Option<String>,
+    failure: Option<Failure>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Image {
+    There,
+    /// So many percent are.
+    Fetched(u64),
+    /// With the reason, if there is one.
+    Missing(String),
+}
+
+impl Default for Image {
+    fn default() -> Self {
+        Self::Missing(String::new())
+    }
+}
+
+/// The last pull, if it failed.
+#[derive(Clone, Debug)]
+struct Failure {
+    why: String,
+    at: Instant,
+    pause: Duration,
+    /// A newer spec is tried at once.
+    declared: Revision,
+}
+
+impl Known {
+    fn set(&mut self, image: Image) {
+        let valid_for = if image == Image::There { LOOK_AGAIN } else { MISS_AGAIN };
+        (self.image, self.valid_until) = (image, Some(clock::monotonic() + valid_for));
+    }
+
+    fn fail(&mut self, why: String, declared: Revision) {
+        let before = self.failure.as_ref().filter(|failure| failure.declared >= declared);
+        let pause = before.map_or(RETRY_MIN, |failure| (failure.pause * 2).min(RETRY_MAX));
+        self.set(Image::Missing(why.clone()));
+        self.failure = Some(Failure { why, at: clock::monotonic(), pause, declared });
+    }
+
+    /// The failure after which no pull may be tried yet.
+    fn backoff(&self, wish: &Wish) -> Option<&Failure> {
+        self.failure.as_ref().filter(|f| f.declared >= wish.declared && clock::monotonic() < f.at + f.pause)
+    }
+
+    /// Whether what was found lately still holds.
+    fn is_settled(&self, wish: &Wish) -> bool {
+        let is_valid = self.valid_until.is_some_and(|until| clock::monotonic() < until);
+        match self.image {
+            Image::Fetched(_) => true,
+            Image::There => is_valid && !wish.is_stale(self),
+            Image::Missing(_) => {
+                is_valid && self.failure.as_ref().is_none_or(|f| f.declared >= wish.declared)
+            }
+        }
+    }
+}
+
+impl Images {
+    pub fn new(news: Arc<Notify>, sockets: Sockets) -> Self {
+        Self { known: Arc::default(), news, sockets }
+    }
+
+    /// Those that are not there, or whose digests are not pinned yet. What can be fetched is on its way from now on.
+    pub async fn missing(&self, wishes: &Wishes) -> BTreeSet<HostPath> {
+        self.with(|known| known.retain(|key, _| wishes.contains_key(key)));
+        let (mut missing, mut engines) = (BTreeSet::new(), Engines::default());
+        for (key, wish) in wishes {
+            let mut known = self.edit(key, |_| ());
+            if !known.is_settled(wish) {
+                known = self.look(key, wish, &known, &mut engines).await;
+            }
+            missing.extend(wish.report(&known));
+        }
+        missing
+    }
+
+    fn with<T>(&self, use_it: impl FnOnce(&mut BTreeMap<String, Known>) -> T) -> T {
+        use_it(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Changes an entry, and returns a copy.
+    fn edit(&self, key: &str, change: impl FnOnce(&mut Known)) -> Known {
+        self.with(|all| {
+            let known = all.entry(key.to_owned()).or_default();
+            change(known);
+            known.clone()
+        })
+    }
+
+    async fn look(&self, key: &str, wish: &Wish, known: &Known, engines: &mut Engines) -> Known {
+        let set = |image| self.edit(key, |known| known.set(image));
+        let (engine, is_there) = match engines.look(self.sockets, wish.engine, &wish.image).await {
+            Ok(found) => found,
+            Err(why) => return set(Image::Missing(why)),
+        };
+        if is_there && !wish.is_stale(known) {
+            return set(Image::There);
+        }
+        if wish.pull == Pull::Never {
+            return set(Image::default());
+        }
+        if let Some(failure) = known.backoff(wish).filter(|_| !is_there) {
+            return set(Image::Missing(failure.why.clone()));
+        }
+        let known = set(Image::Fetched(0));
+        let (images, key, wish) = (self.clone(), key.to_owned(), wish.clone());
+        tokio::spawn(async move { images.fetch(engine, &key, &wish, is_there).await });
+        known
+    }
+
+    async fn fetch(self, engine: Engine, key: &str, wish: &Wish, was_there: bool) {
+        let (image, mut is_fresh) = (wish.image.as_str(), false);
+        if !was_there || wish.pull == Pull::Always {
+            tracing::info!(image, "{} fetches an image", engine.kind.name());
+            let tell = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
+            match pull(engine, image, tell).await {
+                Ok(()) => {
+                    tracing::info!(image, "the image is there");
+                    is_fresh = true;
+                }
+                Err(why) if was_there => {
+                    tracing::warn!(image, "the image is not renewed, and used as it is: {why}");
+                }
+                Err(why) => {
+                    tracing::warn!(image, "the image can't be fetched: {why}");
+                    self.edit(key, |known| known.fail(why, wish.declared));
+                    return self.news.notify_one();
+                }
+            }
+        }
+        let digest = if wish.resolves { resolve(engine, image, is_fresh).await } else { None };
+        if is_fresh && was_there {
+            // The tag may have left an image that was known by its digest only through that tag.
+            self.with(|all| all.values_mut().for_each(|known| known.valid_until = None));
+        }
+        self.edit(key, |known| {
+            known.set(Image::There);
+            (known.fetched_for, known.digest, known.failure) = (Some(wish.declared), digest, None);
+        });
+        self.news.notify_one();
+    }
+}
+
+/// The engines in one round: one that does not answer is waited for once, and not for each image.
+#[derive(Default)]
+struct Engines(Vec<(Wanted, Result<Engine, String>)>);
+
+impl Engines {
+    /// Who has to have the image, and whether it is there; or why nobody knows.
+    async fn look(&mut self, sockets: Sockets, wanted: Wanted, name: &str) -> Result<(Engine, bool), String> {
+        let known = self.0.iter().find(|(known, _)| *known == wanted).map(|(_, engine)| engine.clone());
+        let engine = match known {
+            Some(engine) => engine?,
+            None => {
+                let engine = Engine::find_at(sockets, wanted).await.map_err(|error| said(&error));
+                self.0.push((wanted, engine.clone()));
+                engine?
+            }
+        };
+        let found = has(engine, name).await;
+        if let Err(error @ EngineError::Silent { .. }) = &found {
+            self.0.retain(|(known, _)| *known != wanted);
+            self.0.push((wanted, Err(said(error))));
+        }
+        found.map(|is_there| (engine, is_there)).map_err(|error| said(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests;

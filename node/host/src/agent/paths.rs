@@ -1,0 +1,325 @@
+//! What tasks need on their host, such as a file system that is mounted late: looked for before each start, and now and then
+//! for the cluster, which places nothing where it is missing.
+
+mod vips;
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::id::{NodeId, Revision, SessionId};
+use muster_core::spec::{HostPath, VipSpec};
+use muster_core::state::{State, features};
+use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Refusal, Reply, Request};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use self::vips::VipChecks;
+use super::images::{self, Images, Wishes};
+use crate::driver::{LookError, StartOrder};
+use crate::guard_link::{GuardError, GuardLink};
+use muster_base::clock;
+use muster_base::submit::Submit;
+use muster_runners::engine::Sockets;
+
+/// How often the host is looked at while something is missing, and while all is there. What is lost in between is found
+/// before a start all the same.
+const LOOK_SOON: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A file system that does not answer for so long counts as missing.
+const LOOK_TIME: Duration = Duration::from_secs(3);
+/// On top of that, for the guard's answer.
+const LOOK_SLACK: Duration = Duration::from_secs(2);
+/// What comes and goes is told after growing pauses, which begin anew when it has been quiet for this long.
+const TELL_PAUSE_MIN: Duration = Duration::from_secs(1);
+const TELL_PAUSE_MAX: Duration = Duration::from_secs(60);
+const QUIET: Duration = Duration::from_secs(300);
+/// How far images are fetched is told this often.
+const PROGRESS_PAUSE: Duration = Duration::from_secs(3);
+/// So many missing paths are told to the cluster at most.
+const TOLD_MAX: usize = 256;
+
+/// Looks at the paths of this host; cheap to clone.
+#[derive(Clone)]
+pub(super) struct HostPaths {
+    guard: GuardLink,
+    /// Somebody found something missing.
+    found: Arc<Notify>,
+    images: Images,
+    vips: Arc<VipChecks>,
+}
+
+impl HostPaths {
+    pub fn new(guard: GuardLink) -> Self {
+        let found = Arc::default();
+        Self { guard, images: Images::new(Arc::clone(&found), Sockets::USUAL), found, vips: Arc::default() }
+    }
+
+    /// Whether the host has all that the task needs to start now.
+    pub async fn check(&self, order: &StartOrder) -> Result<(), LookError> {
+        match self.missing(&order.spec.all_needs()).await?.pop_first() {
+            None => self.check_vips(order).await,
+            Some(path) => {
+                self.found.notify_one();
+                Err(LookError::Missing(path))
+            }
+        }
+    }
+
+    pub async fn missing(&self, needs: &BTreeSet<HostPath>) -> Result<BTreeSet<HostPath>, LookError> {
+        let needs: Vec<HostPath> = needs.iter().cloned().collect();
+        let mut missing = BTreeSet::new();
+        let mut groups: Vec<&[HostPath]> = needs.chunks(LOOK_PATHS_MAX).collect();
+        while let Some(paths) = groups.pop() {
+            match self.look(paths).await? {
+                Some(bits) => {
+                    let is_missing = |at: &usize| bits >> at & 1 == 1;
+                    let found = paths.iter().enumerate().filter(|(at, _)| is_missing(at));
+                    missing.extend(found.map(|(_, path)| path.clone()));
+                }
+                // One that does not answer says nothing about the others.
+                None if paths.len() > 1 => groups.extend(paths.chunks(1)),
+                None => missing.extend(paths.iter().cloned()),
+            }
+        }
+        Ok(missing)
+    }
+
+    /// A bit for each one that is missing; none: there was no answer.
+    async fn look(&self, paths: &[HostPath]) -> Result<Option<i32>, LookError> {
+        let timeout_ms = u64::try_from(LOOK_TIME.as_millis()).unwrap_or(u64::MAX);
+        let request = Request::Look { paths: paths.to_vec(), timeout_ms };
+        match self.guard.call(request, LOOK_TIME + LOOK_SLACK).await {
+            // Any other status is that of a program that can't look.
+            Ok(Reply::Checked { how: Some(ExitHow::Code(bits)) }) if bits >> paths.len() == 0 => {
+                Ok(Some(bits))
+            }
+            Ok(Reply::Checked { how: Some(ExitHow::Signal(_)) | None }) => Ok(None),
+            Ok(_) => Err(LookError::Guard(GuardError::Unexpected)),
+            Err(GuardError::Refused(Refusal::UnknownRequest { .. })) => Err(LookError::GuardTooOld),
+            Err(error) => Err(LookError::Guard(error)),
+        }
+    }
+}
+
+/// Tells the cluster what is missing here, for as long as something is declared that needs a path or a virtual IP.
+pub(super) async fn watch(
+    node: NodeId,
+    paths: HostPaths,
+    state: watch::Receiver<Arc<State>>,
+    submit: Arc<dyn Submit>,
+) {
+    tokio::select! {
+        biased;
+        () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
+        () = report_needs(node, &paths, state, submit.as_ref()) => {}
+    }
+}
+
+async fn report_needs(
+    node: NodeId,
+    paths: &HostPaths,
+    mut state: watch::Receiver<Arc<State>>,
+    submit: &dyn Submit,
+) {
+    let (mut wanted, mut manners) = (Wanted::default(), Manners::default());
+    let mut look_at = clock::monotonic();
+    loop {
+        if wanted.follow(&state.borrow_and_update(), node) {
+            look_at = clock::monotonic();
+        }
+        if let Some(session) = wanted.session.filter(|_| clock::monotonic() >= look_at) {
+            let images = paths.images.missing(&wanted.images).await;
+            let missing_paths = paths.missing(&wanted.needs).await;
+            // Last, so that the result is not stale when the other checks were slow.
+            let others = paths.unusable_vips(&wanted.vips).await.into_iter().chain(images);
+            let (missing, looked) = match missing_paths {
+                Ok(missing) => (missing.into_iter().chain(others).take(TOLD_MAX).collect(), wanted.declared),
+                // Where nobody can look no task that needs a path is started.
+                Err(error @ LookError::GuardTooOld) => {
+                    if wanted.declared > wanted.looked {
+                        tracing::warn!("nothing that requires a path can be started here: {error}");
+                    }
+                    let all = wanted.needs.iter().cloned().chain(others);
+                    (all.take(TOLD_MAX).collect(), wanted.declared)
+                }
+                Err(error) => {
+                    tracing::debug!("what tasks need on this host is not known: {error}");
+                    (wanted.missing.clone(), wanted.looked)
+                }
+            };
+            // An update waits for the answer. What only comes and goes can wait itself.
+            let is_awaited = looked > wanted.looked;
+            if is_awaited || (missing != wanted.missing && manners.may_tell_of(&missing, &wanted.missing)) {
+                let command = Command::NotePaths { node, session, missing: missing.clone(), looked };
+                match submit.submit(command).await {
+                    Ok(_) => {
+                        wanted.missing.clone_from(&missing);
+                        wanted.looked = looked;
+                    }
+                    // When the session is over, it is told anew under the next one.
+                    Err(error) => tracing::debug!("missing paths are not noted yet: {error}"),
+                }
+            }
+            look_at = clock::monotonic() + if missing.is_empty() { LOOK_EVERY } else { LOOK_SOON };
+        }
+        tokio::select! {
+            changed = state.changed() => if changed.is_err() { return },
+            () = paths.found.notified() => look_at = clock::monotonic(),
+            () = tokio::time::sleep_until(look_at), if wanted.session.is_some() => {}
+        }
+    }
+}
+
+/// What there is to look for.
+#[derive(Default)]
+struct Wanted {
+    seen: Option<Revision>,
+    needs: BTreeSet<HostPath>,
+    /// Images, and by whom and when they are to be fetched.
+    images: Wishes,
+    /// The virtual IPs that the host must be able to serve.
+    vips: Vec<VipSpec>,
+    /// The newest declaration that needs any of it.
+    declared: Revision,
+    /// The session under which it is told; none while nothing is needed and nothing recorded as missing.
+    session: Option<SessionId>,
+    /// What the cluster knows to be missing.
+    missing: BTreeSet<HostPath>,
+    /// The newest declaration of which the cluster knows that its needs were looked for.
+    looked: Revision,
+}
+
+impl Wanted {
+    /// Takes in a state. Tells whether there is something new to look for.
+    fn follow(&mut self, state: &State, node: NodeId) -> bool {
+        if self.seen.replace(state.topology) == Some(state.topology) {
+            return false;
+        }
+        let services = || state.services.values().filter(|service| state.checks_hosts_for(&service.spec));
+        let is_path = |need: &HostPath| !matches!(need, HostPath::Image(_));
+        let all = services().flat_map(|service| service.spec.needs());
+        // Replacements run the previous version while a rollout waits.
+        let previous = state.services.values().filter_map(|service| service.fallback());
+        let all = all.chain(previous.flat_map(|version| version.spec.needs()));
+        let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
+        let (images, vips) = (images::wishes(state, node), vips::declared(state));
+        // Older agents don't note what was looked for.
+        let declared = services().filter(|_| state.has_features(features::LOOKS));
+        let declared = declared.map(|service| service.declared).max().unwrap_or_default();
+        let session = state.session_of(node).filter(|_| state.has_features(features::PROGRAMS));
+        let needs_nothing = needs.is_empty() && images.is_empty() && vips.is_empty();
+        let session = session.filter(|session| !(needs_nothing && session.missing.is_empty()));
+        self.missing = session.map(|session| session.missing.clone()).unwrap_or_default();
+        self.looked = session.map(|session| session.looked).unwrap_or_default();
+        let session = session.map(|session| session.id);
+        let is_news = self.needs != needs
+            || self.images != images
+            || self.vips != vips
+            || self.session != session
+            || declared > self.looked;
+        (self.needs, self.images, self.session, self.declared) = (needs, images, session, declared);
+        self.vips = vips;
+        is_news
+    }
+}
+
+/// How often the cluster is told.
+#[derive(Default)]
+struct Manners {
+    told_at: Option<Instant>,
+    pause: Duration,
+    progress_at: Option<Instant>,
+}
+
+impl Manners {
+    /// How far an image is fetched is told at a pace of its own, so that its arrival is not held up.
+    fn may_tell_of(&mut self, missing: &BTreeSet<HostPath>, told: &BTreeSet<HostPath>) -> bool {
+        let now = clock::monotonic();
+        let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
+        let is_progress = missing.len() == told.len() && missing.iter().all(|path| is_in(told, path));
+        if !is_progress {
+            return self.may_tell(now);
+        }
+        let may = self.progress_at.is_none_or(|at| now - at >= PROGRESS_PAUSE);
+        self.progress_at = if may { Some(now) } else { self.progress_at };
+        may
+    }
+
+    fn may_tell(&mut self, now: Instant) -> bool {
+        let since = self.told_at.map(|told_at| now - told_at);
+        if since.is_some_and(|since| since < self.pause) {
+            return false;
+        }
+        let is_new = since.is_none_or(|since| since >= QUIET);
+        self.pause = if is_new { TELL_PAUSE_MIN } else { (self.pause * 2).min(TELL_PAUSE_MAX) };
+        self.told_at = Some(now);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::spec::Driver;
+    use muster_core::spec::driver::container::ContainerSpec;
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn what_comes_and_goes_is_told_ever_more_rarely() {
+        let begin = Instant::now();
+        let mut manners = Manners::default();
+        let mut told = |range: std::ops::Range<u64>| -> Vec<u64> {
+            range.filter(|s| manners.may_tell(begin + Duration::from_secs(*s))).collect()
+        };
+        assert_eq!(told(0..200), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        assert_eq!(told(600..603), [600, 601]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_told_every_three_seconds_and_holds_up_no_other_news() {
+        let images = |told: &[&str]| told.iter().map(|told| HostPath::Image((*told).to_owned())).collect();
+        let mut manners = Manners::default();
+        for (seconds, missing, is_told) in
+            [(0, "a 10%", true), (0, "b 0%", true), (2, "a 20%", false), (1, "a 30%", true)]
+        {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            assert_eq!(manners.may_tell_of(&images(&[missing]), &images(&["a 0%"])), is_told, "{missing}");
+        }
+        assert!(manners.may_tell_of(&images(&[]), &images(&["a 0%"])), "it has come");
+    }
+
+    #[test]
+    fn each_change_of_what_is_needed_is_looked_for_at_once() {
+        let (mut state, node) = (muster_fixtures::newest(), NodeId(1));
+        let (session, mut db) = (muster_fixtures::open_session(&mut state), muster_fixtures::service("db"));
+        db.tasks[0].needs = [HostPath::Exists("/etc".to_owned())].into();
+        db.tasks[0].driver =
+            Driver::Container(ContainerSpec { image: "db".into(), ..Default::default() }.into());
+        let looked = muster_fixtures::write(
+            &mut state,
+            Stamp(0),
+            Command::PutServices { services: vec![db], if_revision: None },
+        );
+        let is_news = |state: &State, forget: fn(&mut Wanted)| {
+            let mut wanted = Wanted::default();
+            assert!(wanted.follow(state, node) && !wanted.follow(state, node));
+            wanted.seen = None;
+            forget(&mut wanted);
+            wanted.follow(state, node)
+        };
+        assert!(is_news(&state, |_| ()), "the cluster still waits for the answer");
+        muster_fixtures::write(
+            &mut state,
+            Stamp(0),
+            Command::NotePaths { node, session, missing: [].into(), looked },
+        );
+        assert!(!is_news(&state, |_| ()));
+        assert!(is_news(&state, |wanted| wanted.needs.clear()));
+        assert!(is_news(&state, |wanted| wanted.images.clear()));
+        assert!(is_news(&state, |wanted| wanted.session = None));
+    }
+}

@@ -1,0 +1,205 @@
+//! Checks whether this host's network can serve the declared virtual IPs, and reports those that it cannot serve.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_core::command::Command;
+use muster_core::id::NodeId;
+use muster_core::spec::{Driver, HostPath, VipSpec};
+use muster_core::state::{State, features};
+use muster_guard::lan::GatewayProbe;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::{HostPaths, TOLD_MAX};
+use crate::driver::{LookError, StartOrder};
+use muster_base::blocking;
+use muster_base::clock;
+use muster_base::submit::Submit;
+use muster_runners::vip::{HoldError, Interfaces};
+
+/// How often the interfaces are checked. It is less than the holder's grace time, so that after a fault of the whole network
+/// the scheduler knows that a move would not help.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// How long the result of a gateway probe is reused: each one costs a process.
+const PROBE_VALID: Duration = Duration::from_millis(500);
+
+/// The state shared by the periodic check and the check before a start.
+#[derive(Default)]
+pub(super) struct VipChecks {
+    /// Whether the cluster takes reports. Until then a start must fail instead of wait, or the instance would never move.
+    is_active: AtomicBool,
+    /// A start found a virtual IP unusable.
+    alarm: Notify,
+    /// When each gateway was probed, and whether it was silent.
+    probes: Mutex<BTreeMap<GatewayProbe, (Instant, bool)>>,
+}
+
+impl VipChecks {
+    fn recent_probes(&self) -> MutexGuard<'_, BTreeMap<GatewayProbe, (Instant, bool)>> {
+        let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        probes.retain(|_, (at, _)| at.elapsed() < PROBE_VALID);
+        probes
+    }
+}
+
+/// The virtual IPs of all started services, and those that an instance still has from a previous revision.
+pub(super) fn declared(state: &State) -> Vec<VipSpec> {
+    let mut all: Vec<VipSpec> = Vec::new();
+    if !state.has_features(features::VIP_CHECKS) {
+        return all;
+    }
+    let services =
+        || state.services.values().filter(|service| service.wanted && service.spec.mode.is_exclusive());
+    // Reports name only the address. While a rollout is paused, failovers run the previous version, so its keys decide.
+    let next = services().map(|service| service.fallback().unwrap_or(service.current()).spec);
+    let running = services().flat_map(|service| {
+        let placements = state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+        placements.map(move |placement| service.declaration_of(placement))
+    });
+    let mut addresses = BTreeSet::new();
+    for spec in next.chain(running) {
+        all.extend(spec.vips().filter(|vip| addresses.insert(vip.address)).cloned());
+    }
+    all
+}
+
+impl HostPaths {
+    /// Whether a task may start as far as the network is concerned. The first task waits for all virtual IPs of its service,
+    /// because a new service can be placed before the hosts have reported.
+    pub(super) async fn check_vips(&self, order: &StartOrder) -> Result<(), LookError> {
+        if !self.vips.is_active.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let is_first = order.service.tasks.first().is_some_and(|first| first.name == order.spec.name);
+        let vips: Vec<VipSpec> = match &order.spec.driver {
+            _ if is_first => order.service.vips().cloned().collect(),
+            Driver::Vip(vip) => vec![vip.clone()],
+            _ => Vec::new(),
+        };
+        let Some(unusable) = self.unusable_vips(&vips).await.pop_first() else { return Ok(()) };
+        self.vips.alarm.notify_one();
+        Err(LookError::Missing(unusable))
+    }
+
+    /// Those that this host cannot serve, each with the reason. If the agent cannot tell, the holder finds out.
+    pub(super) async fn unusable_vips(&self, vips: &[VipSpec]) -> BTreeSet<HostPath> {
+        static WARNED: Once = Once::new();
+        let mut unusable = BTreeSet::new();
+        if vips.is_empty() {
+            return unusable;
+        }
+        let interfaces = match blocking::run(Interfaces::read).await {
+            Ok(Ok(interfaces)) => interfaces,
+            Ok(Err(error)) => {
+                WARNED.call_once(|| {
+                    tracing::warn!(
+                        "virtual IPs are not checked before placement: {error}; allow AF_NETLINK in \
+                         RestrictAddressFamilies of muster.service"
+                    );
+                });
+                return unusable;
+            }
+            Err(_) => return unusable,
+        };
+        let mut probed = Vec::new();
+        for vip in vips {
+            match interfaces.check(vip) {
+                Err(why) => unusable.extend([lack(vip, &why)]),
+                Ok(interface) => {
+                    let probe = vip.gateway.and_then(|gateway| interfaces.gateway_probe(&interface, gateway));
+                    probed.extend(probe.map(|probe| (vip, interface.name, probe)));
+                }
+            }
+        }
+        // Side by side, because a silent gateway takes the probe's whole time.
+        let probes: BTreeSet<&GatewayProbe> = probed.iter().map(|(_, _, probe)| probe).collect();
+        let results = join_all(probes.iter().map(|probe| self.is_silent(probe))).await;
+        let is_silent: BTreeMap<_, _> = probes.into_iter().zip(results).collect();
+        for (vip, interface, probe) in
+            probed.iter().filter(|(_, _, probe)| is_silent.get(probe) == Some(&true))
+        {
+            unusable.insert(lack(
+                vip,
+                &HoldError::NoGateway { gateway: probe.gateway, interface: interface.clone() },
+            ));
+        }
+        unusable
+    }
+
+    async fn is_silent(&self, probe: &GatewayProbe) -> bool {
+        let known = self.vips.recent_probes().get(probe).copied();
+        if let Some((_, is_silent)) = known {
+            return is_silent;
+        }
+        let begun = clock::monotonic();
+        // An older guard refuses the request, which says nothing about the gateway.
+        let is_silent = matches!(self.look(&[probe.to_path()]).await, Ok(Some(1)));
+        // An answer is as old as the request. Otherwise, on a busy host, a holder that has just lost its gateway could be
+        // restarted on an answer from before the fault.
+        let at = if is_silent { clock::monotonic() } else { begun };
+        self.vips.recent_probes().insert(probe.clone(), (at, is_silent));
+        is_silent
+    }
+}
+
+fn lack(vip: &VipSpec, why: &HoldError) -> HostPath {
+    HostPath::Vip(format!("{} {why}", vip.address))
+}
+
+/// Reports a virtual IP as soon as it becomes unusable: a failover waits for that, so a hung file system or container engine
+/// must not delay it. Recovery is reported by the paced loop of all needs, which also limits how often this one can report.
+pub(super) async fn report_faults(
+    node: NodeId,
+    paths: &HostPaths,
+    mut state: watch::Receiver<Arc<State>>,
+    submit: &dyn Submit,
+) {
+    let (mut seen, mut vips, mut reported) = (None, Vec::new(), None);
+    loop {
+        let unusable = paths.unusable_vips(&vips).await;
+        let current = Arc::clone(&state.borrow_and_update());
+        if seen.replace(current.topology) != Some(current.topology) {
+            paths.vips.is_active.store(current.has_features(features::VIP_CHECKS), Ordering::Relaxed);
+            reported = None;
+            let now_declared = declared(&current);
+            if now_declared != vips {
+                vips = now_declared;
+                continue;
+            }
+        }
+        let report = report_of(&current, node, &unusable).filter(|_| reported.as_ref() != Some(&unusable));
+        drop(current);
+        if let Some(command) = report {
+            match submit.submit(command).await {
+                Ok(_) => {
+                    reported = Some(unusable);
+                    paths.found.notify_one();
+                }
+                Err(error) => tracing::debug!("unusable virtual IPs are not reported yet: {error}"),
+            }
+        }
+        if vips.is_empty() {
+            if state.changed().await.is_err() {
+                return;
+            }
+        } else {
+            let _elapsed = tokio::time::timeout(CHECK_EVERY, paths.vips.alarm.notified()).await;
+        }
+    }
+}
+
+/// The command that adds those of `unusable` that the cluster does not know yet.
+fn report_of(state: &State, node: NodeId, unusable: &BTreeSet<HostPath>) -> Option<Command> {
+    let session = state.session_of(node)?;
+    let is_new = |vip: &&HostPath| !session.missing.iter().any(|known| known.concerns(vip));
+    let new: Vec<&HostPath> = unusable.iter().filter(is_new).collect();
+    if new.is_empty() || session.missing.len() >= TOLD_MAX {
+        return None;
+    }
+    let missing = session.missing.iter().chain(new).take(TOLD_MAX).cloned().collect();
+    Some(Command::NotePaths { node, session: session.id, missing, looked: session.looked })
+}

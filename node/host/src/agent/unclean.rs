@@ -1,0 +1,108 @@
+//! What the guard can't clean up after a task: it tells that when it is asked, not as an event.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::id::SlotId;
+use muster_core::state::State;
+use muster_guard::protocol::{Reply, Request, TaskReport};
+use tokio::sync::{mpsc, watch};
+
+use crate::driver::under_guard;
+use crate::guard_link::GuardLink;
+
+/// An operator who looks at the status sees no older news.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+
+/// The slots whose clean-up fails, with the guard's words.
+pub(super) type Unclean = BTreeMap<SlotId, String>;
+
+/// Asks for as long as something names a clean-up command, and tells what changed.
+pub(super) async fn watch(
+    state: watch::Receiver<Arc<State>>,
+    guard: GuardLink,
+    changes: mpsc::Sender<Unclean>,
+) {
+    let mut told = Unclean::new();
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        if told.is_empty() && !names_clean_up(&state.borrow()) {
+            continue;
+        }
+        // Without an answer nothing is known to have changed.
+        let Ok(Reply::Tasks(reports)) = guard.call(Request::ListTasks, ANSWER_TIME).await else { continue };
+        let declared = state.borrow().clone();
+        for mended in reports.iter().filter_map(|report| declared_since(&declared, report)) {
+            // It is sent again for as long as the clean-up fails.
+            let _answered = guard.call(mended, ANSWER_TIME).await;
+        }
+        let unclean = of(reports);
+        if unclean != told {
+            told.clone_from(&unclean);
+            if changes.send(unclean).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The clean-up that is declared now for a task whose own one fails: that may be what an operator has just mended.
+fn declared_since(state: &State, report: &TaskReport) -> Option<Request> {
+    report.clean_up_failure.as_ref()?;
+    let service = state.services.get(&report.slot.service)?;
+    // An agent that has just started may know an older declaration than the one that the task was started by.
+    if service.declared.0 <= report.generation.0 {
+        return None;
+    }
+    let task = service.spec.tasks.iter().find(|task| task.name == report.task)?;
+    let clean_up = under_guard::clean_up(&task.driver)?;
+    Some(Request::MendCleanUp { slot: report.slot.clone(), task: report.task.clone(), clean_up })
+}
+
+/// Whether any service does: what was placed here before may still have to be cleaned up.
+fn names_clean_up(state: &State) -> bool {
+    let mut tasks = state.services.values().flat_map(|service| &service.spec.tasks);
+    tasks.any(|task| task.driver.clean_up().is_some() || !task.mounts.is_empty())
+}
+
+fn of(reports: Vec<TaskReport>) -> Unclean {
+    let failed = |report: TaskReport| {
+        let failure = report.clean_up_failure?;
+        Some((report.slot, format!("task {}: {failure}", report.task)))
+    };
+    reports.into_iter().filter_map(failed).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use muster_core::command::{Command, NodeDescription};
+    use muster_core::id::{ServiceName, TaskName};
+    use muster_core::spec::{CleanUp, Driver, ExecSpec, Mode, ServiceSpec, TaskSpec};
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn the_guard_is_asked_only_where_something_has_to_be_cleaned_up() {
+        let undo = CleanUp { command: vec!["/bin/undo".to_owned()], timeout: Duration::from_secs(1) };
+        for clean_up in [None, Some(undo)] {
+            let names_it = clean_up.is_some();
+            let exec = ExecSpec { command: vec!["/bin/serve".to_owned()], clean_up, ..ExecSpec::default() };
+            let task = TaskSpec::new(TaskName::new("server").unwrap(), Driver::Exec(exec));
+            let name = ServiceName::new("db").unwrap();
+            let services = vec![ServiceSpec::with_defaults(name, Mode::Exclusive, vec![task])];
+            let node = NodeDescription { features: (0, u32::MAX), ..NodeDescription::default() };
+            let mut state = muster_fixtures::founded(Stamp(0), node);
+            muster_fixtures::write(
+                &mut state,
+                Stamp(0),
+                Command::PutServices { services, if_revision: None },
+            );
+            assert_eq!(names_clean_up(&state), names_it);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The driver `exec`: what a process of the host is to the guard.
+
+use std::collections::BTreeMap;
+
+use muster_core::spec::ExecSpec;
+use muster_guard::protocol as guard;
+
+use super::under_guard::{CLEANS_UP, HEEDS_ALL, environment};
+use super::{Cause, SecretValues, StartOrder};
+use muster_runners::signal::signal_number;
+
+/// What the guard is told to run, but for what is the same for all drivers.
+pub(super) fn work(
+    exec: &ExecSpec,
+    order: &StartOrder,
+    secrets: &SecretValues,
+) -> Result<guard::TaskSpec, Cause> {
+    Ok(guard::TaskSpec {
+        argv: exec.command.clone(),
+        user: exec.user.clone(),
+        group: exec.group.clone(),
+        directory: exec.directory.clone(),
+        runtime_directory: exec.runtime_directory.clone(),
+        state_directory: exec.state_directory.clone(),
+        env: variables(exec, order, secrets),
+        env_files: exec.env_files.clone(),
+        umask: exec.umask,
+        low_ports: exec.low_ports,
+        limits: guard::Limits {
+            nofile: exec.limits.open_files,
+            nproc: exec.limits.processes,
+            core_bytes: exec.limits.core_bytes,
+            memlock_bytes: exec.limits.locked_memory_bytes,
+            address_space_bytes: exec.limits.address_space_bytes,
+            memory_max_bytes: exec.limits.memory_max_bytes,
+            cpu_max_percent: exec.limits.cpu_max_percent,
+            ..guard::Limits::default()
+        },
+        stop_signal: exec.stop_signal.as_deref().map(stop_signal).transpose()?,
+        kill_mode: exec.kill_mode,
+        // The guard keeps it on the host for its successor.
+        clean_up: clean_up(exec)
+            .map(|clean_up| guard::CleanUp { env: variables(exec, order, &SecretValues::new()), ..clean_up }),
+        ..guard::TaskSpec::default()
+    })
+}
+
+/// The guard's lowest protocol version that heeds all that is declared; 0: any.
+pub(super) fn needed_version(exec: &ExecSpec) -> u32 {
+    let is_plain = exec.env_files.is_empty()
+        && exec.umask.is_none()
+        && !exec.low_ports
+        && exec.runtime_directory.is_none()
+        && exec.state_directory.is_none()
+        && exec.limits.memory_max_bytes.is_none()
+        && exec.limits.cpu_max_percent.is_none();
+    match (is_plain, &exec.clean_up) {
+        (false, _) => HEEDS_ALL,
+        (true, Some(_)) => CLEANS_UP,
+        (true, None) => 0,
+    }
+}
+
+/// What is declared to undo a task's work, without its environment.
+pub(super) fn clean_up(exec: &ExecSpec) -> Option<guard::CleanUp> {
+    let declared = exec.clean_up.as_ref()?;
+    // What decides about what the task sets in the kernel.
+    let secrets: BTreeMap<_, _> = exec.secrets.iter().map(|(key, name)| (key, name.as_str())).collect();
+    let work = serde_json::json!([exec.command, exec.user, exec.group, exec.directory, exec.env, secrets]);
+    Some(guard::CleanUp {
+        argv: declared.command.clone(),
+        timeout_ms: u64::try_from(declared.timeout.as_millis()).unwrap_or(u64::MAX),
+        of: crc32c::crc32c(work.to_string().as_bytes()),
+        ..guard::CleanUp::default()
+    })
+}
+
+/// What the service declares wins over the base, and Muster's own variables over both.
+fn variables(
+    exec: &ExecSpec,
+    order: &StartOrder,
+    secrets: &SecretValues,
+) -> BTreeMap<String, guard::EnvText> {
+    let texts = exec.env.iter().map(|(variable, text)| (variable.clone(), text.as_str().into()));
+    let secret = |(variable, name): (&String, _)| Some((variable.clone(), secrets.get(name)?.clone()));
+    environment(order, texts.chain(exec.secrets.iter().filter_map(secret)))
+}
+
+fn stop_signal(name: &str) -> Result<i32, Cause> {
+    signal_number(name).ok_or_else(|| Cause::NoSuchSignal(name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,28 @@
+//! The driver `ocf`: a program of Muster's own has the agent do its verbs, within the task.
+
+use std::path::Path;
+
+use muster_core::spec::OcfSpec;
+use muster_guard::protocol as guard;
+
+use super::StartOrder;
+use super::under_guard::environment;
+use muster_runners::reload_socket;
+
+/// What the guard is told to run; `muster`: this host's program. Parameters reach an agent as variables.
+pub(super) fn work(ocf: &OcfSpec, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
+    let interval = ocf.interval.map(|time| format!("--interval-ms={}", time.as_millis()));
+    let stop = format!("--stop-ms={}", order.stop_timeout.as_millis());
+    let argv = [muster.display().to_string(), "run-resource-agent".to_owned(), ocf.agent().to_owned()];
+    let parameters = ocf.parameters.iter();
+    let parameters = parameters.map(|(name, value)| (format!("OCF_RESKEY_{name}"), value.as_str().into()));
+    let instance = format!("{}-{}-{}", order.id.slot.service, order.id.slot.index, order.id.task);
+    let instance = ("OCF_RESOURCE_INSTANCE".to_owned(), instance.into());
+    guard::TaskSpec {
+        argv: argv.into_iter().chain(interval).chain([stop]).collect(),
+        env: environment(order, parameters.chain([instance, reload_socket::variable(order)])),
+        // It has the agent stop the others.
+        kill_mode: guard::KillMode::Main,
+        ..guard::TaskSpec::default()
+    }
+}

@@ -1,0 +1,331 @@
+//! What all drivers have in common: their tasks run under this host's guard, which starts, stops, kills and checks them. A
+//! driver only says what the guard is to run.
+
+pub mod reason;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use muster_core::spec;
+use muster_guard::protocol::{self as guard, EnvText, ExitHow, LogLines, LogSpec, Refusal, Reply, Request};
+use nix::errno::Errno;
+
+use super::calls::ORDER_TIME;
+use super::{
+    Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, container,
+    exec, mount, ocf, unit, vip,
+};
+use crate::guard_link::{GuardError, GuardLink};
+use crate::task_logs::log_dir;
+use muster_base::clock;
+
+/// A start may have to read a program from a slow disk.
+const START_TIME: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// Guards of earlier protocol versions run no clean-up command.
+pub(super) const CLEANS_UP: u32 = 2;
+/// And these don't heed [`guard::TaskSpec::env_files`] and what came with it.
+pub(super) const HEEDS_ALL: u32 = 3;
+/// These have no tasks that hold something for others.
+pub(super) const HOLDS: u32 = 4;
+/// On top of a check's own timeout.
+const CHECK_SLACK: Duration = Duration::from_secs(2);
+/// A task's log is rotated at this size, and so many rotated files are kept.
+const LOG_BYTES_MAX: u64 = 16 << 20;
+const LOG_FILES_KEPT: u32 = 4;
+/// `info`: nobody knows what a line means.
+const JOURNAL_PRIORITY: &str = "6";
+const BASE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Where the output of tasks goes.
+#[derive(Clone, Debug)]
+pub struct Logs {
+    /// Below it are the files.
+    pub data_dir: PathBuf,
+    /// Whether each line goes to the host's journal, too.
+    pub journal: bool,
+}
+
+impl Logs {
+    /// What the guard does with the lines of a task. The journal finds them by the names that the task knows itself by.
+    fn lines_of(&self, id: &TaskId) -> LogLines {
+        let fields = [
+            ("MUSTER_SERVICE", id.slot.service.to_string()),
+            ("MUSTER_INSTANCE", id.slot.index.to_string()),
+            ("MUSTER_TASK", id.task.to_string()),
+            ("SYSLOG_IDENTIFIER", id.slot.to_string()),
+            ("PRIORITY", JOURNAL_PRIORITY.to_owned()),
+        ];
+        let fields = fields.into_iter().filter(|_| self.journal);
+        LogLines { times: true, journal: fields.map(|(name, value)| (name.to_owned(), value)).collect() }
+    }
+}
+
+/// Runs the tasks of all drivers.
+#[derive(Clone)]
+pub struct UnderGuard {
+    guard: GuardLink,
+    logs: Logs,
+    secrets: Arc<dyn SecretSource>,
+    /// This host's program, which some drivers run.
+    muster: PathBuf,
+}
+
+impl UnderGuard {
+    /// Tasks run under this guard and get their secrets from `secrets`.
+    #[must_use]
+    pub fn new(guard: GuardLink, logs: Logs, secrets: Arc<dyn SecretSource>, muster: PathBuf) -> Self {
+        Self { guard, logs, secrets, muster }
+    }
+
+    async fn start_task(&self, order: StartOrder) -> Result<(), DriverError> {
+        let (task, node) = (order.id.task.clone(), order.node.clone());
+        let cannot = |cause| DriverError::Cannot(StartProblem { task: task.clone(), cause });
+        if !self.speaks(needed_version(&order.spec)).await {
+            return Err(cannot(Cause::GuardTooOld { node }));
+        }
+        let secrets = self.secrets_of(&order).await?;
+        let start = guard::StartTask {
+            slot: order.id.slot.clone(),
+            task: task.clone(),
+            generation: order.generation,
+            session: order.session,
+            binding: order.binding,
+            stop_on_quorum_loss: order.stop_on_quorum_loss,
+            spec: self.task_spec(&order, &secrets).map_err(cannot)?,
+        };
+        drop(secrets);
+        match self.guard.call(Request::StartTask(Box::new(start)), START_TIME).await {
+            Ok(Reply::Started { notes, .. }) => {
+                notes.iter().for_each(|note| tracing::info!(task = %order.id, "{note}"));
+                Ok(())
+            }
+            Ok(_) => Err(DriverError::Unknown(GuardError::Unexpected)),
+            Err(GuardError::TimedOut) => {
+                self.guard.reconnect().await;
+                Err(DriverError::Unknown(GuardError::TimedOut))
+            }
+            Err(error) => Err(refused(error, |refusal| cannot(cause_of(refusal, node.clone())))),
+        }
+    }
+
+    /// Whether the guard speaks this version. One that was upgraded in place has kept its connection: it says what it speaks
+    /// on a new one only.
+    async fn speaks(&self, version: u32) -> bool {
+        if self.guard.version() < version {
+            self.guard.reconnect().await;
+            let end = clock::monotonic() + ORDER_TIME;
+            while self.guard.call(Request::LeaseStatus, ORDER_TIME).await.is_err() && clock::monotonic() < end
+            {
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+            }
+        }
+        self.guard.version() >= version
+    }
+
+    async fn secrets_of(&self, order: &StartOrder) -> Result<SecretValues, DriverError> {
+        if order.spec.driver.secrets().is_empty() {
+            return Ok(SecretValues::new());
+        }
+        self.secrets.fetch(order).await.map_err(DriverError::NoSecrets)
+    }
+
+    pub(super) fn task_spec(
+        &self,
+        order: &StartOrder,
+        secrets: &SecretValues,
+    ) -> Result<guard::TaskSpec, Cause> {
+        let work = match &order.spec.driver {
+            spec::Driver::Exec(exec) => exec::work(exec, order, secrets)?,
+            spec::Driver::Mount(held) => mount::work(held, order, &self.muster),
+            spec::Driver::Ocf(ocf) => ocf::work(ocf, order, &self.muster),
+            spec::Driver::Unit(unit) => unit::work(unit, order, &self.muster),
+            spec::Driver::Container(container) => container::work(container, order, secrets, &self.muster)?,
+            spec::Driver::Vip(vip) => vip::work(vip, order, &self.muster),
+        };
+        let file = log_dir(&self.logs.data_dir, &order.id.slot).join(format!("{}.log", order.id.task));
+        let log =
+            LogSpec { path: file.display().to_string(), max_bytes: LOG_BYTES_MAX, keep: LOG_FILES_KEPT };
+        Ok(guard::TaskSpec {
+            among_held: work.among_held || !order.spec.mounts.is_empty(),
+            mounts: order.spec.needs.iter().filter_map(mount_point).collect(),
+            stop_grace_ms: u64::try_from(order.stop_timeout.as_millis()).unwrap_or(u64::MAX),
+            log: Some(log),
+            log_lines: self.logs.lines_of(&order.id),
+            notify: notifies(&order.spec),
+            checks: matches!(order.spec.check(), Some(health) if matches!(health.check, spec::Check::Exec(_))),
+            ..work
+        })
+    }
+
+    async fn order(&self, request: Request) -> Result<(), DriverError> {
+        let outcome = self.guard.order(request, ORDER_TIME).await;
+        outcome.map_err(|e| refused(e, |r| DriverError::Unknown(GuardError::Refused(r))))
+    }
+}
+
+impl Driver for UnderGuard {
+    fn start(&self, order: StartOrder) -> BoxFuture<'_, Result<(), DriverError>> {
+        self.start_task(order).boxed()
+    }
+
+    fn stop(&self, id: TaskId, grace: Duration) -> BoxFuture<'_, Result<(), DriverError>> {
+        let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
+        self.order(Request::StopTask { slot: id.slot, task: id.task, grace_ms }).boxed()
+    }
+
+    fn kill(&self, id: TaskId) -> BoxFuture<'_, Result<(), DriverError>> {
+        self.stop(id, Duration::ZERO)
+    }
+
+    fn check(
+        &self,
+        id: TaskId,
+        argv: Vec<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Option<ExitHow>, DriverError>> {
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let task = id.task.clone();
+        let request = Request::RunCheck { slot: id.slot, task: id.task, argv: argv.clone(), timeout_ms };
+        async move {
+            match self.guard.call(request, timeout + CHECK_SLACK).await {
+                Ok(Reply::Checked { how }) if container::says_nothing(&argv, how) => {
+                    Err(DriverError::Unknown(GuardError::TimedOut))
+                }
+                Ok(Reply::Checked { how }) => Ok(how),
+                Ok(_) => Err(DriverError::Unknown(GuardError::Unexpected)),
+                Err(e) => {
+                    Err(refused(e, |r| DriverError::Cannot(StartProblem { task, cause: check_cause(r) })))
+                }
+            }
+        }
+        .boxed()
+    }
+
+    fn health(&self, task: &spec::TaskSpec) -> Option<spec::HealthSpec> {
+        container::health(task, &self.muster)
+    }
+
+    fn explain(&self, id: TaskId, description: String) -> BoxFuture<'_, Option<String>> {
+        async move { reason::explain(&self.logs.data_dir, id, &description).await }.boxed()
+    }
+
+    fn is_ready(&self, id: TaskId) -> BoxFuture<'_, Result<bool, DriverError>> {
+        let request = Request::IsReady { slot: id.slot, task: id.task };
+        async move {
+            match self.guard.call(request, ORDER_TIME).await {
+                Ok(Reply::Ready(is_ready)) => Ok(is_ready),
+                Ok(_) => Err(DriverError::Unknown(GuardError::Unexpected)),
+                Err(e) => Err(refused(e, |r| DriverError::Unknown(GuardError::Refused(r)))),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// What the task needs to be mounted.
+fn mount_point(need: &spec::HostPath) -> Option<String> {
+    match need {
+        spec::HostPath::Mounted(path) => Some(path.clone()),
+        spec::HostPath::Empty(_)
+        | spec::HostPath::Exists(_)
+        | spec::HostPath::Unit(_)
+        | spec::HostPath::FreeUnit(_)
+        | spec::HostPath::Image(_)
+        | spec::HostPath::Vip(_) => None,
+    }
+}
+
+/// Whether the task itself says that it is ready.
+fn notifies(task: &spec::TaskSpec) -> bool {
+    task.check().is_some_and(|health| health.check == spec::Check::Notify)
+}
+
+/// The guard's lowest protocol version that is enough for the task; 0: any.
+pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
+    let of_driver = match &task.driver {
+        spec::Driver::Exec(exec) => exec::needed_version(exec),
+        spec::Driver::Mount(_) => HOLDS,
+        spec::Driver::Container(_) | spec::Driver::Ocf(_) | spec::Driver::Unit(_) | spec::Driver::Vip(_) => 0,
+    };
+    let of_mounts = if task.mounts.is_empty() { 0 } else { HOLDS };
+    of_driver.max(of_mounts).max(if notifies(task) { HEEDS_ALL } else { 0 })
+}
+
+/// What is declared to undo a task's work, without its environment.
+#[must_use]
+pub fn clean_up(driver: &spec::Driver) -> Option<guard::CleanUp> {
+    driver.as_exec().and_then(exec::clean_up)
+}
+
+/// The environment of a task: a small base, what its driver adds, and Muster's own variables, the later ones before the earlier.
+pub(super) fn environment(
+    order: &StartOrder,
+    added: impl Iterator<Item = (String, EnvText)>,
+) -> BTreeMap<String, EnvText> {
+    // HOME, USER and LOGNAME come from the guard, which knows the host's users.
+    let mut env: BTreeMap<String, EnvText> =
+        [("PATH", BASE_PATH), ("LANG", "C.UTF-8")].map(|(k, v)| (k.to_owned(), v.into())).into();
+    env.extend(added);
+    let own = [
+        ("MUSTER_SERVICE", order.id.slot.service.to_string()),
+        ("MUSTER_INSTANCE", order.id.slot.index.to_string()),
+        ("MUSTER_NODE", order.node.to_string()),
+        ("MUSTER_GENERATION", order.generation.to_string()),
+        ("MUSTER_SESSION", order.session.to_string()),
+    ];
+    env.extend(own.map(|(k, v)| (k.to_owned(), v.into())));
+    env
+}
+
+/// Sorts the guard's refusals into those that say something about now and, by `other`, the rest.
+fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverError) -> DriverError {
+    match error {
+        GuardError::Refused(refusal) => match refusal {
+            Refusal::NoValidLease
+            | Refusal::WrongSession { .. }
+            | Refusal::SessionEnding { .. }
+            | Refusal::KilledAtStart
+            | Refusal::Stopping => DriverError::NoLease,
+            Refusal::GenerationRevoked { revoked } => DriverError::Revoked(revoked),
+            Refusal::SlotBusy { running } => DriverError::Busy(running),
+            Refusal::NoSuchTask => DriverError::NotRunning,
+            refusal => other(refusal),
+        },
+        error @ (GuardError::Unreachable | GuardError::TimedOut | GuardError::Unexpected) => {
+            DriverError::Unknown(error)
+        }
+    }
+}
+
+/// A check runs as the task's user in the task's surroundings: only its own command can be wrong.
+fn check_cause(refusal: Refusal) -> Cause {
+    match refusal {
+        Refusal::CommandNotFound { path } => Cause::NoSuchProgram(path),
+        Refusal::CommandNotExecutable { path } => Cause::NotExecutable(path),
+        refusal => Cause::Guard(refusal.to_string()),
+    }
+}
+
+fn cause_of(refusal: Refusal, node: muster_core::id::NodeName) -> Cause {
+    match refusal {
+        Refusal::CommandNotFound { path } if path.contains('/') => Cause::NoSuchProgram(path),
+        Refusal::CommandNotFound { path } => Cause::NotInPath(path),
+        Refusal::CommandNotExecutable { path } => Cause::NotExecutable(path),
+        Refusal::NoSuchUser { user } => Cause::NoSuchUser { user, node },
+        Refusal::NoSuchGroup { group } => Cause::NoSuchGroup { group, node },
+        Refusal::NoSuchDirectory { path } => Cause::NoSuchDirectory(path),
+        Refusal::MayNotBecome { user } => Cause::MayNotBecome { user, node },
+        Refusal::StartFailed { step, errno } => {
+            Cause::System { step, error: Errno::from_raw(errno).desc().to_owned() }
+        }
+        refusal => Cause::Guard(refusal.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,247 @@
+//! The container engines of this host: podman and Docker, by Docker's API over their Unix sockets, which both answer.
+//!
+//! Whoever runs containers runs them here, and nothing that must end in time hangs on an engine: each call has a time limit, and
+//! one that does not answer is named.
+
+mod http;
+
+use std::time::Duration;
+
+use hyper::Method;
+use muster_core::spec::driver::container;
+use serde_json::Value;
+
+pub use http::Stream;
+
+/// An engine that was not in use may have to be started first.
+const PING_TIME: Duration = Duration::from_secs(10);
+
+/// Which one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Podman. Its socket starts it when somebody calls.
+    Podman,
+    /// Docker.
+    Docker,
+}
+
+impl Kind {
+    /// Its name for people.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Podman => "podman",
+            Self::Docker => "Docker",
+        }
+    }
+}
+
+/// Where engines listen.
+#[derive(Clone, Copy, Debug)]
+pub struct Sockets {
+    /// Podman's socket.
+    pub podman: &'static str,
+    /// Docker's socket.
+    pub docker: &'static str,
+}
+
+impl Sockets {
+    /// The default paths.
+    pub const USUAL: Self = Self { podman: "/run/podman/podman.sock", docker: "/run/docker.sock" };
+}
+
+/// Why an engine did not do what it was asked for.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// There is none.
+    #[error("no container engine listens on this host")]
+    Absent,
+    /// It takes too long.
+    #[error("{} does not answer: {step} took longer than {} s", engine.name(), limit.as_secs())]
+    Silent {
+        /// Which.
+        engine: Kind,
+        /// What was asked, as a noun.
+        step: &'static str,
+        /// How long it had.
+        limit: Duration,
+    },
+    /// It said no.
+    #[error("{}: {message}", engine.name())]
+    Refused {
+        /// Which.
+        engine: Kind,
+        /// The status of HTTP.
+        status: u16,
+        /// Its words.
+        message: String,
+    },
+    /// The connection broke, or what came was no answer.
+    #[error("the connection to {} broke: {problem}", engine.name())]
+    Broken {
+        /// Which.
+        engine: Kind,
+        /// What happened.
+        problem: String,
+    },
+}
+
+impl EngineError {
+    /// Whether there is no such thing.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused { status: 404, .. })
+    }
+}
+
+/// An engine that answers.
+#[derive(Clone, Copy, Debug)]
+pub struct Engine {
+    /// Which.
+    pub kind: Kind,
+    /// Podman may listen on Docker's.
+    socket: &'static str,
+    /// The version of the API that it announced, major and minor. Docker has deprecated paths without one.
+    version: Option<(u16, u16)>,
+}
+
+/// What is asked of an engine.
+pub struct Question<'a> {
+    /// What it is about, as a noun for messages.
+    pub step: &'static str,
+    /// The verb of HTTP.
+    pub method: Method,
+    /// Path and query.
+    pub path: &'a str,
+    /// What goes with it.
+    pub body: Option<&'a Value>,
+    /// How long the answer may take.
+    pub limit: Duration,
+}
+
+impl Engine {
+    /// The engine of a container: the one that is named, or else the first that is there. One that is there and does not answer is
+    /// not passed over: the image may be with it alone.
+    ///
+    /// # Errors
+    /// When there is none, or it does not answer.
+    pub async fn find(wanted: container::Engine) -> Result<Self, EngineError> {
+        Self::find_at(Sockets::USUAL, wanted).await
+    }
+
+    /// Finds the wanted engine on these sockets.
+    pub async fn find_at(sockets: Sockets, wanted: container::Engine) -> Result<Self, EngineError> {
+        let podman = Self { kind: Kind::Podman, socket: sockets.podman, version: None };
+        let docker = Self { kind: Kind::Docker, socket: sockets.docker, version: None };
+        let engines: &[Self] = match wanted {
+            container::Engine::Auto => &[podman, docker],
+            container::Engine::Podman => &[podman],
+            container::Engine::Docker => &[docker],
+        };
+        for &engine in engines {
+            let ping = Question {
+                step: "a sign of life",
+                method: Method::GET,
+                path: "/_ping",
+                body: None,
+                limit: PING_TIME,
+            };
+            match engine.open(ping).await {
+                Err(EngineError::Absent) => {}
+                Ok(answer) => {
+                    let kind = if answer.is_of_podman { Kind::Podman } else { Kind::Docker };
+                    return Ok(Self { kind, version: answer.version, ..engine });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(EngineError::Absent)
+    }
+
+    /// Asks it; the whole answer, null if it is empty.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn ask(&self, question: Question<'_>) -> Result<Value, EngineError> {
+        let (step, limit) = (question.step, question.limit);
+        let answering = async { self.open(question).await?.whole().await };
+        let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
+        let bytes = tokio::time::timeout(limit, answering).await.map_err(silent)??;
+        if bytes.is_empty() {
+            return Ok(Value::Null);
+        }
+        serde_json::from_slice(&bytes).map_err(|error| self.broken(&error))
+    }
+
+    /// Asks it; an answer that goes on for as long as it likes, once it has begun in time.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn open(&self, question: Question<'_>) -> Result<Stream, EngineError> {
+        let (step, limit) = (question.step, question.limit);
+        let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
+        let asking = async {
+            match http::ask(*self, &question).await {
+                // The engine was upgraded since its ping, under a container that kept running.
+                Err(EngineError::Refused { status: 400, message, .. })
+                    if message.contains("client version") =>
+                {
+                    http::ask(Self { version: None, ..*self }, &question).await
+                }
+                answer => answer,
+            }
+        };
+        tokio::time::timeout(limit, asking).await.map_err(silent)?
+    }
+
+    fn broken(&self, problem: &dyn std::fmt::Display) -> EngineError {
+        EngineError::Broken { engine: self.kind, problem: problem.to_string() }
+    }
+}
+
+/// A text as part of a query.
+#[must_use]
+pub fn escaped(text: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes()
+        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+/// An engine with these routes, for answers that no installed engine gives. It listens in the directory.
+#[cfg(test)]
+pub(crate) async fn stand_in(routes: axum::Router) -> (Engine, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = &*folder.path().join("socket").display().to_string().leak();
+    tokio::spawn(axum::serve(tokio::net::UnixListener::bind(socket).unwrap(), routes).into_future());
+    let sockets = Sockets { podman: socket, docker: socket };
+    (Engine::find_at(sockets, container::Engine::Auto).await.unwrap(), folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::{StatusCode, Uri};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn paths_have_the_announced_version_while_the_engine_accepts_it() {
+        let (engine, _folder) = stand_in(axum::Router::new().fallback(|uri: Uri| async move {
+            let (status, text) = match uri.path() {
+                "/v1.41/upgraded" => (StatusCode::BAD_REQUEST, "client version 1.41 is too old"),
+                path => (StatusCode::OK, path),
+            };
+            (status, [("api-version", "1.41")], Value::from(text).to_string())
+        }))
+        .await;
+        for (path, asked) in [("/info", "/v1.41/info"), ("/upgraded", "/upgraded")] {
+            let question = Question { step: "it", method: Method::GET, path, body: None, limit: PING_TIME };
+            assert_eq!(engine.ask(question).await.unwrap(), asked);
+        }
+    }
+
+    #[test]
+    fn queries_are_escaped() {
+        assert_eq!(escaped("docker.io/a:1&b=ü"), "docker.io%2Fa%3A1%26b%3D%C3%BC");
+    }
+}

@@ -1,0 +1,111 @@
+//! What tasks begin with whose driver runs what others declare: it starts their commands one after the other, stays in the
+//! foreground, and ends with what it started. All of that is below this process, and ends with the task whatever happens to it.
+
+pub(crate) mod children;
+mod leftovers;
+mod relay;
+pub(crate) mod reloads;
+pub(crate) mod surroundings;
+
+use std::io;
+use std::time::Duration;
+
+use muster_core::spec::driver::{NOT_UP, UNFIT};
+use muster_guard::protocol::ExitHow;
+use muster_unit_ocf::unit::Unfit;
+use tokio::time::Instant;
+
+use muster_base::clock;
+
+/// Why nothing was kept in the foreground.
+#[derive(Debug, thiserror::Error)]
+pub enum ForegroundError {
+    /// The unit can't be read.
+    #[error("unit {unit}: {source}")]
+    NoUnit {
+        /// Which.
+        unit: String,
+        /// Why.
+        source: io::Error,
+    },
+    /// The unit needs systemd.
+    #[error("{unit} can't be run without systemd: {source}")]
+    Unfit {
+        /// Which.
+        unit: String,
+        /// The setting that says so.
+        source: Unfit,
+    },
+    /// The unit only asks others to do its work.
+    #[error("{unit}: '{call}' has {to} do the work, which goes on there when this host loses its lease")]
+    HandsOver {
+        /// Which.
+        unit: String,
+        /// What it calls.
+        call: String,
+        /// Who does the work.
+        to: &'static str,
+    },
+    /// The agent can't do what is declared.
+    #[error("{agent} can't be used so: {why}")]
+    Misused {
+        /// Which.
+        agent: String,
+        /// Why.
+        why: String,
+    },
+    /// It was started in vain.
+    #[error("it did not come up: {0}")]
+    NotUp(String),
+    /// It ended by itself; what there was to say has been said.
+    #[error("it ended with status {0}")]
+    Ended(u8),
+    /// A step failed in the system.
+    #[error("cannot {step}: {source}")]
+    System {
+        /// The step, as a verb phrase.
+        step: &'static str,
+        /// What the system said.
+        source: io::Error,
+    },
+}
+
+impl ForegroundError {
+    /// The exit status by which the agent knows what was in the way.
+    #[must_use]
+    pub fn exit_status(&self) -> u8 {
+        let status = match self {
+            Self::NoUnit { .. } | Self::Unfit { .. } | Self::HandsOver { .. } | Self::Misused { .. } => UNFIT,
+            Self::NotUp(_) => NOT_UP,
+            Self::Ended(status) => return *status,
+            Self::System { .. } => 1,
+        };
+        u8::try_from(status).unwrap_or(1)
+    }
+}
+
+pub(crate) fn failed(step: &'static str) -> impl Fn(io::Error) -> ForegroundError {
+    move |source| ForegroundError::System { step, source }
+}
+
+/// As a shell tells it.
+pub(crate) fn status_of(how: ExitHow) -> u8 {
+    const SIGNALLED: i32 = 128;
+    let status = match how {
+        ExitHow::Code(status) => status,
+        ExitHow::Signal(signal) => SIGNALLED + signal,
+    };
+    u8::try_from(status).unwrap_or(u8::MAX)
+}
+
+/// The moment after this time; none: never.
+pub(crate) fn after(time: Option<Duration>) -> Option<Instant> {
+    time.and_then(|time| clock::monotonic().checked_add(time))
+}
+
+pub(crate) fn told(how: ExitHow) -> String {
+    match how {
+        ExitHow::Code(status) => format!("ended with status {status}"),
+        ExitHow::Signal(signal) => format!("was ended by signal {signal}"),
+    }
+}

@@ -1,0 +1,185 @@
+//! What happens to the processes below this one, and what is asked of it meanwhile.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use muster_guard::protocol::ExitHow;
+use muster_guard::within::{self, Ear};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::unistd::Pid;
+use tokio::time::Instant;
+
+use super::relay::Relay;
+use muster_base::clock;
+
+/// What this process may be told.
+const HEARD: [Signal; 7] = [
+    Signal::SIGTERM,
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
+    Signal::SIGWINCH,
+];
+
+/// How long the end of what was killed is waited for.
+const KILLED_WITHIN: Duration = Duration::from_secs(5);
+
+/// What happened.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum News {
+    /// A process ended, which may have lost its own parent.
+    Ended(Pid, ExitHow),
+    /// This process was sent a signal.
+    Asked(Signal),
+    /// One of the others said this of itself.
+    Said(String),
+    /// The socket given to [`Children::next_or_readable`] is readable.
+    Readable,
+    /// Nothing, until the time was over.
+    Nothing,
+}
+
+/// All that this process started.
+pub(crate) struct Children {
+    signals: SignalFd,
+    pub ear: Ear,
+    pub relay: Relay,
+}
+
+impl Children {
+    /// Makes this process the parent of whatever loses its own.
+    pub fn begin() -> io::Result<Self> {
+        nix::sys::prctl::set_child_subreaper(true)?;
+        Self::listen()
+    }
+
+    fn listen() -> io::Result<Self> {
+        let mut mask = SigSet::empty();
+        mask.add(Signal::SIGCHLD);
+        HEARD.into_iter().for_each(|signal| mask.add(signal));
+        mask.thread_block()?;
+        let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+        Ok(Self { signals, ear: Ear::open()?, relay: Relay::open()? })
+    }
+
+    /// Waits for the next thing to happen; `until` when at most.
+    pub fn next(&self, until: Option<Instant>) -> io::Result<News> {
+        self.next_or_readable(until, None)
+    }
+
+    /// The same, but also returns when `socket` is readable.
+    pub fn next_or_readable(
+        &self,
+        until: Option<Instant>,
+        socket: Option<BorrowedFd<'_>>,
+    ) -> io::Result<News> {
+        self.next_by(until, socket, || !matches!(look(), Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)))
+    }
+
+    /// The same; `one_has_ended` looks for a child that waits to be reaped.
+    fn next_by(
+        &self,
+        until: Option<Instant>,
+        socket: Option<BorrowedFd<'_>>,
+        mut one_has_ended: impl FnMut() -> bool,
+    ) -> io::Result<News> {
+        loop {
+            // What was said before an end comes before it, so it is heard after the look.
+            let has_ended = one_has_ended();
+            self.relay.copy();
+            if let Some(said) = self.ear.hear() {
+                return Ok(News::Said(said));
+            }
+            if has_ended && let Some((pid, how)) = within::ended_child()? {
+                return Ok(News::Ended(pid, how));
+            }
+            if let Some(told) = self.signals.read_signal()? {
+                match i32::try_from(told.ssi_signo).map(Signal::try_from) {
+                    Ok(Ok(signal)) if signal != Signal::SIGCHLD => return Ok(News::Asked(signal)),
+                    // A child may have ended since the look, and nothing else would tell of it.
+                    _ => continue,
+                }
+            }
+            let left = until.map(|until| until.saturating_duration_since(clock::monotonic()));
+            if left.is_some_and(|left| left.is_zero()) {
+                return Ok(News::Nothing);
+            }
+            let ends = [self.signals.as_fd(), self.ear.as_fd(), self.relay.as_fd()];
+            let ends = socket.into_iter().chain(ends);
+            let mut ends: Vec<_> = ends.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+            match poll(&mut ends, left.map_or(PollTimeout::NONE, timeout)) {
+                Ok(_) if socket.is_some() && ends.first().and_then(PollFd::any) == Some(true) => {
+                    return Ok(News::Readable);
+                }
+                Ok(_) | Err(Errno::EINTR) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+    }
+
+    /// Kills all that is left. What takes too long to end does so with the task.
+    pub fn kill_all(&self) -> io::Result<()> {
+        let deadline = clock::monotonic() + KILLED_WITHIN;
+        if self.are_left() {
+            within::kill_all();
+        }
+        while self.are_left() && self.next(Some(deadline))? != News::Nothing {}
+        Ok(())
+    }
+
+    /// Whether any process is left below this one, ended but not reaped ones among them.
+    pub fn are_left(&self) -> bool {
+        look() != Err(Errno::ECHILD)
+    }
+}
+
+/// Looks for a child that has ended, and reaps none. The end by a real-time signal is `EINVAL` to nix.
+fn look() -> nix::Result<WaitStatus> {
+    waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT)
+}
+
+/// Not shorter: it would be asked for again and again.
+fn timeout(time: Duration) -> PollTimeout {
+    let ms = i32::try_from(time.as_millis()).unwrap_or(i32::MAX - 1);
+    PollTimeout::try_from(ms + 1).unwrap_or(PollTimeout::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    use nix::sys::signal::raise;
+
+    use super::*;
+
+    #[test]
+    fn a_child_that_ends_just_after_the_look_is_looked_for_again() {
+        let (children, mut looks) = (Children::listen().unwrap(), 0);
+        let news = children.next_by(Some(clock::monotonic()), None, || {
+            looks += 1;
+            if looks == 1 {
+                raise(Signal::SIGCHLD).unwrap();
+            }
+            false
+        });
+        assert_eq!(news.unwrap(), News::Nothing);
+        assert!(looks > 1, "its signal was taken, and it would have been waited for in vain");
+    }
+
+    #[test]
+    fn the_last_words_of_a_child_come_before_its_end() {
+        let children = Children::listen().unwrap();
+        let ear = SocketAddr::from_abstract_name(children.ear.name.trim_start_matches('@')).unwrap();
+        let says_and_ends = || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &ear).is_ok();
+        let news = children.next_by(Some(clock::monotonic()), None, says_and_ends);
+        assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
+    }
+}

@@ -1,0 +1,141 @@
+//! The surroundings that a unit wants for its commands.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+
+use muster_guard::protocol::{EnvText, Refusal, TaskSpec};
+use muster_guard::within::{self, Step};
+use muster_unit_ocf::unit::Work;
+use muster_unit_ocf::unit::work::{Limit, Line};
+use nix::errno::Errno;
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
+use nix::unistd::Pid;
+
+use super::leftovers;
+use crate::reload_socket;
+
+const SOCKET: &str = "NOTIFY_SOCKET";
+/// What this process itself has from its guard and hands on: PATH, LANG, and what begins so.
+const HANDED_ON: [&str; 2] = ["PATH", "LANG"];
+const MUSTERS: &str = "MUSTER_";
+
+pub(crate) struct Surroundings {
+    of_program: TaskSpec,
+    unset: Vec<String>,
+    nice: i32,
+    oom_score_adj: i32,
+}
+
+impl Surroundings {
+    /// Makes what has to be there before the first command: directories, and the limits, which all inherit from this process.
+    /// `socket`: where they say how they are.
+    pub fn make(work: &Work, socket: &str) -> Result<Self, String> {
+        let is_handed_on =
+            |(name, _): &(String, String)| HANDED_ON.contains(&name.as_str()) || name.starts_with(MUSTERS);
+        let mut env: BTreeMap<String, EnvText> =
+            std::env::vars().filter(is_handed_on).map(|(name, value)| (name, value.into())).collect();
+        env.remove(reload_socket::VARIABLE);
+        env.insert(SOCKET.to_owned(), socket.into());
+        env.extend(work.env.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
+        let mut of_program = TaskSpec {
+            user: work.user.clone(),
+            group: work.group.clone(),
+            env,
+            env_files: work.env_files.clone(),
+            umask: Some(work.umask),
+            low_ports: work.low_ports && work.user.is_some(),
+            ..TaskSpec::default()
+        };
+        for (variable, paths) in directories(work, &of_program).map_err(|refusal| refusal.to_string())? {
+            of_program.env.insert(variable.to_owned(), paths.into());
+        }
+        work.limits.iter().try_for_each(limit).map_err(|error| format!("set the limits: {error}"))?;
+        let mut made = Self {
+            of_program,
+            unset: work.unset_env.clone(),
+            nice: work.nice,
+            oom_score_adj: work.oom_score_adjust,
+        };
+        made.of_program.directory = made.directory(work).map_err(|refusal| refusal.to_string())?;
+        Ok(made)
+    }
+
+    /// A directory may be missing that has `-` before it; `~` is the user's own.
+    fn directory(&self, work: &Work) -> Result<Option<String>, Refusal> {
+        let Some(path) = &work.directory else { return Ok(None) };
+        let (path, may_be_missing) =
+            path.strip_prefix('-').map_or((path.as_str(), false), |path| (path, true));
+        let path = if path == "~" {
+            let home = within::environment(&self.of_program)?.remove("HOME");
+            home.map_or_else(|| "/".to_owned(), |home| home.as_str().to_owned())
+        } else {
+            path.to_owned()
+        };
+        Ok(Some(path).filter(|path| !may_be_missing || Path::new(path).is_dir()))
+    }
+
+    /// Starts a command. Files with variables are read anew each time: one command may write them for the next.
+    pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
+        let mut spec = self.of_program.clone();
+        spec.env = within::environment(&spec)?;
+        spec.env_files = Vec::new();
+        self.unset.iter().for_each(|name| drop(spec.env.remove(name)));
+        spec.env.extend(main.map(|pid| ("MAINPID".to_owned(), pid.to_string().into())));
+        let env = spec.env.iter().map(|(name, value)| (name.clone(), value.as_str().to_owned())).collect();
+        spec.argv = line.arguments(&env);
+        if line.as_root {
+            (spec.user, spec.group, spec.low_ports) = (None, None, false);
+        }
+        let program = line.program.clone();
+        Step { program, spec, nice: self.nice, oom_score_adj: self.oom_score_adj }.start_into(output)
+    }
+}
+
+/// The variables of the directories that it makes.
+fn directories(work: &Work, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, Refusal> {
+    let mut all: BTreeMap<&str, String> = BTreeMap::new();
+    work.directories
+        .iter()
+        .filter(|directory| !directory.outlasts)
+        .for_each(|directory| leftovers::remove(directory.base, &directory.name));
+    for directory in &work.directories {
+        // Its user may read what it is configured with, and not change it.
+        let roots = TaskSpec::default();
+        let owner = if directory.variable == "CONFIGURATION_DIRECTORY" { &roots } else { spec };
+        let path = within::own_directory(directory.base, &directory.name, directory.mode, owner)?;
+        let paths = all.entry(directory.variable).or_default();
+        if !paths.is_empty() {
+            paths.push(':');
+        }
+        paths.push_str(&path.display().to_string());
+    }
+    Ok(all)
+}
+
+/// What the host does not allow is brought as near as it does, as systemd does it.
+fn limit(limit: &Limit) -> io::Result<()> {
+    let resource = match limit.key {
+        "LimitNOFILE" => Resource::RLIMIT_NOFILE,
+        "LimitNPROC" => Resource::RLIMIT_NPROC,
+        "LimitCORE" => Resource::RLIMIT_CORE,
+        "LimitMEMLOCK" => Resource::RLIMIT_MEMLOCK,
+        "LimitAS" => Resource::RLIMIT_AS,
+        "LimitFSIZE" => Resource::RLIMIT_FSIZE,
+        "LimitSTACK" => Resource::RLIMIT_STACK,
+        "LimitDATA" => Resource::RLIMIT_DATA,
+        "LimitNICE" => Resource::RLIMIT_NICE,
+        "LimitRTPRIO" => Resource::RLIMIT_RTPRIO,
+        "LimitSIGPENDING" => Resource::RLIMIT_SIGPENDING,
+        _ => return Ok(()),
+    };
+    let (soft, hard) = (limit.soft.unwrap_or(RLIM_INFINITY), limit.hard.unwrap_or(RLIM_INFINITY));
+    match setrlimit(resource, soft, hard) {
+        Err(Errno::EPERM) => {
+            let (_, most) = getrlimit(resource)?;
+            Ok(setrlimit(resource, soft.min(most), hard.min(most))?)
+        }
+        outcome => Ok(outcome?),
+    }
+}

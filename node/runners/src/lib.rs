@@ -1,0 +1,13 @@
+//! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit and OCF resource agent.
+
+#![forbid(unsafe_code)]
+
+pub mod container;
+pub mod engine;
+pub mod foreground;
+pub mod mount;
+pub mod ocf;
+pub mod reload_socket;
+pub mod signal;
+pub mod unit;
+pub mod vip;

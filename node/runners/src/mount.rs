@@ -1,0 +1,307 @@
+//! What holds a file system for the other tasks of an instance: mounts it in a mount namespace of its own, which theirs begin with,
+//! and unmounts it when they have ended.
+//!
+//! When the lease ends, or the guard does, nothing may reach a device any more that another host can mount. The end of all
+//! processes is not enough for that: the kernel goes on writing what they have written. So this one outlives them by a moment and
+//! shuts the file system down, then flushes the cache of the block device (decision 35).
+
+mod content;
+mod options;
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_core::spec::driver::mount::Obstacle;
+use muster_core::spec::mount::Device;
+use muster_guard::{disk, priority};
+use nix::errno::Errno;
+use nix::mount::{MsFlags, mount, umount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{SigSet, Signal};
+
+use self::options::Options;
+use muster_base::clock;
+use muster_base::notify;
+
+/// The kernel may still be busy with what a holder before this one left. So long that is waited for,
+const FREE_WITHIN: Duration = Duration::from_secs(5);
+/// and looked for this often.
+const LOOKED_EVERY: Duration = Duration::from_millis(2);
+/// So long a device may be in use before that is said.
+const SAID_AFTER: Duration = Duration::from_secs(1);
+
+/// What to mount.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Order {
+    /// The device, the directory, or what the type understands
+    device: String,
+    /// Where
+    path: String,
+    /// The type of the file system, or bind
+    #[arg(long = "type")]
+    kind: String,
+    /// Mount options, with commas in between
+    #[arg(long, default_value = "")]
+    options: String,
+    /// Other hosts can mount the device as well
+    #[arg(long)]
+    shared: bool,
+    /// The storage shuts out hosts that lost it
+    #[arg(long)]
+    fenced: bool,
+    /// Where to leave a link to the host's mount namespace, for containers
+    #[arg(long)]
+    way_to_host: Option<PathBuf>,
+}
+
+/// Why a file system can't be held.
+#[derive(Debug, thiserror::Error)]
+#[error("{what}")]
+pub struct MountError {
+    obstacle: Obstacle,
+    what: String,
+}
+
+impl MountError {
+    /// The exit status by which the agent knows what was in the way.
+    #[must_use]
+    pub fn exit_status(&self) -> u8 {
+        u8::try_from(self.obstacle.status()).unwrap_or(1)
+    }
+}
+
+/// Holds the file system until this process is told to end. `said` is told what operators may want to know.
+///
+/// # Errors
+/// [`MountError`].
+pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
+    let _way = order.way_to_host.as_deref().map(WayToHost::open).transpose().map_err(|error| MountError {
+        obstacle: Obstacle::NotAllowed,
+        what: format!("containers can't get {}: no link can be made in /run: {error}", order.path),
+    })?;
+    order.mount().map_err(|(obstacle, errno)| {
+        let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();
+        MountError { obstacle, what: obstacle.describe(&order.device, &order.path, &order.kind) + &reason }
+    })?;
+    // Until here the end of this process ends all of it: nobody has written anything.
+    let root = File::open(&order.path);
+    let no_shutdown = |part: &str, error: &io::Error| MountError {
+        obstacle: Obstacle::Refused,
+        what: format!("{} could not be shut down in time: {part} can't be opened: {error}", order.device),
+    };
+    if let (true, Err(error)) = (order.shared, &root) {
+        return Err(no_shutdown("its root", error));
+    }
+    let shared_device = order.shared.then(|| File::open(&order.device)).transpose();
+    let shared_device = shared_device.map_err(|error| no_shutdown("the device", &error))?;
+    let held = Held { root: Arc::new(Mutex::new(root.ok())) };
+    // Other signals that operators send to all tasks of a service are not meant.
+    let blocked = SigSet::all().thread_block();
+    if blocked.and_then(|()| held.let_go_when_told(shared_device)).is_err() {
+        said("cannot wait for signals");
+        return Ok(());
+    }
+    disk::stay_in_memory();
+    // What is locked is there once it was used: this does nothing there.
+    let _no_file_system = File::open("/dev/null").and_then(disk::shut_down);
+    said(&format!("{} is mounted at {}", order.device, order.path));
+    notify::ready();
+    let _told = SigSet::from_iter([Signal::SIGTERM]).wait();
+    held.close();
+    match umount(order.path.as_str()) {
+        Ok(()) => said(&format!("{} is unmounted", order.device)),
+        // It goes with the last process of this mount namespace.
+        Err(errno) => said(&format!("{} is not unmounted yet: {}", order.path, errno.desc())),
+    }
+    Ok(())
+}
+
+/// Returns once nobody on this host uses the device: the kernel has written all that it ever will.
+pub fn await_device(device: &Path, said: impl Fn(&str)) {
+    if !is_free_within(device, Duration::ZERO) {
+        // On a slow disk the holder may have been killed between the shutdown and its own flush.
+        let _failed = File::open(device).and_then(|device| device.sync_all());
+    }
+    if !is_free_within(device, SAID_AFTER) {
+        said(&format!("{} is still in use", device.display()));
+        while !is_free_within(device, SAID_AFTER) {}
+    }
+}
+
+/// A device that is gone is not in use.
+fn is_free_within(device: &Path, limit: Duration) -> bool {
+    let begin = clock::monotonic();
+    while disk::open_unused(device).is_err_and(|error| is_busy(&error)) {
+        if begin.elapsed() >= limit {
+            return false;
+        }
+        std::thread::sleep(LOOKED_EVERY);
+    }
+    true
+}
+
+fn is_busy(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(Errno::EBUSY as i32)
+}
+
+/// A link that leads to the host's mount namespace while this process lives. Tasks may not look into the host's own processes.
+struct WayToHost<'a> {
+    link: &'a Path,
+    _namespace: File,
+}
+
+impl<'a> WayToHost<'a> {
+    fn open(link: &'a Path) -> io::Result<Self> {
+        let namespace = File::open("/proc/self/ns/mnt")?;
+        // That of one that was killed.
+        let _absent = std::fs::remove_file(link);
+        std::os::unix::fs::symlink(
+            format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd()),
+            link,
+        )?;
+        Ok(Self { link, _namespace: namespace })
+    }
+}
+
+impl Drop for WayToHost<'_> {
+    fn drop(&mut self) {
+        let _absent = std::fs::remove_file(self.link);
+    }
+}
+
+/// A file system that is mounted.
+struct Held {
+    /// Its root, by which it is shut down; none once it is about to be unmounted.
+    root: Arc<Mutex<Option<File>>>,
+}
+
+impl Held {
+    /// Has a thread wait for the end of the time. The other one may wait for the disk then.
+    fn let_go_when_told(&self, shared_device: Option<File>) -> nix::Result<()> {
+        let root = Arc::clone(&self.root);
+        let waiting = move || {
+            priority::raise_this_thread();
+            let _told = SigSet::from_iter([disk::LET_GO]).wait();
+            let root = root.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some((root, device)) = root.as_ref().zip(shared_device) {
+                // Types that don't know it are written as usual; the device counts as in use until that is done.
+                let _unknown = disk::shut_down(root);
+                // ext4 leaves committed metadata dirty in the cache of the device and releases `mmp`. If something keeps the
+                // mount alive, the kernel would write those blocks later, over the next host's. They cannot be discarded.
+                let _failed = device.sync_all();
+            }
+            std::process::exit(0);
+        };
+        let thread = std::thread::Builder::new().name("let-go".to_owned()).spawn(waiting);
+        thread.map(drop).map_err(|_| Errno::EAGAIN)
+    }
+
+    /// Writes out what is left, and lets go of the root. Meanwhile it may still be shut down.
+    fn close(&self) {
+        let lock = || self.root.lock().unwrap_or_else(PoisonError::into_inner);
+        let root = lock().as_ref().and_then(|root| root.try_clone().ok());
+        if let Some(root) = root {
+            // What can't be written now is told by the kernel's log, and tried once more by the unmount.
+            let _failed = disk::write_out(root);
+        }
+        drop(lock().take());
+    }
+}
+
+/// What was in the way, and what the system said.
+type Failed = (Obstacle, Option<Errno>);
+
+impl Order {
+    fn mount(&self) -> Result<(), Failed> {
+        let not_allowed = |errno| (Obstacle::NotAllowed, Some(errno));
+        unshare(CloneFlags::CLONE_NEWNS).map_err(not_allowed)?;
+        let slave = MsFlags::MS_REC | MsFlags::MS_SLAVE;
+        mount(None::<&str>, "/", None::<&str>, slave, None::<&str>).map_err(not_allowed)?;
+        if !Path::new(&self.path).is_dir() {
+            return Err((Obstacle::NoPath, None));
+        }
+        match self.kind.as_str() {
+            "bind" => self.bind(),
+            "tmpfs" => self.mount_by_kernel(),
+            _ if matches!(Device::new(self.device.clone()), Device::OfHost(_)) => {
+                self.look_at_device()?;
+                self.mount_by_kernel()
+            }
+            _ => self.mount_by_program(),
+        }
+    }
+
+    fn look_at_device(&self) -> Result<(), Failed> {
+        let device = PathBuf::from(&self.device);
+        if !is_free_within(&device, FREE_WITHIN) {
+            return Err((Obstacle::InUseHere, None));
+        }
+        let file = disk::open_unused(&device).map_err(|error| {
+            let is_used = is_busy(&error);
+            (if is_used { Obstacle::InUseHere } else { Obstacle::NoDevice }, errno_of(&error))
+        })?;
+        let mut start = Vec::new();
+        file.take(content::LOOKED_AT_BYTES)
+            .read_to_end(&mut start)
+            .map_err(|error| (Obstacle::Refused, errno_of(&error)))?;
+        content::judge(&start, &self.kind, self.shared && !self.fenced).map_err(|obstacle| (obstacle, None))
+    }
+
+    fn bind(&self) -> Result<(), Failed> {
+        let Options { flags, .. } = Options::read(&self.options);
+        let mounted = mount(
+            Some(self.device.as_str()),
+            self.path.as_str(),
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        );
+        // The kernel heeds other flags only when it is asked once more.
+        let again = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags;
+        let changed = mounted.and_then(|()| match flags.is_empty() {
+            true => Ok(()),
+            false => mount(None::<&str>, self.path.as_str(), None::<&str>, again, None::<&str>),
+        });
+        changed.map_err(failure_of)
+    }
+
+    fn mount_by_kernel(&self) -> Result<(), Failed> {
+        let Options { flags, data } = Options::read(&self.options);
+        let (device, path, kind) = (self.device.as_str(), self.path.as_str(), self.kind.as_str());
+        mount(Some(device), path, Some(kind), flags, Some(data.as_str())).map_err(failure_of)
+    }
+
+    /// File servers need what only the programs of their types know.
+    fn mount_by_program(&self) -> Result<(), Failed> {
+        let options: &[&str] = if self.options.is_empty() { &[] } else { &["-o", &self.options] };
+        #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
+        let mut command = std::process::Command::new("mount");
+        let status =
+            command.args(["-t", &self.kind]).args(options).args(["--", &self.device, &self.path]).status();
+        match status {
+            Ok(status) if status.success() => Ok(()),
+            Ok(_) => Err((Obstacle::Refused, None)),
+            Err(error) => Err((Obstacle::Refused, errno_of(&error))),
+        }
+    }
+}
+
+fn errno_of(error: &io::Error) -> Option<Errno> {
+    error.raw_os_error().map(Errno::from_raw)
+}
+
+/// Nobody on this host uses the device: that was looked at.
+fn failure_of(errno: Errno) -> Failed {
+    let obstacle = match errno {
+        Errno::EBUSY => Obstacle::InUseElsewhere,
+        Errno::EUCLEAN | Errno::EBADMSG => Obstacle::Damaged,
+        Errno::ENOENT | Errno::ENXIO | Errno::ENOMEDIUM => Obstacle::NoDevice,
+        Errno::EPERM => Obstacle::NotAllowed,
+        _ => Obstacle::Refused,
+    };
+    (obstacle, Some(errno))
+}

@@ -1,0 +1,259 @@
+//! Has a resource agent do its verbs, as Pacemaker would: start, look again and again, stop.
+
+mod surroundings;
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_guard::protocol::{ExitHow, TaskSpec};
+use muster_guard::within::Step;
+use muster_unit_ocf::agent::{MetaData, path_of};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::Instant;
+
+use self::surroundings::Surroundings;
+use crate::foreground::children::{Children, News};
+use crate::foreground::reloads::Reloads;
+use crate::foreground::{ForegroundError, after, failed, told};
+use muster_base::clock;
+use muster_base::notify;
+
+/// Where an agent does not say how long an action may take, and how often it is to look.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
+/// When a process of it ends it is looked at once, but not more often than this.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
+
+// What agents end with (OCF resource agent API 1.1).
+const SUCCESS: i32 = 0;
+const NOT_RUNNING: i32 = 7;
+const RUNNING_PROMOTED: i32 = 8;
+/// The resource runs, but is more likely to fail.
+const DEGRADED: i32 = 190;
+const DEGRADED_PROMOTED: i32 = 191;
+/// Wrong arguments, not implemented, no permission, not installed, not configured: it will not be better next time.
+const UNFIT: [i32; 5] = [2, 3, 4, 5, 6];
+
+/// Has the agent start its work, watches it, and has it stopped when this process is asked to. `interval`: how often it looks; none:
+/// as it advises. `stop_time`: the least that its stop is given. `said` is told what operators may want to know.
+///
+/// # Errors
+/// [`ForegroundError`].
+pub fn run(
+    name: &str,
+    interval: Option<Duration>,
+    stop_time: Duration,
+    said: fn(&str),
+) -> Result<(), ForegroundError> {
+    let children = Children::begin().map_err(failed("hear of processes"))?;
+    let surroundings = Surroundings::make(name).map_err(failed("make a folder for the agent"))?;
+    let mut agent = Agent {
+        path: path_of(name),
+        surroundings,
+        children,
+        reloads: Reloads::listen(said),
+        meta: MetaData::default(),
+        interval: Duration::ZERO,
+        stop_time,
+        said,
+        stops: false,
+    };
+    let outcome = agent.learn(interval).and_then(|()| agent.live());
+    agent.children.kill_all().map_err(failed("end what is left"))?;
+    match outcome {
+        Ok(()) | Err(Halt::Stop) => Ok(()),
+        Err(Halt::Unfit(why)) => Err(ForegroundError::Misused { agent: name.to_owned(), why }),
+        Err(Halt::NotUp(why)) => Err(ForegroundError::NotUp(why)),
+        Err(Halt::Ended(why)) => {
+            said(&why);
+            Err(ForegroundError::Ended(1))
+        }
+        Err(Halt::System(source)) => Err(failed("hear of processes")(source)),
+    }
+}
+
+/// Why it does not go on.
+enum Halt {
+    /// This process was asked to stop.
+    Stop,
+    /// The agent can't be used so.
+    Unfit(String),
+    /// It did not start.
+    NotUp(String),
+    /// It ran, and does not any more.
+    Ended(String),
+    System(io::Error),
+}
+
+impl From<io::Error> for Halt {
+    fn from(error: io::Error) -> Self {
+        Self::System(error)
+    }
+}
+
+struct Agent {
+    path: PathBuf,
+    surroundings: Surroundings,
+    children: Children,
+    reloads: Reloads,
+    meta: MetaData,
+    interval: Duration,
+    stop_time: Duration,
+    said: fn(&str),
+    /// A stop is under way, and another one changes nothing.
+    stops: bool,
+}
+
+impl Agent {
+    /// Asks it what it takes, and looks whether it has got that.
+    fn learn(&mut self, interval: Option<Duration>) -> Result<(), Halt> {
+        let path = self.surroundings.folder.join("meta-data");
+        let pid = self.begin("meta-data", &File::create(&path)?)?;
+        self.until_ended(pid, after(Some(DEFAULT_TIMEOUT)))?;
+        let unfit = |error: muster_unit_ocf::agent::Misfit| Halt::Unfit(error.to_string());
+        self.meta = MetaData::parse(&String::from_utf8_lossy(&fs::read(&path)?)).map_err(unfit)?;
+        self.meta.check(self.surroundings.parameters.iter().map(String::as_str)).map_err(unfit)?;
+        let advised = self.meta.action("monitor").and_then(|action| action.interval);
+        self.interval = interval.or(advised.filter(|time| !time.is_zero())).unwrap_or(DEFAULT_INTERVAL);
+        Ok(())
+    }
+
+    fn live(&mut self) -> Result<(), Halt> {
+        match self.act("monitor")? {
+            Some(ExitHow::Code(NOT_RUNNING)) => {}
+            Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED | DEGRADED | DEGRADED_PROMOTED)) => {
+                let why = "it runs on this host already, and no process of this task does that: end it first";
+                return Err(Halt::NotUp(why.to_owned()));
+            }
+            how @ Some(ExitHow::Code(status)) if UNFIT.contains(&status) => {
+                return Err(Halt::Unfit(failure("its monitor", how)));
+            }
+            // An earlier life left something half done.
+            Some(_) | None => {
+                self.act("stop")?;
+            }
+        }
+        let outcome = self.start().and_then(|()| self.watch());
+        self.stops = true;
+        match self.act("stop")? {
+            Some(ExitHow::Code(SUCCESS)) => {}
+            how => (self.said)(&failure("stop", how)),
+        }
+        outcome
+    }
+
+    /// Takes as long as it needs: how long it may, the task's health check says.
+    fn start(&mut self) -> Result<(), Halt> {
+        let pid = self.begin("start", &io::stdout())?;
+        match self.until_ended(pid, None)? {
+            Some(ExitHow::Code(SUCCESS)) => {}
+            how => return Err(Halt::NotUp(failure("start", how))),
+        }
+        self.surroundings.look_every(self.interval);
+        notify::ready();
+        (self.said)(&format!("started; it is looked at every {:?}", self.interval));
+        Ok(())
+    }
+
+    /// Until it does not run any more.
+    fn watch(&mut self) -> Result<(), Halt> {
+        let mut looked = clock::monotonic();
+        let mut look_at = looked + self.interval;
+        let mut was_degraded = false;
+        loop {
+            while let Some(reload) = self.reloads.take() {
+                reload.finish(&self.reload()?);
+            }
+            match self.children.next_or_readable(Some(look_at), self.reloads.socket())? {
+                News::Nothing => {
+                    match self.act("monitor")? {
+                        Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED)) => was_degraded = false,
+                        how @ Some(ExitHow::Code(DEGRADED | DEGRADED_PROMOTED)) => {
+                            if !std::mem::replace(&mut was_degraded, true) {
+                                (self.said)(&format!("running, but degraded: {}", failure("monitor", how)));
+                            }
+                        }
+                        Some(ExitHow::Code(NOT_RUNNING)) => {
+                            return Err(Halt::Ended("it does not run any more".to_owned()));
+                        }
+                        how => return Err(Halt::Ended(failure("monitor", how))),
+                    }
+                    looked = clock::monotonic();
+                    look_at = looked + self.interval;
+                }
+                // Perhaps the one that matters.
+                News::Ended(..) => look_at = look_at.min(clock::monotonic().max(looked + LOOK_PAUSE)),
+                news => self.take(&news)?,
+            }
+        }
+    }
+
+    /// What means the same at any time.
+    fn take(&mut self, news: &News) -> Result<(), Halt> {
+        match news {
+            News::Asked(Signal::SIGTERM) if !self.stops => Err(Halt::Stop),
+            News::Asked(Signal::SIGHUP) if !self.stops => {
+                self.reloads.signal();
+                Ok(())
+            }
+            News::Asked(_) | News::Ended(..) | News::Said(_) | News::Readable | News::Nothing => Ok(()),
+        }
+    }
+
+    /// The inner result is that of the reload; the resource keeps running either way.
+    fn reload(&mut self) -> Result<Result<(), String>, Halt> {
+        let action = ["reload-agent", "reload"].into_iter().find(|name| self.meta.action(name).is_some());
+        let Some(action) = action else {
+            return Ok(Err("the resource agent has no reload action: restart the service".to_owned()));
+        };
+        let pid = self.begin(action, &self.children.relay.begin())?;
+        Ok(match self.until_ended(pid, after(Some(self.time_of(action))))? {
+            Some(ExitHow::Code(SUCCESS)) => Ok(()),
+            how => Err(self.children.relay.explain(failure(action, how))),
+        })
+    }
+
+    /// Has it do something, within its time. None: it took longer, and was killed.
+    fn act(&mut self, action: &str) -> Result<Option<ExitHow>, Halt> {
+        let pid = self.begin(action, &io::stdout())?;
+        self.until_ended(pid, after(Some(self.time_of(action))))
+    }
+
+    fn time_of(&self, action: &str) -> Duration {
+        let time = self.meta.action(action).and_then(|action| action.timeout);
+        let advised = time.filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT);
+        if action == "stop" { advised.max(self.stop_time) } else { advised }
+    }
+
+    fn begin(&self, action: &str, output: &impl AsFd) -> Result<Pid, Halt> {
+        let program = self.path.display().to_string();
+        let argv = vec![program.clone(), action.to_owned()];
+        let env = self.surroundings.env_for(self.time_of(action));
+        let spec = TaskSpec { argv, env, ..TaskSpec::default() };
+        let step = Step { program, spec, ..Step::default() };
+        step.start_into(output.as_fd()).map_err(|refusal| Halt::Unfit(refusal.to_string()))
+    }
+
+    fn until_ended(&mut self, pid: Pid, deadline: Option<Instant>) -> Result<Option<ExitHow>, Halt> {
+        loop {
+            match self.children.next(deadline)? {
+                News::Ended(ended, how) if ended == pid => return Ok(Some(how)),
+                News::Nothing => {
+                    // Its whole session.
+                    let _ended = kill(Pid::from_raw(-pid.as_raw()), Signal::SIGKILL);
+                    return Ok(None);
+                }
+                news => self.take(&news)?,
+            }
+        }
+    }
+}
+
+/// Describes how an action ended.
+fn failure(action: &str, how: Option<ExitHow>) -> String {
+    format!("{action} {}", how.map_or("took too long".to_owned(), told))
+}

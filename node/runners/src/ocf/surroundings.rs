@@ -1,0 +1,100 @@
+//! What a resource agent finds around it: the variables of the OCF API, a folder for its state, and somebody who answers in the place
+//! of Pacemaker's tools.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_guard::protocol::EnvText;
+use muster_unit_ocf::agent::ROOT;
+
+use crate::reload_socket;
+
+/// The folders are below it.
+const FOLDERS: &str = "/run/resource-agents";
+/// What begins so is a parameter.
+const PARAMETER: &str = "OCF_RESKEY_";
+const INTERVAL: &str = "OCF_RESKEY_CRM_meta_interval";
+const TIMEOUT: &str = "OCF_RESKEY_CRM_meta_timeout";
+/// Says which task it is.
+const INSTANCE: &str = "OCF_RESOURCE_INSTANCE";
+/// From here on agents ask for attributes in the present way.
+const FEATURE_SET: &str = "3.16.0";
+
+/// No instance has a role, and nothing is known of any.
+const STAND_IN: &str = r#"#!/bin/sh
+# Muster answers in the place of Pacemaker: nothing is known here, and nothing is kept.
+case "${0##*/} $*" in
+  crm_node*) exec uname -n ;;
+  *" -G"* | *" -Q"* | *" --query"*) exit 6 ;;
+esac
+"#;
+const STOOD_IN_FOR: [&str; 7] =
+    ["attrd_updater", "cibadmin", "crm_attribute", "crm_master", "crm_mon", "crm_node", "crm_resource"];
+
+pub(super) struct Surroundings {
+    env: BTreeMap<String, EnvText>,
+    /// The names of the parameters that were declared.
+    pub parameters: Vec<String>,
+    /// Its own, and empty at first: what an earlier life left there would say that it still runs.
+    pub folder: PathBuf,
+}
+
+impl Surroundings {
+    /// `name`: `PROVIDER:AGENT`.
+    pub fn make(name: &str) -> io::Result<Self> {
+        // Who is ready is said by this process.
+        let given =
+            std::env::vars().filter(|(name, _)| name != "NOTIFY_SOCKET" && name != reload_socket::VARIABLE);
+        let given: BTreeMap<String, String> = given.collect();
+        let parameters =
+            given.keys().filter_map(|name| name.strip_prefix(PARAMETER)).map(str::to_owned).collect();
+        let (provider, kind) = name.split_once(':').unwrap_or(("heartbeat", name));
+        let instance = given.get(INSTANCE).map_or(kind, String::as_str).replace('/', "-");
+        let folder = Path::new(FOLDERS).join(format!("muster-{instance}"));
+        let tools = folder.join("tools");
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => fs::create_dir_all(&tools)?,
+        }
+        for tool in STOOD_IN_FOR {
+            fs::write(tools.join(tool), STAND_IN)?;
+            fs::set_permissions(tools.join(tool), Permissions::from_mode(0o755))?;
+        }
+        let path = given.get("PATH").map_or("", String::as_str);
+        let own = [
+            ("PATH", format!("{}:{path}", tools.display())),
+            ("HA_SBIN_DIR", tools.display().to_string()),
+            ("HA_RSCTMP", folder.display().to_string()),
+            // To standard error, which is the task's log.
+            ("HA_LOGFACILITY", "none".to_owned()),
+            ("OCF_ROOT", ROOT.to_owned()),
+            ("OCF_RA_VERSION_MAJOR", "1".to_owned()),
+            ("OCF_RA_VERSION_MINOR", "0".to_owned()),
+            ("OCF_RESOURCE_PROVIDER", provider.to_owned()),
+            ("OCF_RESOURCE_TYPE", kind.to_owned()),
+            (INSTANCE, instance),
+            ("OCF_RESKEY_crm_feature_set", FEATURE_SET.to_owned()),
+            // The first look is a probe.
+            (INTERVAL, "0".to_owned()),
+        ];
+        let own = own.map(|(name, value)| (name.to_owned(), value));
+        let env = given.into_iter().chain(own).map(|(name, value)| (name, value.into())).collect();
+        Ok(Self { env, parameters, folder })
+    }
+
+    /// The variables for an action that may take so long.
+    pub fn env_for(&self, time: Duration) -> BTreeMap<String, EnvText> {
+        let mut env = self.env.clone();
+        env.insert(TIMEOUT.to_owned(), time.as_millis().to_string().into());
+        env
+    }
+
+    /// The looks from now on are no probes.
+    pub fn look_every(&mut self, interval: Duration) {
+        self.env.insert(INTERVAL.to_owned(), interval.as_millis().to_string().into());
+    }
+}

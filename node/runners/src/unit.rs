@@ -1,0 +1,347 @@
+//! Runs a unit of systemd's as systemd would: its commands in their order, and what is left of it at the end.
+
+mod ending;
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use muster_core::spec::delegate;
+use muster_guard::protocol::ExitHow;
+use muster_guard::within;
+use muster_unit_ocf::unit::work::{Kind, Line};
+use muster_unit_ocf::unit::{Work, load, values};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::Instant;
+
+use crate::foreground::children::{Children, News};
+use crate::foreground::reloads::Reloads;
+use crate::foreground::surroundings::Surroundings;
+use crate::foreground::{ForegroundError, after, failed, status_of, told};
+use crate::signal::signal_number;
+use muster_base::clock;
+use muster_base::notify;
+
+/// How often it is looked for the file in which a program in the background says its process id.
+const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Runs the unit until it ends or this process is asked to stop. `said` is told what operators may want to know.
+///
+/// # Errors
+/// [`ForegroundError`].
+pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
+    let unread = |source| ForegroundError::NoUnit { unit: name.to_owned(), source };
+    let found = load::find(name).map_err(unread)?;
+    let unfit = |source| ForegroundError::Unfit { unit: name.to_owned(), source };
+    let work = Work::read(&found, values::of_this_host()).map_err(unfit)?;
+    if let Some((call, to)) = work.commands().find_map(|command| delegate::handed_work(&command)) {
+        return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
+    }
+    if !work.left_out.is_empty() {
+        said(&format!("{} runs here without its {}", work.name, work.left_out_in_short()));
+    }
+    let children = Children::begin().map_err(failed("hear of processes"))?;
+    let reloads = Reloads::listen(said);
+    let surroundings = Surroundings::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
+    let mut life = Life {
+        work,
+        children,
+        reloads,
+        surroundings,
+        said,
+        main: None,
+        end: None,
+        stops: false,
+        more_time: None,
+    };
+    let outcome = life.live().map_err(failed("hear of processes"))?;
+    match outcome {
+        Outcome::Stopped => Ok(()),
+        Outcome::Ended(how) if life.is_clean(how) => Ok(()),
+        Outcome::Ended(how) => {
+            said(&format!("the main process {}", told(how)));
+            Err(ForegroundError::Ended(status_of(how)))
+        }
+        Outcome::NotUp(why) => Err(ForegroundError::NotUp(why)),
+    }
+}
+
+/// What became of it.
+enum Outcome {
+    /// It was asked to stop.
+    Stopped,
+    /// Its main process ended by itself.
+    Ended(ExitHow),
+    /// It never came up.
+    NotUp(String),
+}
+
+/// Why a command was not waited for any longer.
+enum Halt {
+    Stop,
+    Failed(String),
+    System(io::Error),
+}
+
+impl From<io::Error> for Halt {
+    fn from(error: io::Error) -> Self {
+        Self::System(error)
+    }
+}
+
+struct Life {
+    work: Work,
+    children: Children,
+    reloads: Reloads,
+    surroundings: Surroundings,
+    said: fn(&str),
+    main: Option<Pid>,
+    /// How the main process ended.
+    end: Option<ExitHow>,
+    /// A stop is under way, and another one changes nothing.
+    stops: bool,
+    /// Until when the unit asked to be waited for.
+    more_time: Option<Instant>,
+}
+
+impl Life {
+    fn live(&mut self) -> io::Result<Outcome> {
+        let started = self.come_up();
+        let is_up = started.is_ok();
+        let outcome = match started.and_then(|()| self.stay()) {
+            Ok(how) => Outcome::Ended(how),
+            Err(Halt::Stop) => Outcome::Stopped,
+            Err(Halt::Failed(why)) => Outcome::NotUp(why),
+            Err(Halt::System(error)) => return Err(error),
+        };
+        self.stops = true;
+        self.more_time = None;
+        if is_up {
+            self.run_all(|work| &work.stop, self.work.stop_timeout)?;
+        }
+        self.end_all()?;
+        self.run_all(|work| &work.after_stop, self.work.stop_timeout)?;
+        self.children.kill_all()?;
+        Ok(outcome)
+    }
+
+    fn come_up(&mut self) -> Result<(), Halt> {
+        let time = self.work.start_timeout;
+        for line in self.work.before.clone() {
+            self.complete(&line, time)?;
+        }
+        if let Some(path) = &self.work.pid_file {
+            // It names a process of an earlier life.
+            let _missing = fs::remove_file(path);
+        }
+        let deadline = after(time);
+        for line in self.work.start.clone() {
+            match self.work.kind {
+                Kind::Simple | Kind::Notify => self.main = Some(self.start(&line, io::stdout().as_fd())?),
+                Kind::Forking | Kind::Oneshot => self.complete(&line, time)?,
+            }
+        }
+        match self.work.kind {
+            Kind::Simple | Kind::Oneshot => {}
+            Kind::Notify => self.until_ready(deadline)?,
+            Kind::Forking => self.find_main(deadline)?,
+        }
+        for line in self.work.after.clone() {
+            self.complete(&line, time)?;
+        }
+        notify::ready();
+        Ok(())
+    }
+
+    /// Until it ends.
+    fn stay(&mut self) -> Result<ExitHow, Halt> {
+        loop {
+            if let Some(how) = self.end {
+                return Ok(how);
+            }
+            let stays = self.work.kind == Kind::Oneshot && self.work.remain_after_exit;
+            if !stays && !self.children.are_left() {
+                return Ok(ExitHow::Code(0));
+            }
+            if let Some(reload) = self.reloads.take() {
+                match self.reload() {
+                    Ok(()) => reload.finish(&Ok(())),
+                    Err(Halt::Failed(why)) => reload.finish(&Err(why)),
+                    Err(halt) => return Err(halt),
+                }
+                // The main process may have exited meanwhile.
+                continue;
+            }
+            let news = self.children.next_or_readable(None, self.reloads.socket())?;
+            self.take(news)?;
+        }
+    }
+
+    /// Waits for the next thing to happen, until `deadline` at most.
+    fn next(&self, deadline: Option<Instant>) -> io::Result<News> {
+        self.children.next(self.extended(deadline))
+    }
+
+    /// A deadline is later if the unit asked for that.
+    fn extended(&self, deadline: Option<Instant>) -> Option<Instant> {
+        deadline.map(|deadline| self.more_time.map_or(deadline, |until| until.max(deadline)))
+    }
+
+    fn start(&self, line: &Line, output: BorrowedFd<'_>) -> Result<Pid, Halt> {
+        let started = self.surroundings.start(line, self.main, output);
+        started.map_err(|refusal| Halt::Failed(format!("{}: {refusal}", line.key)))
+    }
+
+    /// Runs a command to its end, which has to be a good one.
+    fn complete(&mut self, line: &Line, time: Option<Duration>) -> Result<(), Halt> {
+        let started = self.start(line, io::stdout().as_fd());
+        self.await_success(line, started, time)
+    }
+
+    /// Waits for a command that was started, or could not be.
+    fn await_success(
+        &mut self,
+        line: &Line,
+        started: Result<Pid, Halt>,
+        time: Option<Duration>,
+    ) -> Result<(), Halt> {
+        let why = match started {
+            Ok(pid) => match self.until_ended(pid, after(time))? {
+                Some(ExitHow::Code(0)) => return Ok(()),
+                Some(how) => format!("{}: {} {}", line.key, line.program, told(how)),
+                None => format!("{}: {} took too long, and was killed", line.key, line.program),
+            },
+            Err(Halt::Failed(why)) => why,
+            Err(halt) => return Err(halt),
+        };
+        if line.may_fail {
+            return Ok(());
+        }
+        Err(Halt::Failed(why))
+    }
+
+    /// How a process ended; none: it took too long and was killed.
+    fn until_ended(&mut self, pid: Pid, deadline: Option<Instant>) -> Result<Option<ExitHow>, Halt> {
+        loop {
+            match self.next(deadline)? {
+                News::Ended(ended, how) if ended == pid => return Ok(Some(how)),
+                News::Nothing => {
+                    // Its whole session: it is often a shell with children.
+                    let _ended = kill(Pid::from_raw(-pid.as_raw()), Signal::SIGKILL);
+                    return Ok(None);
+                }
+                news => self.take(news)?,
+            }
+        }
+    }
+
+    /// What means the same at any time.
+    fn take(&mut self, news: News) -> Result<(), Halt> {
+        match news {
+            News::Ended(pid, how) if Some(pid) == self.main => {
+                // One that replaces itself has written down its successor.
+                let successor = self.work.pid_file.as_deref().and_then(named_in).filter(|new| *new != pid);
+                self.end = if successor.is_some() { None } else { Some(how) };
+                self.main = successor;
+            }
+            News::Asked(Signal::SIGTERM) if !self.stops => return Err(Halt::Stop),
+            News::Asked(Signal::SIGHUP) if !self.stops => self.reloads.signal(),
+            News::Asked(signal) if !self.stops => {
+                // It may have ended just now.
+                let _ended = self.main.map(|main| kill(main, signal));
+            }
+            News::Said(text) => {
+                let named =
+                    text.lines().filter_map(|line| line.strip_prefix("MAINPID=")?.parse().ok()).next_back();
+                self.main = named.map(Pid::from_raw).filter(|pid| kill(*pid, None).is_ok()).or(self.main);
+                self.more_time = more_time(&text).or(self.more_time);
+            }
+            News::Ended(..) | News::Asked(_) | News::Readable | News::Nothing => {}
+        }
+        Ok(())
+    }
+
+    fn until_ready(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
+        loop {
+            let news = self.next(deadline)?;
+            let is_ready = matches!(&news, News::Said(text) if text.lines().any(|line| line == "READY=1"));
+            if news == News::Nothing {
+                return Err(Halt::Failed("it did not say in time that it is ready".to_owned()));
+            }
+            self.take(news)?;
+            match self.end {
+                _ if is_ready => return Ok(()),
+                Some(how) => return Err(Halt::Failed(format!("it {} before it was ready", told(how)))),
+                None => {}
+            }
+        }
+    }
+
+    /// What went to the background: its file says which process it is, or there is only one.
+    fn find_main(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
+        let Some(path) = self.work.pid_file.clone() else {
+            self.main = <[Pid; 1]>::try_from(within::children()).ok().map(|[only]| only);
+            return Ok(());
+        };
+        loop {
+            self.main = named_in(&path);
+            if self.main.is_some() {
+                return Ok(());
+            }
+            if !self.children.are_left() {
+                return Err(Halt::Failed(format!("it ended before it had written {path}")));
+            }
+            if self.extended(deadline).is_some_and(|deadline| clock::monotonic() >= deadline) {
+                return Err(Halt::Failed(format!("it did not write its process id to {path} in time")));
+            }
+            let news = self.children.next(after(Some(PID_FILE_PAUSE)))?;
+            self.take(news)?;
+        }
+    }
+
+    /// Fails with [`Halt::Failed`] if the reload does; the unit keeps running.
+    fn reload(&mut self) -> Result<(), Halt> {
+        let signal = self.work.reload_signal.as_deref().and_then(signal_of);
+        if let (Some(signal), Some(main)) = (signal, self.main) {
+            // As above.
+            let _ended = kill(main, signal);
+            // With Type=notify-reload the program sends READY=1 again when it has reloaded.
+            return self.until_ready(after(self.work.start_timeout));
+        }
+        if self.work.reload.is_empty() {
+            return Err(Halt::Failed(
+                "the unit had no ExecReload when it started: restart the service".to_owned(),
+            ));
+        }
+        for line in self.work.reload.clone() {
+            let started = self.start(&line, self.children.relay.begin());
+            self.await_success(&line, started, self.work.start_timeout).map_err(|halt| match halt {
+                Halt::Failed(why) => Halt::Failed(self.children.relay.explain(why)),
+                halt => halt,
+            })?;
+        }
+        match self.end {
+            Some(how) => Err(Halt::Failed(format!("the main process {}", told(how)))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The process that the first line of a PID file names, if it exists. `PostgreSQL` writes further lines.
+fn named_in(path: &str) -> Option<Pid> {
+    let pid = fs::read_to_string(path).ok()?.lines().next()?.trim().parse().ok()?;
+    Some(Pid::from_raw(pid)).filter(|pid| pid.as_raw() > 1 && kill(*pid, None).is_ok())
+}
+
+/// The end of the time that a message asks for.
+fn more_time(message: &str) -> Option<Instant> {
+    let mut asked =
+        message.lines().filter_map(|line| line.strip_prefix("EXTEND_TIMEOUT_USEC=")?.parse().ok());
+    after(asked.next_back().map(Duration::from_micros))
+}
+
+fn signal_of(name: &str) -> Option<Signal> {
+    Signal::try_from(signal_number(name)?).ok()
+}

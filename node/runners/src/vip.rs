@@ -1,0 +1,290 @@
+//! What a task of the driver `vip` runs: holds an address of the LAN while it lives, and answers for it.
+//!
+//! The address lies on a device that the kernel removes with this process. What neighbours ask is answered here, not by the kernel:
+//! settings of the host such as `arp_ignore` don't matter, IPv6 needs none, and nothing is left behind (decision 31).
+
+mod device;
+mod holder;
+mod interfaces;
+mod link;
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use muster_core::spec::VipSpec;
+use muster_core::spec::driver::vip as status;
+use muster_guard::lan::frame::{self, Heard, Mac};
+use nix::sys::signal::{SigSet, Signal};
+
+use self::holder::Holder;
+pub use self::interfaces::Interfaces;
+use self::link::{Link, Received};
+use muster_base::clock;
+use muster_base::notify;
+
+/// What an orderly stop sends.
+const STOP: Signal = Signal::SIGTERM;
+/// Neighbours are asked so often whether somebody has the address, and have so long to say so. On a LAN that takes them less than a
+/// millisecond; every failover takes all of it.
+const ANSWER_TIMES: [Duration; 2] = [Duration::from_millis(8); 2];
+/// Who was killed has the address until the kernel has taken its device down. So long that is waited for,
+const GONE_WITHIN: Duration = Duration::from_secs(2);
+/// and looked for this often.
+const LOOKED_EVERY: Duration = Duration::from_millis(20);
+
+/// The address to hold.
+#[derive(Clone, Debug, clap::Args)]
+pub struct VipArgs {
+    /// The address
+    address: IpAddr,
+    /// The interface of its network [default: the one that has an address there]
+    #[arg(long)]
+    interface: Option<String>,
+    /// Add a route to the address's subnet of this prefix length
+    #[arg(long)]
+    prefix_length: Option<u32>,
+    /// Exit when this neighbour stops answering
+    #[arg(long)]
+    gateway: Option<IpAddr>,
+    /// Take the address even if another machine answers for it
+    #[arg(long)]
+    skip_conflict_check: bool,
+}
+
+impl From<VipArgs> for VipSpec {
+    fn from(VipArgs { address, interface, prefix_length, gateway, skip_conflict_check }: VipArgs) -> Self {
+        Self { address, interface, prefix_length, gateway, conflict_check: !skip_conflict_check }
+    }
+}
+
+/// Why an address can't be held.
+#[derive(Debug, thiserror::Error)]
+pub enum HoldError {
+    /// Somebody else has it.
+    #[error("{address} is taken: {} has it", frame::text(*by))]
+    Taken {
+        /// The address.
+        address: IpAddr,
+        /// Who answered.
+        by: Mac,
+    },
+    /// This host has it already.
+    #[error("this host itself has {address} on {interface}; use a free one")]
+    Own {
+        /// The address.
+        address: IpAddr,
+        /// Where it is.
+        interface: String,
+    },
+    /// This host has no link to its network.
+    #[error(
+        "no interface of this host has an address in the network of {0}; set interface and prefix_length"
+    )]
+    NoNetwork(IpAddr),
+    /// The interface is not there, or has no neighbours.
+    #[error("the host has no interface {0} with a hardware address")]
+    NoInterface(String),
+    /// The interface is administratively down.
+    #[error("{0} is down")]
+    Down(String),
+    /// The interface has no link.
+    #[error("{0} has no carrier")]
+    NoCarrier(String),
+    /// Replies would not reach clients in the subnet of the address.
+    #[error(
+        "{interface} is not in the subnet of {address}, and the host has no route to it; set prefix_length"
+    )]
+    NoRoute {
+        /// The address.
+        address: IpAddr,
+        /// The interface that was named.
+        interface: String,
+    },
+    /// The interface does not even have a link-local IPv6 address.
+    #[error("IPv6 is disabled on {0}")]
+    NoIpv6(String),
+    /// The gateway is silent.
+    #[error("the gateway {gateway} does not answer on {interface}")]
+    NoGateway {
+        /// Its address.
+        gateway: IpAddr,
+        /// Where it was probed.
+        interface: String,
+    },
+    /// The device for the address cannot be created.
+    #[error("cannot create a TUN device with /dev/net/tun: {0}")]
+    NoTun(#[source] io::Error),
+    /// It is told to stop.
+    #[error("it was stopped")]
+    Stopped,
+    /// A step failed in the system.
+    #[error("cannot {step}: {source}")]
+    System {
+        /// The step, as a verb phrase.
+        step: &'static str,
+        /// What the system said.
+        source: io::Error,
+    },
+}
+
+impl HoldError {
+    /// The exit status by which the agent knows what was in the way.
+    #[must_use]
+    pub fn exit_status(&self) -> u8 {
+        let status = match self {
+            Self::Taken { .. } => status::TAKEN,
+            Self::Own { .. } => status::OWN,
+            Self::NoNetwork(_) | Self::NoInterface(_) => status::NO_NETWORK,
+            Self::Down(_) => status::DOWN,
+            Self::NoCarrier(_) => status::NO_CARRIER,
+            Self::NoRoute { .. } => status::NO_ROUTE,
+            Self::NoIpv6(_) => status::NO_IPV6,
+            Self::NoGateway { .. } => status::NO_GATEWAY,
+            Self::NoTun(source) | Self::System { source, .. }
+                if source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                status::NOT_PERMITTED
+            }
+            Self::NoTun(_) => status::NO_TUN,
+            Self::Stopped | Self::System { .. } => 1,
+        };
+        u8::try_from(status).unwrap_or(1)
+    }
+}
+
+fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
+    move |source| HoldError::System { step, source: source.into() }
+}
+
+/// Holds the address until this process is ended. `said` is told what operators may want to know.
+///
+/// # Errors
+/// [`HoldError`].
+pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
+    let (interfaces, address) = (Interfaces::read()?, vip.address);
+    let link = Link::open(vip, interfaces.check(vip)?, interfaces.macs())?;
+    if vip.prefix_length.is_none() && !interfaces.is_on_link(&link.interface.name, address) {
+        said(&format!(
+            "{} is not in the subnet of {address}: replies follow the host's other routes; set prefix_length to \
+             reach that subnet directly",
+            link.interface.name
+        ));
+    }
+    until_free(GONE_WITHIN, || is_free(&link, vip), || pass(&link, LOOKED_EVERY))?;
+    let mut holder = Holder::take(vip, link, &said)?;
+    notify::ready();
+    let stop = SigSet::from(STOP);
+    stop.thread_block().map_err(failed("hear signals"))?;
+    let ended = holder.serve();
+    if matches!(ended, Err(HoldError::Stopped)) {
+        // The kernel takes 10 ms and more to close the socket: clients are served meanwhile. Then the signal ends this process.
+        let _device = holder.into_device();
+        stop.thread_unblock().map_err(failed("stop"))?;
+    }
+    ended
+}
+
+/// Looks again and again for as long as a holder that was killed may still have the address.
+fn until_free(
+    limit: Duration,
+    look: impl Fn() -> Result<(), HoldError>,
+    pause: impl Fn() -> Result<(), HoldError>,
+) -> Result<(), HoldError> {
+    let begin = clock::monotonic();
+    loop {
+        match look() {
+            Err(HoldError::Own { .. } | HoldError::Taken { .. }) if begin.elapsed() < limit => pause()?,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Lets time pass. Answers that come meanwhile are about what was.
+fn pass(link: &Link, time: Duration) -> Result<(), HoldError> {
+    let begin = clock::monotonic();
+    while link.receive(time.saturating_sub(begin.elapsed()))?.is_some() {}
+    Ok(())
+}
+
+fn is_free(link: &Link, vip: &VipSpec) -> Result<(), HoldError> {
+    let address = vip.address;
+    if let Some(interface) = Interfaces::read()?.owners(address).next() {
+        return Err(HoldError::Own { address, interface: interface.to_owned() });
+    }
+    if !vip.conflict_check {
+        return Ok(());
+    }
+    for time in ANSWER_TIMES {
+        let begin = clock::monotonic();
+        link.send(&frame::question(address, link.interface.mac))?;
+        while let Some(received) = link.receive(time.saturating_sub(begin.elapsed()))? {
+            if let Received::Vip(Heard::Claim { by }) = received {
+                return Err(HoldError::Taken { address, by });
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use muster_core::spec::driver::DriverTable;
+
+    use super::*;
+
+    fn address() -> IpAddr {
+        "10.0.0.50".parse().unwrap()
+    }
+
+    fn own() -> HoldError {
+        HoldError::Own { address: address(), interface: "eth0".to_owned() }
+    }
+
+    fn taken() -> HoldError {
+        HoldError::Taken { address: address(), by: [2; 6] }
+    }
+
+    /// How often is looked before it comes to an end, and whether the address is free then.
+    fn looks(limit: Duration, had: u32, by: fn() -> HoldError) -> (u32, bool) {
+        let count = Cell::new(0);
+        let look = || {
+            count.set(count.get() + 1);
+            if count.get() > had { Ok(()) } else { Err(by()) }
+        };
+        let is_free = until_free(limit, look, || Ok(())).is_ok();
+        (count.get(), is_free)
+    }
+
+    #[test]
+    fn who_was_killed_may_have_the_address_for_a_moment() {
+        const LONG: Duration = Duration::from_secs(3600);
+        assert_eq!(looks(LONG, 0, own), (1, true));
+        assert_eq!(looks(LONG, 3, own), (4, true));
+        assert_eq!(looks(LONG, 3, taken), (4, true));
+        assert_eq!(looks(Duration::ZERO, 3, own), (1, false));
+        assert_eq!(looks(LONG, 3, || HoldError::NoNetwork(address())), (1, false), "that does not pass");
+    }
+
+    #[test]
+    fn operators_are_told_what_was_in_the_way() {
+        let told = |interface: Option<&str>, error: HoldError| {
+            let vip = VipSpec { interface: interface.map(str::to_owned), ..VipSpec::new(address()) };
+            vip.meaning(error.exit_status().into()).unwrap()
+        };
+        assert!(told(None, own()).starts_with("the host itself has 10.0.0.50, use a free one"));
+        assert!(told(None, taken()).starts_with("another machine has 10.0.0.50"));
+        let elsewhere = HoldError::NoNetwork(address());
+        assert_eq!(told(None, elsewhere), "the host is in no network with 10.0.0.50");
+        let misnamed = HoldError::NoInterface("eth9".to_owned());
+        assert_eq!(told(Some("eth9"), misnamed), "the host has no interface eth9 with a hardware address");
+        let eth1 = || "eth1".to_owned();
+        assert_eq!(told(Some("eth1"), HoldError::Down(eth1())), "eth1 is down");
+        assert_eq!(told(None, HoldError::NoCarrier(eth1())), "the interface of 10.0.0.50 has no carrier");
+        let no_tun = |kind: io::ErrorKind| told(None, HoldError::NoTun(kind.into()));
+        assert!(no_tun(io::ErrorKind::NotFound).contains("/dev/net/tun"));
+        assert!(no_tun(io::ErrorKind::PermissionDenied).contains("CAP_NET_ADMIN"));
+    }
+}

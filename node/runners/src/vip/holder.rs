@@ -1,0 +1,195 @@
+//! The holder's loop: answers and announces, verifies that clients can reach the address, and repairs what it can.
+
+use std::time::Duration;
+
+use muster_core::spec::VipSpec;
+use muster_guard::lan::frame::{self, Heard, Mac};
+use tokio::time::Instant;
+
+use super::HoldError;
+use super::device::{self, Device};
+use super::interfaces::Interfaces;
+use super::link::{Link, Received};
+use muster_base::clock;
+
+/// How often the interface, the address and the route are verified.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// A fault that lasts this long ends the task. A shorter one, such as a bond changing its port, is cheaper than a failover.
+const FAULT_GRACE: Duration = Duration::from_secs(1);
+/// A gateway that answers is probed this often; one that does not, at every check.
+const PROBE_EVERY: Duration = Duration::from_millis(450);
+/// This many unanswered probes in a row end the task. They are counted, so that a stalled holder does not blame the gateway.
+/// They last longer than the agents' own probes, so the scheduler knows by then if every host has lost the gateway.
+const PROBES_LOST_MAX: u32 = 6;
+/// Who answers later than the conflict check, but within this time, had the address before, too.
+const LATE_ANSWER: Duration = Duration::from_secs(1);
+/// When neighbours are told. One that learned something within the last second may ignore the first times.
+const TOLD_AT: [Duration; 7] = [
+    Duration::ZERO,
+    Duration::from_millis(100),
+    Duration::from_millis(300),
+    Duration::from_millis(1100),
+    Duration::from_millis(2500),
+    Duration::from_secs(5),
+    Duration::from_secs(10),
+];
+/// And for ever after that: a switch may have forgotten.
+const TOLD_EVERY: Duration = Duration::from_secs(30);
+/// Against another one that claims the address the neighbours are told this often at most, so that two don't shout at each other.
+const DEFENDED_EVERY: Duration = Duration::from_secs(10);
+
+/// A virtual IP that this process holds.
+pub(super) struct Holder<'a> {
+    vip: &'a VipSpec,
+    log: &'a dyn Fn(&str),
+    link: Link,
+    device: Device,
+    started: Instant,
+    announcements: Announcements,
+    defended: Option<Instant>,
+    faulty_since: Option<Instant>,
+    probed: Instant,
+    probes_lost: u32,
+}
+
+/// A series of announcements according to [`TOLD_AT`].
+struct Announcements {
+    begin: Instant,
+    sent: usize,
+    next: Instant,
+}
+
+impl Announcements {
+    fn starting(begin: Instant) -> Self {
+        Self { begin, sent: 0, next: begin }
+    }
+
+    /// Whether one is to be sent now; if so it counts as sent.
+    fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = now >= self.next;
+        if is_due {
+            self.sent += 1;
+            self.next = TOLD_AT.get(self.sent).map_or(now + TOLD_EVERY, |at| self.begin + *at);
+        }
+        is_due
+    }
+}
+
+impl<'a> Holder<'a> {
+    /// Configures the address on the host.
+    pub fn take(vip: &'a VipSpec, link: Link, log: &'a dyn Fn(&str)) -> Result<Self, HoldError> {
+        let device = Device::with(vip.address)?;
+        device::ensure_route(vip, link.interface.index)?;
+        log(&format!("{} is held on {}, as {}", vip.address, link.interface.name, device.name));
+        let now = clock::monotonic();
+        Ok(Self {
+            vip,
+            log,
+            link,
+            device,
+            started: now,
+            announcements: Announcements::starting(now),
+            defended: None,
+            faulty_since: None,
+            probed: now,
+            probes_lost: 0,
+        })
+    }
+
+    /// Serves until the task is stopped or clients cannot reach the address.
+    pub fn serve(&mut self) -> Result<(), HoldError> {
+        let mut check_at = self.started + CHECK_EVERY;
+        loop {
+            let now = clock::monotonic();
+            if now >= check_at {
+                check_at = now + CHECK_EVERY;
+                self.verify(now)?;
+            }
+            if self.announcements.take_due(now) {
+                self.announce()?;
+            }
+            let limit = check_at.min(self.announcements.next).saturating_duration_since(clock::monotonic());
+            match self.link.receive(limit)? {
+                None => {}
+                Some(Received::Gateway) => self.probes_lost = 0,
+                Some(Received::Vip(Heard::Question { by, from })) => {
+                    self.link.send(&frame::answer(self.vip.address, self.link.interface.mac, by, from))?;
+                }
+                Some(Received::Vip(Heard::Claim { by })) => self.defend(by)?,
+            }
+        }
+    }
+
+    /// Closes the socket. The address stays until the returned device is dropped.
+    pub fn into_device(self) -> Device {
+        self.device
+    }
+
+    fn announce(&self) -> Result<(), HoldError> {
+        self.link.send(&frame::claim(self.vip.address, self.link.interface.mac))
+    }
+
+    fn defend(&mut self, by: Mac) -> Result<(), HoldError> {
+        let address = self.vip.address;
+        if self.vip.conflict_check && self.started.elapsed() < LATE_ANSWER {
+            return Err(HoldError::Taken { address, by });
+        }
+        if self.defended.is_none_or(|last| last.elapsed() >= DEFENDED_EVERY) {
+            (self.log)(&format!("{} claims {address} as well", frame::text(by)));
+            self.defended = Some(clock::monotonic());
+            self.announce()?;
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, now: Instant) -> Result<(), HoldError> {
+        match (self.repair(now), self.faulty_since) {
+            (Ok(()), None) => self.probe_gateway(now),
+            (Ok(()), Some(_)) => {
+                (self.log)(&format!("{} is usable again", self.link.interface.name));
+                // A switch forgets the addresses of a port that went down.
+                self.announcements = Announcements::starting(now);
+                (self.faulty_since, self.probes_lost) = (None, 0);
+                Ok(())
+            }
+            (Err(fault), None) => {
+                (self.log)(&fault.to_string());
+                self.faulty_since = Some(now);
+                Ok(())
+            }
+            (Err(fault), Some(since)) if now - since >= FAULT_GRACE => Err(fault),
+            (Err(_), Some(_)) => Ok(()),
+        }
+    }
+
+    /// Follows changes of the interface, and restores the address and its route. Fails if the interface is not usable.
+    fn repair(&mut self, now: Instant) -> Result<(), HoldError> {
+        let (interfaces, address) = (Interfaces::read()?, self.vip.address);
+        let interface = interfaces.locate(self.vip)?;
+        self.link.own = interfaces.macs();
+        if interface != self.link.interface {
+            let (name, mac) = (&interface.name, frame::text(interface.mac));
+            let message = format!("the interface changed: announcing {address} on {name} with {mac}");
+            self.link = Link::open(self.vip, interface, interfaces.macs())?;
+            self.announcements = Announcements::starting(now);
+            (self.log)(&message);
+        }
+        if !interfaces.is_configured(&self.device.name, address) {
+            let old = std::mem::replace(&mut self.device, Device::with(address)?);
+            (self.log)(&format!("{} lost {address} or was down: restored as {}", old.name, self.device.name));
+        }
+        device::ensure_route(self.vip, self.link.interface.index)
+    }
+
+    fn probe_gateway(&mut self, now: Instant) -> Result<(), HoldError> {
+        let Some(gateway) = self.vip.gateway else { return Ok(()) };
+        if self.probes_lost >= PROBES_LOST_MAX {
+            return Err(HoldError::NoGateway { gateway, interface: self.link.interface.name.clone() });
+        }
+        if self.probes_lost > 0 || now - self.probed >= PROBE_EVERY {
+            (self.probed, self.probes_lost) = (now, self.probes_lost + 1);
+            self.link.send(&frame::request(gateway, self.link.interface.mac, self.vip.address))?;
+        }
+        Ok(())
+    }
+}

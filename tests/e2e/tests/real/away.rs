@@ -1,0 +1,103 @@
+//! An agent stays away for longer than anything waits for it.
+
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_dev::demo_service::Run;
+use muster_harness::wait::{Moment, millis};
+use muster_harness::{Cluster, HarnessError, Metronome, stamps, wait};
+use muster_proto::v1::act_on_node_request::Act;
+
+use crate::scene::{START_TIMEOUT, moved_in_time};
+use crate::stage::{Played, Stage};
+
+/// After that a host without an agent is asked to let its services go (docs/concepts/overview.md): the longest that anything waits.
+const GRACE: Duration = Duration::from_secs(60);
+/// How much later than that they may be gone: hosts are asked about their agents a few times in a lease.
+const LATE: Duration = Duration::from_secs(2);
+/// How long the agent stays away even after that: several leases.
+const LONGER: Duration = Duration::from_millis(2500);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![stage.own("agent::away_for_longer_than_anything_waits_for_it", 3, away)]
+}
+
+/// Two agents are killed and not started again. A host in maintenance keeps its lease and all services, however long that
+/// takes, and the agent takes them over when it is back. The other host lets its exclusive service go, in order, when the time
+/// is up: so the case itself shows that the time was up, and waits no longer than that.
+fn away(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let worker = cluster.add_host()?;
+    cluster.join(&worker, "worker")?;
+    cluster.whole()?;
+    // With both agents gone there is a majority of voters.
+    let leader = cluster.api().leader()?;
+    let kept = cluster.others(&[&leader, &worker]).swap_remove(0);
+    let exclusive = open(cluster, "kept", "", &kept)?;
+    let copy = open(cluster, "copy", "mode = \"replicated\"\ncount = 1", &kept)?;
+    let released = open(cluster, "released", "", &worker)?;
+    let maintenance = |cluster: &Cluster, on| cluster.api().act_on_node(&kept, Act::Maintenance(on));
+    maintenance(cluster, true)?;
+    let session = session_of(cluster, &kept)?;
+
+    cluster.host(&kept)?.kill_agent()?;
+    let killed = Moment::now();
+    cluster.host(&worker)?.kill_agent()?;
+    let metronome = Metronome::start();
+    let (moved, gap) = cluster.stamps().next_run("released", &released, GRACE + START_TIMEOUT)?;
+    let after = Moment(moved.first_ns).since(killed);
+    println!("    a host let its service go {:.1} s after its agent", millis(after) / 1000.0);
+    if after < GRACE || after > GRACE + LATE {
+        return Err(HarnessError::broken(format!("it was to be after {} s", GRACE.as_secs())));
+    }
+    moved_in_time(&metronome, "released", &moved, gap)?;
+
+    wait::pass(LONGER);
+    let goes_on = |cluster: &Cluster| {
+        only_runs(cluster, "kept", &[&exclusive])?;
+        only_runs(cluster, "copy", &[&copy])?;
+        only_runs(cluster, "released", &[&released, &moved])?;
+        match session_of(cluster, &kept)? {
+            same if same == session => Ok(()),
+            other => Err(HarnessError::broken(format!("its session was {session:?} and is {other:?}"))),
+        }
+    };
+    goes_on(cluster)?;
+    for host in [&kept, &worker] {
+        cluster.host(host)?.start()?;
+    }
+    cluster.whole()?;
+    goes_on(cluster)?;
+    // It can do with them what an agent does.
+    maintenance(cluster, false)?;
+    cluster.api().move_service("kept", &leader, false)?;
+    let (new, gap) = cluster.stamps().next_run("kept", &exclusive, START_TIMEOUT)?;
+    moved_in_time(&metronome, "moved by the agent that is back", &new, gap)?;
+    cluster.api().remove_service("copy")?;
+    cluster.stamps().never_two("kept")
+}
+
+/// Declares a service that prefers a host, and waits until it runs there.
+fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run, HarnessError> {
+    let prefer = format!("prefer = [{{ label = \"zone == {host}\", weight = 100 }}]");
+    let head = format!("{head}\nstop_timeout = \"2s\"\n[service.placement]\n{prefer}");
+    let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), service, &head);
+    cluster.api().apply(&file)?;
+    let run = cluster.stamps().running(service, START_TIMEOUT)?;
+    if run.node == host {
+        return Ok(run);
+    }
+    Err(HarnessError::broken(format!("{service} prefers {host} and runs on {}", run.node)))
+}
+
+fn session_of(cluster: &Cluster, host: &str) -> Result<Option<u64>, HarnessError> {
+    let status = cluster.api().status()?;
+    Ok(status.nodes.iter().find(|node| node.name == host).and_then(|node| node.session))
+}
+
+/// Fails if the service had other runs than these, or the last of them has ended.
+fn only_runs(cluster: &Cluster, service: &str, expected: &[&Run]) -> Played {
+    let last = expected.last().ok_or_else(|| HarnessError::broken("no run is expected"))?;
+    cluster.stamps().untouched(service, last)?;
+    cluster.stamps().only(service, expected)
+}

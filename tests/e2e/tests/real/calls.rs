@@ -1,0 +1,150 @@
+//! What operators ask of instances that run, through whichever agent.
+
+use libtest_mimic::Trial;
+use muster_harness::{Cluster, HarnessError, Host, wait};
+
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::{Played, Stage};
+
+/// Two instances on different hosts, so that at least one is not on the host that is asked. Each says what it hears.
+const REACHED: &str = "[[service]]\nname = \"reached\"\nmode = \"replicated\"\ncount = 2\n\
+                       [service.placement]\nspread = \"zone\"\n[[service.task]]\nname = \"main\"\n[service.task.exec]\n\
+                       command = [\"/bin/sh\", \"-c\", \"trap 'echo heard it' HUP; echo is up; while :; do sleep 0.05; done\"]\n";
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.shared("calls::an_operator_reaches_what_runs", reached),
+        stage.shared("calls::default_to_the_users_task_and_report_failed_reloads", with_virtual_ip),
+    ]
+}
+
+fn reached(cluster: &mut Cluster) -> Played {
+    cluster.api().apply(&format!("{REACHED}reload = \"HUP\"\n"))?;
+    written(cluster, "reached", "is up", 2)?;
+    let hosts = processes_are_told(cluster)?;
+
+    says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 0, &["reached/0", "reached/1"])?;
+    written(cluster, "reached", "heard it", 2)?;
+    says(&cluster.musterctl(&["service", "reload", "reached/1"])?, 0, &["reached/1"])?;
+    written(cluster, "reached", "heard it", 3)?;
+
+    let beside = |whom: &str, script: &str| {
+        cluster.musterctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script])
+    };
+    says(&beside("reached", "true")?, 64, &["name one of them"])?;
+    for index in ["0", "1"] {
+        let said = beside(&format!("reached/{index}"), "echo beside $MUSTER_INSTANCE; cat; exit 3")?;
+        says(&said, 3, &[&format!("beside {index}")])?;
+    }
+    says(
+        &cluster.musterctl(&["service", "exec", "reached/0", "--", "no-such-command"])?,
+        127,
+        &["no-such-command"],
+    )?;
+
+    // Its task goes on, and can't be asked.
+    cluster.host(&hosts[1])?.stop_agent()?;
+    let said = cluster.musterctl(&["service", "signal", "reached", "HUP"])?;
+    cluster.host(&hosts[1])?.start()?;
+    cluster.whole()?;
+    says(&said, 1, &["reached/0", "has the signal", "reached/1", "could not be reached"])?;
+
+    failing_reload(cluster)?;
+    cluster.api().remove_service("reached")?;
+    says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 105, &["reached"])?;
+    // The trail is told with a pause.
+    for verb in ["service signal", "service reload", "service exec"] {
+        wait::unless_wrong(START_TIMEOUT, &format!("'{verb}' in the audit trail"), || {
+            let trail = cluster.musterctl(&["audit"])?;
+            // A narrow table breaks lines.
+            let told = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+            Ok(if told.contains(verb) { Ok(()) } else { Err(trail.text()) })
+        })?;
+    }
+    Ok(())
+}
+
+/// A unit behind a virtual IP, called through every agent.
+fn with_virtual_ip(cluster: &mut Cluster) -> Played {
+    let (unit, broken) = (cluster.dir().join("front.service"), cluster.dir().join("front.broken"));
+    let write = |path, text: &str| std::fs::write(path, text).map_err(HarnessError::io("writing a file"));
+    let text = format!(
+        "[Service]\nExecStart=/bin/sh -c \"trap 'echo rotated' USR1; echo is up; while :; do sleep 0.05; done\"\n\
+         ExecReload=/bin/sh -c '! cat {} 2>/dev/null'\n",
+        broken.display()
+    );
+    write(&unit, &text)?;
+    cluster.api().apply(&format!(
+        "[[service]]\nname = 'front'\n\
+         [[service.task]]\nname = 'prepare'\nonce = true\nexec = {{ command = ['/bin/true'] }}\n\
+         [[service.task]]\nname = 'server'\nunit = {{ name = {unit:?} }}\n\
+         [[service.task]]\nname = 'address'\nvip = {{ address = '10.77.0.61' }}\n"
+    ))?;
+    written(cluster, "front", "is up", 1)?;
+    comes_to_say(START_TIMEOUT, &["1 healthy"], || cluster.musterctl(&["service", "show", "front"]))?;
+    let call = |host: &Host, words: &[&str], status| {
+        let said = host.musterctl(&[&["-o", "json", "service"], words].concat())?;
+        says(&said, status, &[])?;
+        let reply: serde_json::Value =
+            serde_json::from_str(&said.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+        let tasks = reply["tasks"].as_array().into_iter().flatten();
+        let tasks: Vec<_> = tasks.map(|task| format!("{} {}", task["task"], task["problem"])).collect();
+        Ok::<_, HarnessError>(tasks.join(", ") + &said.stderr)
+    };
+    let expect = |got: String, wanted: &str| {
+        if got == wanted { Ok(()) } else { Err(HarnessError::broken(format!("{got} instead of {wanted}"))) }
+    };
+    for (earlier, host) in cluster.hosts().iter().enumerate() {
+        expect(call(host, &["signal", "front", "USR1"], 0)?, r#""server" null"#)?;
+        written(cluster, "front", "rotated", earlier + 1)?;
+        expect(call(host, &["reload", "front"], 0)?, r#""server" null"#)?;
+        says(&host.musterctl(&["service", "exec", "front", "--", "/bin/echo", "inside"])?, 0, &["inside"])?;
+    }
+    write(&broken, "line 3 is wrong\n")?;
+    for host in cluster.hosts() {
+        let failed = r#""server" "reload failed: ExecReload: /bin/sh ended with status 1: line 3 is wrong""#;
+        expect(call(host, &["reload", "front"], 1)?, failed)?;
+        expect(call(host, &["signal", "front", "CONT", "--task", "address"], 0)?, r#""address" null"#)?;
+    }
+    cluster.api().remove_service("front")
+}
+
+/// What the command said helps whoever has to mend it.
+fn failing_reload(cluster: &Cluster) -> Played {
+    let command = "reload = [\"/bin/sh\", \"-c\", \"echo line 3 is wrong >&2; exit 1\"]\n";
+    cluster.api().apply(&format!("{}{command}", REACHED.replace("reached", "faulty")))?;
+    written(cluster, "faulty", "is up", 2)?;
+    let failed = cluster.musterctl(&["service", "reload", "faulty", "-o", "json"])?;
+    says(&failed, 1, &["reload failed: the command exited with status 1: line 3 is wrong"])?;
+    cluster.api().remove_service("faulty")
+}
+
+/// Waits until the instances have written this so often.
+fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played {
+    wait::unless_wrong(START_TIMEOUT, &format!("'{line}' {times} times"), || {
+        let logs = cluster.musterctl(&["service", "logs", service])?;
+        Ok(if logs.stdout.matches(line).count() >= times { Ok(()) } else { Err(logs.text()) })
+    })
+}
+
+/// The result is where the instances are.
+fn processes_are_told(cluster: &Cluster) -> Result<[String; 2], HarnessError> {
+    let shown = cluster.musterctl(&["service", "show", "reached", "-o", "json"])?.success()?;
+    let shown: serde_json::Value =
+        serde_json::from_str(&shown.stdout).map_err(|error| HarnessError::broken(error.to_string()))?;
+    let host = |index: usize| shown["instances"][index]["node"].as_str().unwrap_or_default().to_owned();
+    for index in 0..2 {
+        // By the host's own count.
+        let process = &shown["instances"][index]["processes"][0];
+        let number = process["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+        let found = cluster.hosts().iter().find(|known| known.name() == host(index));
+        let pid = found.and_then(|found| found.machine().process(number));
+        let line = pid.map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default());
+        let line = line.unwrap_or_default();
+        if process["task"] != "main" || !line.contains("heard it") {
+            return Err(HarnessError::broken(format!("{process} is '{line}': {shown}")));
+        }
+    }
+    Ok([host(0), host(1)])
+}

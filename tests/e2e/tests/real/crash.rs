@@ -1,0 +1,33 @@
+//! A host loses power.
+
+use libtest_mimic::Trial;
+use muster_harness::wait::Moment;
+use muster_harness::{Cluster, HarnessError};
+
+use crate::scene::Scene;
+use crate::stage::{Played, Stage};
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.shared("crash::of_a_follower", |cluster| crash(cluster, "crash-follower", false)),
+        stage.shared("crash::of_the_leader", |cluster| crash(cluster, "crash-leader", true)),
+    ]
+}
+
+fn crash(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+    let scene = Scene::open(cluster, service)?;
+    let old = scene.run()?;
+    scene.lead(&old.node, leads)?;
+    scene.cluster.stamps().untouched(service, &old)?;
+    let fault = Moment::now();
+    scene.cluster.host(&old.node)?.crash()?;
+    let new = scene.failed_over(&old, "host crashed", fault)?;
+    if new.node == old.node {
+        return Err(HarnessError::broken("it runs on the host that crashed"));
+    }
+    scene.cluster.host(&old.node)?.start()?;
+    scene.cluster.whole()?;
+    // A host that is back gets nothing back by itself.
+    scene.cluster.stamps().untouched(service, &new)?;
+    scene.close()
+}

@@ -1,0 +1,334 @@
+//! What every driver keeps to: the life of a task is played with each, and judged by what somebody outside sees of it. What
+//! follows how quickly is measured with `exec` elsewhere.
+
+mod container;
+mod exec;
+mod groups;
+mod mounts;
+mod ocf;
+mod registry;
+mod unit;
+mod vip;
+mod vip_faults;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_harness::engines::Brand;
+use muster_harness::{Cluster, HarnessError, Host, processes, wait};
+use muster_proto::v1::act_on_service_request::Act;
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use crate::expect::says;
+use crate::scene::START_TIMEOUT;
+use crate::stage::{Played, Stage};
+
+/// Long enough for whoever would touch a task after a change of its agent or guard.
+const QUIET: Duration = Duration::from_millis(500);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let cases = vec![
+        stage.shared("drivers::exec", |cluster| play(cluster, &exec::Process)),
+        stage.shared("drivers::ocf", |cluster| play(cluster, &ocf::Agent)),
+        stage.needing(&ocf::PROGRAMS).shared("drivers::ocf_redis", ocf::redis),
+        stage.shared("drivers::unit", |cluster| play(cluster, &unit::Unit)),
+        stage.shared("drivers::unit_that_is_missing", unit::is_missing),
+        stage.needing(&["/usr/bin/python3"]).shared("drivers::unit_that_is_slow", unit::is_slow),
+        stage.needing(&unit::PROGRAMS).shared("drivers::units_of_debian", unit::of_debian),
+        stage.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
+        stage.shared("drivers::container_podman", |cluster| container::lives(cluster, Brand::Podman)),
+        stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
+        stage.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
+        stage.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
+        stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
+        stage.shared("drivers::container_docker_in_time", |c| container::ends_in_time(c, Brand::Docker)),
+        stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),
+        stage.shared("drivers::groups", groups::hold_together),
+        stage.own("drivers::mounts_are_refused", 1, mounts::are_refused),
+        stage.own("drivers::mounts_linger_ext4", 1, |c| mounts::lingering_mount_writes_nothing(c, "ext4")),
+        stage
+            .needing(&["/usr/sbin/mkfs.xfs"])
+            .own("drivers::mounts_linger_xfs", 1, |c| mounts::lingering_mount_writes_nothing(c, "xfs")),
+        stage.shared("drivers::mounts_go_along", |cluster| mounts::go_along(cluster, None)),
+        stage.shared("drivers::mounts_of_podman", |c| {
+            container::with(Brand::Podman, c, |c, brand| mounts::go_along(c, Some(brand)))
+        }),
+        stage.shared("drivers::mounts_of_docker", |c| {
+            container::with(Brand::Docker, c, |c, brand| mounts::go_along(c, Some(brand)))
+        }),
+        stage.shared("drivers::mounts_are_taken_back", |c| {
+            container::with(Brand::Podman, c, mounts::are_taken_back)
+        }),
+        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_podman", |c| {
+            container::with(Brand::Podman, c, registry::is_asked_beforehand)
+        }),
+        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_docker", |c| {
+            container::with(Brand::Docker, c, registry::is_asked_beforehand)
+        }),
+        stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
+        stage.own("drivers::vip_follows_the_carrier", 3, vip_faults::follows_the_carrier),
+        stage.own("drivers::vip_follows_the_gateway", 3, vip_faults::follows_the_gateway),
+        stage.own("drivers::vip_repairs_itself", 1, vip_faults::repairs_itself),
+        stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
+        stage.shared("drivers::vip_of_somebody_else", vip::is_taken),
+    ];
+    cases.into_iter().chain(container::restarts::trials(stage)).collect()
+}
+
+/// One start of a task, as seen from outside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Sign {
+    node: String,
+    /// Another one with each start.
+    run: String,
+}
+
+/// A driver with a task that works until it is stopped.
+trait Actor {
+    /// The driver's name in service files.
+    fn driver(&self) -> &'static str;
+
+    /// What its service is called by.
+    fn called(&self) -> &'static str {
+        self.driver()
+    }
+
+    /// Brings to a host that was switched on what the driver needs there.
+    fn equip(&self, _cluster: &Cluster, _host: &Host) -> Played {
+        Ok(())
+    }
+
+    /// The lines of its table.
+    fn keys(&self, cluster: &Cluster) -> String;
+
+    /// A word that only the command line of the task itself has.
+    fn program(&self) -> &'static str;
+
+    /// What it writes when it begins.
+    fn greeting(&self) -> &'static str;
+
+    /// How long after a host is back it may take until it is known that the task can run there.
+    fn time_to_be_known(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// The start that works at this moment; or what there is instead.
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String>;
+
+    /// Fails if two ever worked at once.
+    fn never_two(&self, cluster: &Cluster, service: &str) -> Played;
+
+    /// Tells what a host has left of it beside processes.
+    fn traces(&self, _host: &Host) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+type Case = fn(&mut Scene) -> Played;
+
+/// What happens to the task, in this order.
+const ACTS: [(&str, Case); 9] = [
+    ("its output is read", is_read),
+    ("its agent is restarted, as by an upgrade, and killed", agent_goes),
+    ("its guard is upgraded", guard_is_upgraded),
+    ("its check fails", becomes_ill),
+    ("it ends by itself", ends),
+    ("it is stopped in order", is_stopped),
+    ("it does not heed its stop", is_killed),
+    ("its host's lease ends", lease_ends),
+    ("its host loses power", power_is_cut),
+];
+
+struct Scene<'a> {
+    cluster: &'a mut Cluster,
+    actor: &'a dyn Actor,
+    service: String,
+    /// Where this file is, the task is ill.
+    illness: PathBuf,
+}
+
+fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
+    cluster.hosts().iter().try_for_each(|host| actor.equip(cluster, host))?;
+    let service = format!("driver-{}", actor.called());
+    let illness = cluster.dir().join(format!("{service}.ill"));
+    let script = format!("! test -e {}", illness.display());
+    cluster.api().apply(&format!(
+        "[[service]]\nname = {service:?}\nstop_timeout = \"1s\"\n[service.restart]\nattempts = 20\n[[service.task]]\n\
+         name = \"main\"\n[service.task.{}]\n{}[service.task.health]\nexec = [\"/bin/sh\", \"-c\", {script:?}]\n\
+         interval = \"100ms\"\nfailures = 1\n",
+        actor.driver(),
+        actor.keys(cluster),
+    ))?;
+    let mut scene = Scene { cluster, actor, service, illness };
+    for (what, act) in ACTS {
+        scene.works()?;
+        scene.cluster.whole()?;
+        act(&mut scene).map_err(|error| HarnessError::broken(format!("{what}: {error}")))?;
+    }
+    scene.works()?;
+    scene.cluster.api().remove_service(&scene.service)?;
+    scene.cluster.hosts().iter().try_for_each(|host| scene.is_gone(host))?;
+    scene.actor.never_two(scene.cluster, &scene.service)
+}
+
+impl Scene<'_> {
+    fn works(&self) -> Result<Sign, HarnessError> {
+        let look = || self.actor.look(self.cluster, &self.service);
+        wait::until(START_TIMEOUT, &format!("{} to work", self.service), look)
+    }
+
+    fn works_anew(&self, old: &Sign) -> Result<Sign, HarnessError> {
+        wait::until(START_TIMEOUT, &format!("{} to work anew", self.service), || {
+            let seen = self.actor.look(self.cluster, &self.service)?;
+            if seen == *old { Err(format!("{seen:?} goes on")) } else { Ok(seen) }
+        })
+    }
+
+    fn is_untouched(&self, old: &Sign) -> Played {
+        let seen = self.works()?;
+        if seen == *old {
+            return Ok(());
+        }
+        Err(HarnessError::broken(format!("it was touched: {old:?} became {seen:?}")))
+    }
+
+    /// All processes of the service on a host, checks and what the task started included.
+    fn processes(&self, host: &Host) -> Result<Vec<Pid>, HarnessError> {
+        let is_own =
+            |pid: &Pid| processes::environment(*pid, "MUSTER_SERVICE").as_deref() == Some(&self.service);
+        Ok(processes::inside(host.namespace())?.into_iter().filter(is_own).collect())
+    }
+
+    fn signal(&self, node: &str, signal: Signal) -> Played {
+        let host = self.cluster.hosts().iter().find(|host| host.name() == node);
+        let own = host.map(|host| self.processes(host)).transpose()?.unwrap_or_default();
+        let is_task = |pid: &Pid| processes::arguments(*pid).any(|word| word == self.actor.program());
+        let task = own.into_iter().find(is_task);
+        processes::signal(task.ok_or_else(|| HarnessError::broken("the task is not there"))?, signal);
+        Ok(())
+    }
+
+    fn is_gone(&self, host: &Host) -> Played {
+        wait::until(
+            START_TIMEOUT,
+            &format!("all of {} to be gone from {}", self.service, host.name()),
+            || {
+                let left = self.processes(host).map_err(|error| error.to_string())?;
+                let left: Vec<_> = left.into_iter().filter(|pid| processes::is_alive(*pid)).collect();
+                if !left.is_empty() {
+                    return Err(left.into_iter().map(processes::describe).collect::<Vec<_>>().join(", "));
+                }
+                self.actor.traces(host)
+            },
+        )
+    }
+
+    fn stop_and_start(&mut self, node: &str) -> Played {
+        self.cluster.api().act_on_service(&self.service, Act::Wanted(false))?;
+        self.cluster.api().until(START_TIMEOUT, "the service to be stopped", |status| {
+            let found = status.services.iter().find(|service| service.name == self.service);
+            found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
+        })?;
+        let host = self.cluster.hosts().iter().find(|host| host.name() == node);
+        host.map_or(Ok(()), |host| self.is_gone(host))?;
+        self.cluster.api().act_on_service(&self.service, Act::Wanted(true))
+    }
+}
+
+fn is_read(scene: &mut Scene) -> Played {
+    let greeting = scene.actor.greeting();
+    says(&scene.cluster.musterctl(&["service", "logs", &scene.service])?, 0, &[greeting])
+}
+
+fn agent_goes(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    for is_killed in [false, true] {
+        let host = scene.cluster.host(&sign.node)?;
+        if is_killed {
+            host.kill_agent()?
+        } else {
+            host.stop_agent().map(drop)?
+        }
+        scene.is_untouched(&sign)?;
+        scene.cluster.host(&sign.node)?.start()?;
+        scene.cluster.whole()?;
+        wait::pass(QUIET);
+        scene.is_untouched(&sign)?;
+    }
+    Ok(())
+}
+
+fn guard_is_upgraded(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.cluster.host(&sign.node)?.reload_guard()?;
+    wait::pass(QUIET);
+    scene.cluster.whole()?;
+    scene.is_untouched(&sign)
+}
+
+fn becomes_ill(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    std::fs::write(&scene.illness, "").map_err(HarnessError::io("making the task ill"))?;
+    let seen = scene.works_anew(&sign);
+    std::fs::remove_file(&scene.illness).map_err(HarnessError::io("making the task well"))?;
+    seen.map(drop)
+}
+
+fn ends(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.signal(&sign.node, Signal::SIGKILL)?;
+    let new = scene.works_anew(&sign)?;
+    if new.node == sign.node {
+        return Ok(());
+    }
+    Err(HarnessError::broken(format!("it was restarted on {} and not on {}", new.node, sign.node)))
+}
+
+fn is_stopped(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.stop_and_start(&sign.node)?;
+    scene.works_anew(&sign).map(drop)
+}
+
+fn is_killed(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.signal(&sign.node, Signal::SIGSTOP)?;
+    scene.stop_and_start(&sign.node)?;
+    scene.works_anew(&sign).map(drop)
+}
+
+/// The host that was cut off has nothing left of it while nobody can tell it anything.
+fn lease_ends(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.cluster.network().cut(&sign.node)?;
+    let new = scene.works_anew(&sign);
+    let old = scene.cluster.hosts().iter().find(|host| host.name() == sign.node);
+    let is_gone = old.map_or(Ok(()), |host| scene.is_gone(host));
+    scene.cluster.network().heal(&sign.node)?;
+    is_gone?;
+    let new = new?;
+    scene.cluster.whole()?;
+    scene.is_untouched(&new)
+}
+
+/// What the host that died has left of it on its disk does not keep it from working there again.
+fn power_is_cut(scene: &mut Scene) -> Played {
+    let sign = scene.works()?;
+    scene.cluster.host(&sign.node)?.crash()?;
+    let new = scene.works_anew(&sign)?;
+    scene.cluster.host(&sign.node)?.start()?;
+    let host = scene.cluster.hosts().iter().find(|host| host.name() == sign.node);
+    host.map_or(Ok(()), |host| scene.actor.equip(scene.cluster, host))?;
+    scene.cluster.whole()?;
+    wait::until(scene.actor.time_to_be_known(), &format!("{} to be taken back", scene.service), || {
+        let moved = scene.cluster.api().move_service(&scene.service, &sign.node, false);
+        moved.map_err(|error| error.to_string())
+    })?;
+    let back = scene.works_anew(&new)?;
+    if back.node == sign.node {
+        return Ok(());
+    }
+    Err(HarnessError::broken(format!("it went to {} and not back to {}", back.node, sign.node)))
+}

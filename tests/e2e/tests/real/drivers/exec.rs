@@ -1,0 +1,40 @@
+//! A process that stamps the clock.
+
+use std::time::Duration;
+
+use muster_harness::{Cluster, stamping};
+
+use super::{Actor, Sign};
+use crate::stage::Played;
+
+/// Within that time one that works has stamped.
+const SOON: Duration = Duration::from_millis(100);
+
+pub struct Process;
+
+impl Actor for Process {
+    fn driver(&self) -> &'static str {
+        "exec"
+    }
+
+    fn keys(&self, cluster: &Cluster) -> String {
+        stamping::exec(cluster)
+    }
+
+    fn program(&self) -> &'static str {
+        "stamp"
+    }
+
+    fn greeting(&self) -> &'static str {
+        "begins"
+    }
+
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+        let run = cluster.stamps().running(service, SOON).map_err(|error| error.to_string())?;
+        Ok(Sign { node: run.node, run: run.path.display().to_string() })
+    }
+
+    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+        cluster.stamps().never_two(service)
+    }
+}

@@ -1,0 +1,67 @@
+//! Resource agents: one of the test's own that stamps the clock, and Debian's for Redis.
+
+pub use muster_harness::stamping::Agent;
+use muster_harness::{Cluster, processes};
+
+use super::exec::Process;
+use super::unit::{REDIS, write};
+use super::{Actor, Sign};
+use crate::expect::says;
+use crate::stage::Played;
+
+/// What the real one needs on this machine.
+pub const PROGRAMS: [&str; 3] =
+    ["/usr/lib/ocf/resource.d/heartbeat/redis", "/usr/bin/redis-server", "/usr/bin/redis-cli"];
+
+impl Actor for Agent {
+    fn driver(&self) -> &'static str {
+        "ocf"
+    }
+
+    fn keys(&self, cluster: &Cluster) -> String {
+        self.install(cluster).expect("the agent can be written")
+    }
+
+    fn program(&self) -> &'static str {
+        "stamp"
+    }
+
+    fn greeting(&self) -> &'static str {
+        "the agent begins"
+    }
+
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+        Process.look(cluster, service)
+    }
+
+    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+        Process.never_two(cluster, service)
+    }
+}
+
+/// Debian's agent for Redis: what it takes is checked, it starts, is watched, and stops.
+pub fn redis(cluster: &mut Cluster) -> Played {
+    let file = |parameters: &str| {
+        format!(
+            "[[service]]\nname = \"redis-server\"\n[[service.task]]\nname = \"main\"\n[service.task.ocf]\n\
+             agent = \"heartbeat:redis\"\nparameters = {{ {parameters} }}\ninterval = \"1s\"\n"
+        )
+    };
+    let path = cluster.dir().join("agent.toml");
+    write(&path, &file("confg = \"/etc/redis/redis.conf\""))?;
+    let refused = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
+    says(&refused, 78, &["it has no parameter 'confg'; it takes: bin, client_bin, config"])?;
+    cluster.api().apply(&file("config = \"/etc/redis/redis.conf\""))?;
+    let here = REDIS.answers(cluster)?;
+    let is_redis = |pid: &nix::unistd::Pid| {
+        processes::arguments(*pid).next().is_some_and(|name| name.contains("redis-server"))
+    };
+    let inside = processes::inside(cluster.host(&here)?.namespace())?;
+    inside
+        .into_iter()
+        .filter(is_redis)
+        .for_each(|pid| processes::signal(pid, nix::sys::signal::Signal::SIGKILL));
+    REDIS.answers(cluster)?;
+    cluster.whole()?;
+    cluster.api().remove_service("redis-server")
+}

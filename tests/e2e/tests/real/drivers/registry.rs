@@ -1,0 +1,106 @@
+//! Images from a real registry, which each host finds at its own address.
+
+use std::path::Path;
+
+use muster_harness::engines::{self, Brand, IMAGE, REGISTRY};
+use muster_harness::machine::Started;
+use muster_harness::{Cluster, HarnessError, Host, stamping, wait};
+
+use crate::expect::comes_to_say;
+use crate::scene::START_TIMEOUT;
+use crate::stage::Played;
+
+pub const PROGRAM: &str = "/usr/bin/docker-registry";
+
+const DIGEST_CHARS: usize = "sha256:".len() + 64;
+const USER: &str = "test";
+const PASSWORD: &str = "opens";
+/// The two as a registry keeps them (bcrypt), and as an engine is told them (JSON in base64).
+const HTPASSWD: &str = "test:$2b$04$tohpOgrtUrPuQjVDJjtjcu6NGD9EvQoTqEIWaVzobyGwUWQ2qsfZa\n";
+const AUTH_HEADER: &str = "X-Registry-Auth: eyJ1c2VybmFtZSI6InRlc3QiLCJwYXNzd29yZCI6Im9wZW5zIn0=";
+
+fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessError> {
+    let mut config = format!(
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {store:?}}}}}\nhttp: {{addr: {REGISTRY:?}}}\n"
+    );
+    if asks_who {
+        let users = host.write("htpasswd", HTPASSWD)?;
+        config += &format!("auth: {{htpasswd: {{realm: test, path: {users:?}}}}}\n");
+    }
+    let config = host.write("registry.yaml", &config)?.display().to_string();
+    let log = host.dir().join("registry.log");
+    let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
+    let (who, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
+    comes_to_say(START_TIMEOUT, &["{}"], || {
+        host.machine()
+            .run(Path::new("curl"), &["-s", "--retry", "5", "--retry-connrefused", "-u", &who, &url])
+    })?;
+    Ok(registry)
+}
+
+/// The digest that the service's history names.
+fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessError> {
+    wait::until(START_TIMEOUT, "the image to be pinned", || {
+        let history = cluster.musterctl(&["--output", "json", "service", "history", service]);
+        let history = history.map_err(|error| error.to_string())?.stdout;
+        let digest = history.rfind("sha256:").and_then(|at| history.get(at..at + DIGEST_CHARS));
+        digest.map(str::to_owned).ok_or_else(|| history.clone())
+    })
+}
+
+/// Every host fetches the image when it is declared, so a failover needs no registry. One that is not there is named, and so is
+/// a missing login, which only podman can have.
+pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
+    let service = &format!("fetched-{}", brand.name());
+    let (name, store) = (format!("{REGISTRY}/{service}"), cluster.dir().join("registry"));
+    let asks_who = brand == Brand::Podman;
+    let registries = cluster.hosts().iter().map(|host| start(host, &store, asks_who));
+    let mut registries = registries.collect::<Result<Vec<_>, _>>()?;
+    for (method, path) in [
+        ("POST", format!("{IMAGE}/tag?repo={name}&tag=1")),
+        ("POST", format!("{name}/push?tag=1")),
+        ("DELETE", format!("{name}:1")),
+    ] {
+        let line = ["-X", method, "-H", AUTH_HEADER, &format!("http://engine/images/{path}")];
+        engines::ask(&cluster.hosts()[0], brand, &line)?;
+    }
+    let table = stamping::container(brand, cluster).replace("pull = \"never\"\n", "");
+    let file = |tag: &str| {
+        let table = table.replace(IMAGE, &format!("{name}:{tag}"));
+        format!(
+            "[[service]]\nname = {service:?}\n[[service.task]]\nname = \"main\"\n[service.task.container]\n{table}"
+        )
+    };
+    let is_refused = |tag: &str, why: &str| {
+        cluster.api().apply(&file(tag))?;
+        comes_to_say(START_TIMEOUT, &[why], || {
+            cluster.musterctl(&["--output", "json", "service", "explain", service])
+        })
+    };
+    if asks_who {
+        is_refused("private", "authentication required")?;
+        cluster.hosts().iter().try_for_each(|host| engines::log_in(host, USER, PASSWORD))?;
+    }
+    is_refused("mistyped", "manifest unknown")?;
+    cluster.api().apply(&file("1"))?;
+    let old = cluster.stamps().running(service, START_TIMEOUT)?;
+    let pinned = format!("{name}@{}", pinned_digest(cluster, service)?);
+    let exported = cluster.musterctl(&["service", "export", service])?.success()?.stdout;
+    assert!(exported.contains(&format!("\"{name}:1\"")) && !exported.contains("sha256"), "{exported}");
+    let path = cluster.hosts()[0].write("exported.toml", &exported)?.display().to_string();
+    let applied =
+        cluster.hosts()[0].musterctl(&["service", "apply", "--detach", "-f", &path])?.success()?.stdout;
+    assert!(applied.contains("unchanged"), "{applied}");
+    for host in cluster.hosts() {
+        wait::until(START_TIMEOUT, &format!("{} to have the image", host.name()), || {
+            engines::ask(host, brand, &[&format!("http://engine/images/{pinned}/json")])
+                .map_err(|error| error.to_string())
+        })?;
+    }
+    registries.iter_mut().try_for_each(|registry| registry.kill())?;
+    cluster.network().cut(&old.node)?;
+    cluster.stamps().next_run(service, &old, START_TIMEOUT)?;
+    cluster.network().heal(&old.node)?;
+    cluster.whole()?;
+    cluster.api().remove_service(service)
+}

@@ -1,0 +1,254 @@
+//! Units of systemd's: one of the test's own that stamps the clock, and those that Debian ships.
+
+use std::path::Path;
+use std::time::Duration;
+
+use muster_harness::{Cluster, HarnessError, Host, stamping, tool, wait};
+
+use super::exec::Process;
+use super::{Actor, Sign};
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::Played;
+
+/// What the real ones need on this machine.
+pub const PROGRAMS: [&str; 5] =
+    ["/usr/bin/redis-server", "/usr/bin/redis-cli", "/usr/sbin/nginx", "/usr/sbin/haproxy", "/usr/bin/curl"];
+pub const RABBITMQ: &str = "/usr/sbin/rabbitmq-server";
+/// A server that is killed has to come back for this long.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// Erlang takes seconds of a processor for each start.
+const BROKER_LIMIT: Duration = Duration::from_secs(90);
+
+pub struct Unit;
+
+impl Actor for Unit {
+    fn driver(&self) -> &'static str {
+        "unit"
+    }
+
+    fn keys(&self, cluster: &Cluster) -> String {
+        stamping::unit(cluster).expect("the unit can be written")
+    }
+
+    fn program(&self) -> &'static str {
+        "stamp"
+    }
+
+    fn greeting(&self) -> &'static str {
+        "it begins"
+    }
+
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+        Process.look(cluster, service)
+    }
+
+    fn never_two(&self, cluster: &Cluster, service: &str) -> Played {
+        Process.never_two(cluster, service)
+    }
+}
+
+/// A host without the unit is not chosen, and it is said why. Once it is there it runs.
+pub fn is_missing(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "missing-unit";
+    let path = cluster.dir().join("late.service");
+    cluster.api().apply(&service(SERVICE, &path.display().to_string()))?;
+    let missing = format!("has no unit {}", path.display());
+    comes_to_say(START_TIMEOUT, &[&missing], || cluster.musterctl(&["service", "explain", SERVICE]))?;
+    write(&path, "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/echo here it is\n")?;
+    comes_to_say(START_TIMEOUT, &["here it is"], || {
+        cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
+    })?;
+    write(&path, "[Service]\nType=dbus\nBusName=a.b\nExecStart=/bin/a\nPrivateTmp=yes\n")?;
+    let file = cluster.dir().join("late.toml");
+    write(&file, &service(SERVICE, &path.display().to_string()))?;
+    let refused = cluster.musterctl(&["service", "validate", "-f", &file.display().to_string()])?;
+    says(&refused, 78, &["late.toml:", "Type=dbus: it is up when"])?;
+    cluster.api().remove_service(SERVICE)
+}
+
+/// Says what an earlier life left to it, and wants more time than its unit gives it.
+const SLOW: &str = r#"
+import os, socket, time
+print("finds", os.listdir(os.environ["RUNTIME_DIRECTORY"]), flush=True)
+notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+notify.connect("\0" + os.environ["NOTIFY_SOCKET"][1:])
+notify.send(b"EXTEND_TIMEOUT_USEC=60000000")
+time.sleep(1.5)
+print("is up at last", flush=True)
+notify.send(b"READY=1")
+time.sleep(1000)
+"#;
+
+/// It begins with an empty runtime directory, and has the time that it asks for.
+pub fn is_slow(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "slow-unit";
+    const DIRECTORY: &str = "muster-test-slow";
+    let (script, unit) = (cluster.dir().join("slow.py"), cluster.dir().join("slow.service"));
+    write(&script, SLOW)?;
+    let text = format!(
+        "[Service]\nType=notify\nTimeoutStartSec=1\nRuntimeDirectory={DIRECTORY}\nExecStart=/usr/bin/python3 {}\n",
+        script.display()
+    );
+    write(&unit, &text)?;
+    let directory = Path::new("/run").join(DIRECTORY);
+    std::fs::create_dir_all(directory.join("old/older")).map_err(HarnessError::io("leaving something"))?;
+    cluster.api().apply(&service(SERVICE, &unit.display().to_string()))?;
+    comes_to_say(START_TIMEOUT, &["finds []", "is up at last"], || {
+        cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
+    })?;
+    comes_to_say(START_TIMEOUT, &["1 healthy"], || cluster.musterctl(&["service", "show", SERVICE]))?;
+    cluster.api().remove_service(SERVICE)?;
+    std::fs::remove_dir_all(directory).map_err(HarnessError::io("removing what was left"))
+}
+
+/// Debian's Redis, nginx and HAProxy by their own units: they answer, move, reload, and come back when they are killed.
+pub fn of_debian(cluster: &mut Cluster) -> Played {
+    let servers = [
+        REDIS,
+        Server {
+            name: "nginx",
+            ask: &["/usr/bin/curl", "-sSI", "http://127.0.0.1/"],
+            says: "Server: nginx",
+            reload: (0, "is reloaded"),
+        },
+        Server {
+            name: "haproxy",
+            ask: &["/usr/bin/curl", "-sS", "http://127.0.0.1:8404/"],
+            says: "balanced",
+            reload: (0, "is reloaded"),
+        },
+    ];
+    let config =
+        "listen it\n mode http\n bind :8404\n http-request return content-type text/plain string balanced\n";
+    for host in cluster.hosts() {
+        cover(host, &host.write("haproxy.cfg", config)?, "/etc/haproxy/haproxy.cfg")?;
+    }
+    let files: String = servers.iter().map(|server| service(server.name, server.name)).collect();
+    let path = cluster.dir().join("debian.toml");
+    write(&path, &files)?;
+    let judged = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
+    says(&judged, 0, &["redis-server.service is run without its", "PrivateTmp", "ProtectSystem"])?;
+    cluster.api().apply(&files)?;
+    for server in &servers {
+        let here = server.answers(cluster)?;
+        let (status, told) = server.reload;
+        says(&cluster.musterctl(&["service", "reload", server.name])?, status, &[told])?;
+        if status == 0 {
+            // A stop does not wait for it.
+            comes_to_say(ANSWER_LIMIT, &["  reloaded"], || {
+                cluster.musterctl(&["service", "logs", server.name])
+            })?;
+        }
+        let to = cluster.others(&[&here]).swap_remove(0);
+        cluster.api().move_service(server.name, &to, false)?;
+        wait::until(ANSWER_LIMIT, &format!("{} to answer on {to}", server.name), || {
+            let there = server.answers(cluster).map_err(|error| error.to_string())?;
+            if there == to { Ok(()) } else { Err(format!("{there} answers")) }
+        })?;
+        cluster.host(&to)?.kill_guard()?;
+        server.answers(cluster)?;
+        cluster.whole()?;
+    }
+    says(&cluster.musterctl(&["service", "logs", "nginx", "--all-hosts"])?, 0, &["reloaded"])?;
+    servers.iter().try_for_each(|server| cluster.api().remove_service(server.name))
+}
+
+/// Debian's RabbitMQ by its own unit: what it was told is there after a move, and all of it ends with the lease, the port mapper
+/// that Erlang starts as a daemon too.
+pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "rabbitmq-server";
+    let data = cluster.dir().join("rabbitmq");
+    tool::run("install", &["-d", "-o", "rabbitmq", "-g", "rabbitmq", &data.display().to_string()])?
+        .success()?;
+    for host in cluster.hosts() {
+        cover(host, &data, "/var/lib/rabbitmq")?;
+        // Its data goes by its name, which must be the same on all hosts.
+        cover(
+            host,
+            &host.write("rabbitmq-env.conf", "NODENAME=rabbit@localhost\n")?,
+            "/etc/rabbitmq/rabbitmq-env.conf",
+        )?;
+    }
+    let is_up_on = |cluster: &Cluster, is_it: &dyn Fn(&str) -> bool| {
+        cluster.api().until(BROKER_LIMIT, "RabbitMQ to be ready", |status| {
+            let found =
+                status.services.iter().find(|service| service.name == SERVICE && service.healthy == 1);
+            let node =
+                found.and_then(|service| service.instances.first()).map(|instance| instance.node.clone());
+            node.filter(|node| is_it(node)).ok_or_else(|| format!("{:?}", status.services))
+        })
+    };
+    let ask = |cluster: &Cluster, words: &[&str]| {
+        cluster.musterctl(&[&["service", "exec", SERVICE, "--", "/usr/sbin/rabbitmqctl"], words].concat())
+    };
+    cluster.api().apply(&service(SERVICE, SERVICE))?;
+    let first = is_up_on(cluster, &|_| true)?;
+    ask(cluster, &["add_vhost", "orders"])?.success()?;
+    cluster.api().move_service(SERVICE, &cluster.others(&[&first])[0], false)?;
+    let second = is_up_on(cluster, &|node| node != first)?;
+    cluster.network().cut(&second)?;
+    is_up_on(cluster, &|node| node != second)?;
+    let left =
+        tool::run_inside(cluster.host(&second)?.namespace(), Path::new("ss"), &["-ltnp"])?.success()?.stdout;
+    if left.contains("beam") || left.contains("epmd") {
+        return Err(HarnessError::broken(format!("it goes on without a lease: {left}")));
+    }
+    cluster.network().heal(&second)?;
+    cluster.whole()?;
+    says(&ask(cluster, &["list_vhosts"])?, 0, &["orders"])?;
+    cluster.api().remove_service(SERVICE)
+}
+
+/// On this host alone, something else stands in the place of a file or folder of the machine.
+fn cover(host: &Host, with: &Path, place: &str) -> Played {
+    host.machine()
+        .run(Path::new("mount"), &["--bind", &with.display().to_string(), place])?
+        .success()
+        .map(drop)
+}
+
+/// Who asks whether a server answers.
+pub struct Server {
+    pub name: &'static str,
+    pub ask: &'static [&'static str],
+    pub says: &'static str,
+    /// How its reload ends, and what is said of it.
+    pub reload: (i32, &'static str),
+}
+
+pub const REDIS: Server = Server {
+    name: "redis-server",
+    ask: &["/usr/bin/redis-cli", "ping"],
+    says: "PONG",
+    reload: (1, "ExecReload"),
+};
+
+impl Server {
+    /// The one host on which it answers.
+    pub fn answers(&self, cluster: &Cluster) -> Result<String, HarnessError> {
+        wait::until(ANSWER_LIMIT, &format!("{} to answer", self.name), || {
+            let answering: Vec<&Host> = cluster.hosts().iter().filter(|host| self.answers_on(host)).collect();
+            match answering[..] {
+                [host] => Ok(host.name().to_owned()),
+                _ => Err(format!("{} hosts answer", answering.len())),
+            }
+        })
+    }
+
+    fn answers_on(&self, host: &Host) -> bool {
+        let [program, arguments @ ..] = self.ask else { return false };
+        tool::run_inside(host.namespace(), Path::new(program), arguments)
+            .is_ok_and(|finished| finished.stdout.contains(self.says))
+    }
+}
+
+fn service(name: &str, unit: &str) -> String {
+    format!(
+        "[[service]]\nname = {name:?}\n[[service.task]]\nname = \"main\"\n[service.task.unit]\nname = {unit:?}\n"
+    )
+}
+
+pub fn write(path: &Path, text: &str) -> Played {
+    std::fs::write(path, text).map_err(HarnessError::io("writing a file"))
+}

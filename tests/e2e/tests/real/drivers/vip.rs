@@ -1,0 +1,177 @@
+//! An address, seen by a client on the switch.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use muster_harness::address::{self, Knocking};
+use muster_harness::wait::{Moment, millis};
+use muster_harness::{Cluster, HarnessError, Host, Metronome, network, processes, tool, wait};
+use nix::unistd::Pid;
+
+use super::{Actor, Sign};
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::Played;
+
+const ADDRESS: &str = "10.77.0.50";
+const ADDRESS_V6: &str = "fd77::50";
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+/// How soon clients reach an address on its new host. Those who are not told miss it for many seconds.
+const FOLLOWED: Duration = Duration::from_millis(50);
+/// How long they may miss one of two that are moved. Measured are up to 240 ms beside a build.
+const MOVED: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct Address {
+    had_two: AtomicBool,
+}
+
+impl Actor for Address {
+    fn driver(&self) -> &'static str {
+        "vip"
+    }
+
+    fn keys(&self, _cluster: &Cluster) -> String {
+        format!("address = {ADDRESS:?}\n")
+    }
+
+    fn program(&self) -> &'static str {
+        "hold-address"
+    }
+
+    fn greeting(&self) -> &'static str {
+        "10.77.0.50 is held on eth0"
+    }
+
+    fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
+        let mut holders = Vec::new();
+        for host in cluster.hosts() {
+            let held = holder(host, service).map_err(|error| error.to_string())?;
+            holders.extend(held.map(|pid| (host, pid)));
+        }
+        self.had_two.fetch_or(holders.len() > 1, Ordering::Relaxed);
+        let [(host, pid)] = holders[..] else { return Err(format!("{} hosts hold it", holders.len())) };
+        answers(&cluster.network().switch(), ADDRESS)?;
+        let (heard, own) = (learnt(cluster, ADDRESS)?, hardware(host)?);
+        if heard != own {
+            return Err(format!("{own} on {} holds it, and {heard} answers", host.name()));
+        }
+        Ok(Sign { node: host.name().to_owned(), run: pid.to_string() })
+    }
+
+    fn never_two(&self, _cluster: &Cluster, service: &str) -> Played {
+        if self.had_two.load(Ordering::Relaxed) {
+            return Err(HarnessError::broken(format!("two hosts held the address of {service}")));
+        }
+        Ok(())
+    }
+
+    fn traces(&self, host: &Host) -> Result<(), String> {
+        let shown = tool::run("ip", &["-n", host.namespace(), "-o", "link", "show", "type", "tun"]);
+        let shown = shown.map_err(|error| error.to_string())?.text();
+        if shown.is_empty() { Ok(()) } else { Err(shown) }
+    }
+}
+
+/// The process that holds the address on a host.
+pub fn holder(host: &Host, service: &str) -> Result<Option<Pid>, HarnessError> {
+    let is_it = |pid: &Pid| {
+        processes::is_alive(*pid)
+            && processes::arguments(*pid).any(|word| word == "hold-address")
+            && processes::environment(*pid, "MUSTER_SERVICE").as_deref() == Some(service)
+    };
+    Ok(processes::inside(host.namespace())?.into_iter().find(is_it))
+}
+
+/// Whether a host answers there to a client in that namespace.
+pub fn answers(namespace: &str, address: &str) -> Result<(), String> {
+    let namespace = namespace.to_owned();
+    let address: IpAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
+    let asking = std::thread::spawn(move || {
+        network::enter(&namespace).map_err(|error| error.to_string())?;
+        address::knock(address, ANSWER_TIME)
+    });
+    asking.join().map_err(|_| "the thread panicked".to_owned())?
+}
+
+/// Whom the switch takes for the owner of an address.
+fn learnt(cluster: &Cluster, address: &str) -> Result<String, String> {
+    word_behind("lladdr", &["-n", &cluster.network().switch(), "neigh", "show", address])
+}
+
+fn hardware(host: &Host) -> Result<String, String> {
+    word_behind("link/ether", &["-n", host.namespace(), "-o", "link", "show", "eth0"])
+}
+
+fn word_behind(key: &str, ip: &[&str]) -> Result<String, String> {
+    let said = tool::run("ip", ip).map_err(|error| error.to_string())?.text();
+    let found = said.split_whitespace().skip_while(|word| *word != key).nth(1).map(str::to_owned);
+    found.ok_or_else(|| format!("no {key}: {said}"))
+}
+
+/// Addresses of both families go with their service, and a client that never stops to ask loses them for a moment only.
+pub fn moves(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "addresses";
+    for (at, host) in cluster.hosts().iter().enumerate() {
+        tool::ip(&format!("-n {} addr add fd77::{}/64 dev eth0 nodad", host.namespace(), at + 1))?;
+    }
+    let switch = cluster.network().switch();
+    tool::ip(&format!("-n {switch} addr add fd77::ff/64 dev sw0 nodad"))?;
+    let task = |address: &str, name: &str| {
+        format!("[[service.task]]\nname = {name:?}\n[service.task.vip]\naddress = {address:?}\n")
+    };
+    let tasks = task(ADDRESS, "v4") + &task(ADDRESS_V6, "v6");
+    cluster.api().apply(&format!("[[service]]\nname = {SERVICE:?}\n{tasks}"))?;
+    for address in [ADDRESS, ADDRESS_V6] {
+        wait::until(START_TIMEOUT, &format!("{address} to answer"), || answers(&switch, address))?;
+    }
+    for (name, address) in [("v4", ADDRESS), ("v6", ADDRESS_V6)] {
+        let (metronome, address) = (Metronome::start(), address.parse().expect("it is one"));
+        let (_stamping, client) = (address::stamp(cluster, name, address), Knocking::start(cluster, address));
+        cluster.whole()?;
+        let old = cluster.stamps().running(name, START_TIMEOUT)?;
+        client.around(Moment::now())?;
+        cluster.api().move_service(SERVICE, &cluster.others(&[&old.node])[0], false)?;
+        let (new, gap) = cluster.stamps().next_run(name, &old, START_TIMEOUT)?;
+        let (last, first) = client.around(address::amid(&new, gap))?;
+        let (away, followed) = (first.since(last), first.since(Moment(new.first_ns)));
+        let seen = format!(
+            "{address} was away for {:.1} ms, {:.1} of them on its new host",
+            millis(away),
+            millis(followed)
+        );
+        println!("    {seen}");
+        let late = metronome.late(last, first);
+        if away > MOVED + late || followed > FOLLOWED + late {
+            return Err(HarnessError::broken(seen));
+        }
+    }
+    cluster.api().remove_service(SERVICE)
+}
+
+/// What somebody else has is left to them, and the operator is told who that is. Without the conflict check it is taken,
+/// as it must be where the network answers for a failed host.
+pub fn is_taken(cluster: &mut Cluster) -> Played {
+    const SERVICE: &str = "taken";
+    let switch = cluster.network().switch();
+    tool::ip(&format!("-n {switch} addr add {ADDRESS}/32 dev sw0"))?;
+    let file = format!(
+        "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"address\"\n[service.task.vip]\naddress = {ADDRESS:?}\n"
+    );
+    let played = cluster.api().apply(&file).and_then(|()| {
+        comes_to_say(START_TIMEOUT, &["another machine has 10.77.0.50"], || {
+            cluster.musterctl(&["service", "explain", SERVICE])
+        })?;
+        let owner = word_behind("link/ether", &["-n", &switch, "-o", "link", "show", "sw0"]);
+        let owner = owner.map_err(HarnessError::broken)?;
+        says(&cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])?, 0, &[&owner])?;
+        cluster.api().remove_service(SERVICE)?;
+        cluster.api().apply(&format!("{file}conflict_check = false\n"))?;
+        let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
+        comes_to_say(START_TIMEOUT, &["10.77.0.50 is held on eth0"], logs)
+    });
+    tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
+    cluster.api().remove_service(SERVICE)?;
+    played
+}

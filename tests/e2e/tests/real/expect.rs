@@ -1,0 +1,47 @@
+//! What a command must say and how it must end.
+
+use std::time::Duration;
+
+use muster_harness::tool::Finished;
+use muster_harness::{HarnessError, wait};
+
+use crate::stage::Played;
+
+/// Fails unless the command ended with this status and said all of this, whatever the case of letters.
+pub fn says(finished: &Finished, status: i32, words: &[&str]) -> Played {
+    let text = finished.text();
+    said(&finished.command, finished.status, &text, status, words)
+}
+
+/// Waits until a command says all of this. Before that it may say something else, or find nobody who can answer; whatever else
+/// it ends with is wrong at once.
+pub fn comes_to_say(
+    limit: Duration,
+    words: &[&str],
+    ask: impl Fn() -> Result<Finished, HarnessError>,
+) -> Played {
+    wait::unless_wrong(limit, &format!("{words:?} to be said"), || {
+        let finished = ask()?;
+        let text = finished.text();
+        if finished.met_an_obstacle() {
+            return Ok(Err(text));
+        }
+        finished.success()?;
+        let lower = text.to_lowercase();
+        let is_said = words.iter().all(|word| lower.contains(&word.to_lowercase()));
+        Ok(if is_said { Ok(()) } else { Err(text) })
+    })
+}
+
+/// The same for a program that ran on its own.
+pub fn said(command: &str, actual: i32, text: &str, status: i32, words: &[&str]) -> Played {
+    let lower = text.to_lowercase();
+    let missing: Vec<_> = words.iter().filter(|word| !lower.contains(&word.to_lowercase())).collect();
+    if actual == status && missing.is_empty() {
+        return Ok(());
+    }
+    Err(HarnessError::broken(format!(
+        "{command}\n  ended with {actual} (expected {status}), and does not say {missing:?}:\n{}",
+        text.trim()
+    )))
+}

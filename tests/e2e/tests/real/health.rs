@@ -1,0 +1,239 @@
+//! Faults that leave every host alive. `status`, `check`, an event and a metric must report each of them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_harness::campaign::fault::clock;
+use muster_harness::disk::Disk;
+use muster_harness::{Cluster, HarnessError, wait};
+
+use crate::expect::{comes_to_say, says};
+use crate::stage::{Played, Stage};
+
+/// The slowest probe runs every 10 s, and a report takes another second.
+const REPORT_LIMIT: Duration = Duration::from_secs(40);
+const DAY_S: u64 = 86_400;
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.own("health::a_hung_disk", 3, hung_disk),
+        stage.own("health::wrong_wall_clocks", 3, wrong_clocks),
+        stage.own("health::conflicts_with_the_host", 3, conflicts_with_the_host),
+        stage.own("health::one_voter_and_an_agent_of_another_cluster", 3, one_voter),
+    ]
+}
+
+fn problems(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
+    let status = cluster.api().status().map_err(|error| error.to_string())?;
+    Ok(status.problems.into_iter().map(|problem| (problem.node, problem.kind)).collect())
+}
+
+/// Waits for a problem, and verifies every way in which it is shown.
+fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played {
+    let event = format!("{kind}: ");
+    comes_to_say(REPORT_LIMIT, &["ProblemFound", &event, text], || {
+        cluster.musterctl(&["events", "-o", "json"])
+    })?;
+    says(&cluster.musterctl(&["check", "-o", "json"])?, 2, &[text])?;
+    says(&cluster.musterctl(&["status", "--check", "-o", "json"])?, 2, &[kind, text])?;
+    let series = format!("muster_problem{{node=\"{node}\",kind=\"{kind}\"");
+    let host = cluster.hosts().iter().find(|host| host.name() == node).expect("a host of the cluster");
+    wait::until(REPORT_LIMIT, &series, || {
+        let metrics = host.get("/metrics")?;
+        metrics
+            .lines()
+            .any(|line| line.starts_with(&series) && line.ends_with(" 1"))
+            .then_some(())
+            .ok_or(metrics)
+    })
+}
+
+fn is_resolved(cluster: &Cluster) -> Played {
+    wait::until(REPORT_LIMIT, "all problems to be resolved", || {
+        let left = problems(cluster)?;
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+    })
+}
+
+fn shell(cluster: &mut Cluster, node: &str, script: &str) -> Played {
+    cluster.host(node)?.machine().run(Path::new("sh"), &["-ec", script])?.success().map(drop)
+}
+
+fn service(name: &str, keys: &str, task: &str) -> String {
+    format!("[[service]]\nname = {name:?}\n{keys}\n[[service.task]]\nname = \"main\"\n{task}\n")
+}
+
+const SLEEP: &str = "[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]";
+
+fn hung_disk(cluster: &mut Cluster) -> Played {
+    if let Some(obstacle) = Disk::obstacle() {
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    }
+    cluster.form()?;
+    let mut disk = Disk::give(cluster.host("n3")?)?;
+    cluster.host("n3")?.start()?;
+    cluster.whole()?;
+    disk.stall(cluster.host("n3")?)?;
+    let while_hung = || {
+        is_reported(cluster, "n3", "disk_hung", "the disk of n3 is hung")?;
+        says(&cluster.musterctl(&["status"])?, 0, &["none may fail"])?;
+        comes_to_say(REPORT_LIMIT, &["AgentGone"], || cluster.musterctl(&["events", "-o", "json"]))?;
+        cluster.api().apply(&service("db", "", SLEEP))?;
+        comes_to_say(REPORT_LIMIT, &["running"], || cluster.musterctl(&["service", "list"]))?;
+        says(&cluster.musterctl(&["move", "db", "--to", "n3"])?, 107, &["n3"])
+    };
+    let outcome = while_hung();
+    // A frozen file system would keep the host from being removed.
+    let data = cluster.host("n3")?.data_dir();
+    shell(cluster, "n3", &format!("fsfreeze --unfreeze {}", data.display()))?;
+    outcome?;
+    is_resolved(cluster)?;
+    comes_to_say(REPORT_LIMIT, &["quorum 3/3, 1 may fail"], || cluster.musterctl(&["status"]))
+}
+
+fn wrong_clocks(cluster: &mut Cluster) -> Played {
+    let Some(library) = clock::library() else {
+        return muster_test_support::skip("libfaketime is not installed").map_err(HarnessError::broken);
+    };
+    cluster.form()?;
+    let (nodes, directory) = (cluster.others(&[]), cluster.dir());
+    let file = |node: &str| directory.join(format!("clock-{node}"));
+    let set = |node: &str, offset: &str| {
+        let draft = file("draft");
+        let written = std::fs::write(&draft, offset).and_then(|()| std::fs::rename(&draft, file(node)));
+        written.map_err(HarnessError::io("the clock's file"))
+    };
+    for node in &nodes {
+        set(node, "+0")?;
+        let preload = format!("LD_PRELOAD={}", library.display());
+        let source = format!("FAKETIME_TIMESTAMP_FILE={}", file(node).display());
+        cluster.host(node)?.kill_agent()?;
+        let settings = [
+            "/usr/bin/env",
+            &preload,
+            &source,
+            "FAKETIME_CACHE_DURATION=1",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        ];
+        cluster.host(node)?.start_under(&settings)?;
+        cluster.whole()?;
+    }
+    cluster.api().apply(&service("db", "", SLEEP))?;
+    let leader = cluster.api().leader()?;
+    set(&leader, "-3h")?;
+    is_reported(cluster, &leader, "clock_skew", "behind the voters' clocks")?;
+
+    // With all clocks ahead, the cluster time jumps and the certificates are renewed with a start in the future.
+    nodes.iter().try_for_each(|node| set(node, "+20d"))?;
+    let now_ms = muster_base::clock::wall_now().0;
+    wait::until(REPORT_LIMIT, "certificates from the future", || {
+        cluster
+            .api()
+            .annotate("db", "at", &muster_base::clock::wall_now().0.to_string())
+            .map_err(|e| e.to_string())?;
+        let status = cluster.api().status().map_err(|error| error.to_string())?;
+        let ends = Vec::from_iter(status.nodes.iter().map(|node| node.certificate_ends_ms));
+        ends.iter()
+            .all(|ends| *ends > Some(now_ms + 45 * DAY_S * 1000))
+            .then_some(())
+            .ok_or(format!("{ends:?}"))
+    })?;
+    // The clocks come back with a restart of all agents, so no connection survives.
+    nodes.iter().try_for_each(|node| cluster.host(node)?.kill_agent())?;
+    nodes.iter().try_for_each(|node| cluster.host(node)?.start())?;
+    cluster.whole()?;
+    wait::until(REPORT_LIMIT, "the time to be set back, and then three new certificates", || {
+        let events = cluster.musterctl(&["events", "-o", "json"]).map_err(|error| error.to_string())?.text();
+        let renewals =
+            events.rsplit_once("ClockCorrected").map(|(_, later)| later.matches("CertificateIssued").count());
+        (renewals == Some(3)).then_some(()).ok_or(events)
+    })?;
+    is_resolved(cluster)
+}
+
+fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let directory = cluster.dir().display().to_string();
+    let on = |node: &str| format!("[service.placement]\nrequire = [\"node == {node}\"]");
+    shell(
+        cluster,
+        "n1",
+        &format!(
+            "cd {directory}; cp /bin/sleep server; mkdir data shared; touch data/stale
+         printf '[Service]\\nExecStart=/bin/sleep 1000\\n' > cache.service"
+        ),
+    )?;
+    let server = format!("[service.task.exec]\ncommand = [\"{directory}/server\", \"1000\"]");
+    cluster.api().apply(&service("server", &on("n1"), &server))?;
+    // These are the files by which systemd shows that it runs a unit.
+    shell(
+        cluster,
+        "n2",
+        "mount -t tmpfs none /run; mkdir -p /run/systemd/system /run/systemd/units
+        ln -s 0123 /run/systemd/units/invocation:cache.service",
+    )?;
+    cluster.api().apply(&service(
+        "cache",
+        "",
+        &format!("[service.task.unit]\nname = \"{directory}/cache.service\""),
+    ))?;
+    let mounts = format!(
+        "mounts = [{{ device = \"{directory}/shared\", path = \"{directory}/data\", type = \"bind\" }}]"
+    );
+    cluster.api().apply(&service("db", &on("n3"), &format!("{mounts}\n{SLEEP}")))?;
+    is_reported(cluster, "n2", "second_copy", "a second copy of service cache")?;
+    is_reported(cluster, "n3", "hidden_data", "/data on n3 is not empty")?;
+    comes_to_say(REPORT_LIMIT, &["no_failover_target: an instance of"], || {
+        cluster.musterctl(&["events", "-o", "json"])
+    })?;
+
+    // The packaged agent has no capabilities, so it cannot read /proc/PID/exe.
+    cluster.host("n1")?.kill_agent()?;
+    cluster.host("n1")?.start_under(&["/usr/bin/setpriv", "--bounding-set=-all", "--inh-caps=-all"])?;
+    shell(
+        cluster,
+        "n1",
+        &format!("cd {directory}; cp /bin/sleep server.new; mv server.new server; rm data/stale"),
+    )?;
+    is_reported(cluster, "n1", "program_replaced", "/server, which has been replaced")?;
+    shell(cluster, "n2", "rm /run/systemd/units/*")?;
+    cluster.musterctl(&["service", "remove", "server", "db", "--yes"])?.success()?;
+    is_resolved(cluster)
+}
+
+fn one_voter(cluster: &mut Cluster) -> Played {
+    let token = cluster.host("n1")?.init()?;
+    cluster.host("n1")?.start()?;
+    let first = cluster.host("n1")?.endpoint();
+    comes_to_say(REPORT_LIMIT, &["leader n1"], || cluster.hosts()[0].musterctl(&["status"]))?;
+    cluster.make_operator()?;
+    cluster.host("n2")?.join(&token, &first)?;
+    cluster.host("n2")?.start()?;
+    // n3 founds another cluster, and one of its users keeps calling n1.
+    let stray = cluster.host("n3")?;
+    stray.init()?;
+    stray.start()?;
+    let context = stray.dir().join("other.toml").display().to_string();
+    comes_to_say(REPORT_LIMIT, &["leader n3"], || stray.musterctl(&["status"]))?;
+    stray.musterctl(&["user", "create", "other", "--role", "viewer", "--out", &context])?.success()?;
+    let (musterctl, log) =
+        (cluster.binaries().musterctl.display().to_string(), cluster.dir().join("stray.log"));
+    let calls = format!(
+        "for i in $(seq 120); do {musterctl} --context {context} --endpoint {first} status; sleep 0.5; done"
+    );
+    let _calling = cluster.host("n3")?.machine().spawn(Path::new("sh"), &["-c", &calls], &log)?;
+    is_reported(cluster, "n1", "single_voter", "n1 is the only voter")?;
+    is_reported(cluster, "n1", "foreign_caller", "of another cluster")?;
+    says(&cluster.musterctl(&["drain", "n1", "--dry-run"])?, 0, &["rebooting n1 would cost the quorum"])?;
+    let version = cluster.host("n1")?.muster_plain(&["--version"])?.text().trim().replace("muster ", "");
+    says(
+        &cluster.musterctl(&["node", "list", "-o", "json"])?,
+        0,
+        &[&format!("\"guard_version\": \"{version}\"")],
+    )?;
+    let metrics = cluster.host("n2")?.get("/metrics").map_err(HarnessError::broken)?;
+    let series = ["agent", "guard"]
+        .map(|of| format!("muster_build_info{{component=\"{of}\",version=\"{version}\"}} 1"));
+    crate::expect::said("/metrics", 0, &metrics, 0, &[&series[0], &series[1]])
+}

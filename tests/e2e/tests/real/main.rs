@@ -1,0 +1,68 @@
+//! Real agents, guards and servers on hosts made of network namespaces; see `muster_harness`.
+//!
+//! Cases with hosts of their own run beside each other, those on the shared cluster after them and one by one.
+//! `MUSTER_REQUIRE_ALL=1` makes it a failure when they can't run here, or when a filter leaves none.
+
+mod addresses;
+mod away;
+mod calls;
+mod crash;
+mod dev;
+mod drivers;
+mod expect;
+mod health;
+mod logs;
+mod members;
+mod mistakes;
+mod partition;
+mod planned;
+mod processes;
+mod quorum;
+mod replicated;
+mod scene;
+mod secrets;
+mod servers;
+mod stage;
+mod trust;
+
+use std::process::ExitCode;
+
+use libtest_mimic::{Arguments, Trial};
+use muster_harness::binaries;
+use stage::{BESIDE, Stage};
+
+/// So many cases at most, of those that run beside each other.
+const AT_ONCE: usize = 3;
+
+fn main() -> ExitCode {
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads = Some(AT_ONCE);
+    let obstacle = if arguments.list { None } else { binaries::obstacle() };
+    let stage = Stage::new(obstacle);
+    let trials = [
+        // The longest one first.
+        away::trials,
+        health::trials,
+        crash::trials,
+        partition::trials,
+        processes::trials,
+        drivers::trials,
+        planned::trials,
+        quorum::trials,
+        logs::trials,
+        calls::trials,
+        replicated::trials,
+        servers::trials,
+        members::trials,
+        addresses::trials,
+        mistakes::trials,
+        trust::trials,
+        dev::trials,
+        secrets::trials,
+    ];
+    let mut trials: Vec<Trial> = trials.iter().flat_map(|of| of(&stage)).collect();
+    trials.sort_by_key(|trial| trial.kind() != BESIDE);
+    let conclusion = libtest_mimic::run(&arguments, trials);
+    stage.close();
+    binaries::end(&arguments, &conclusion)
+}

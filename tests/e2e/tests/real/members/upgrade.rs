@@ -1,0 +1,196 @@
+//! Clusters in which the previous release and this build work together.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use libtest_mimic::Trial;
+use muster_cluster::raft::SNAPSHOT_EVERY;
+use muster_harness::binaries::Binaries;
+use muster_harness::{Cluster, HarnessError, Host, stamps, wait};
+use muster_proto::v1;
+use nix::unistd::Pid;
+
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::{Played, Stage};
+
+/// The release from which clusters are upgraded.
+const RELEASE: &str = "02e1ea7";
+const SERVICE: &str = "upgraded";
+/// How many writes are in flight while the log is filled.
+const WRITERS: usize = 64;
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let Binaries { muster, musterctl } = Binaries::released(RELEASE);
+    let stage = stage.needing(&[&muster.to_string_lossy(), &musterctl.to_string_lossy()]);
+    let mut trials = vec![stage.own("members::upgrade::one_host_at_a_time_interrupts_nothing", 3, rolling)];
+    if muster_test_support::length::is_long() {
+        trials.push(stage.own(
+            "members::upgrade::each_version_installs_snapshots_of_the_other",
+            1,
+            snapshots,
+        ));
+    }
+    trials
+}
+
+fn rolling(cluster: &mut Cluster) -> Played {
+    form_with_release(cluster)?;
+    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let mut written = BTreeMap::new();
+    write_and_read(cluster, &mut written, "released")?;
+    let hosts = cluster.others(&[]);
+    let (first, last) = (&hosts[0], &hosts[hosts.len() - 1]);
+    for host in &hosts {
+        upgrade(cluster, host)?;
+        cluster.whole()?;
+        // Until the last host is upgraded, these are a leader of each version.
+        for leader in [first, last] {
+            cluster.api().make_leader(leader)?;
+            write_and_read(cluster, &mut written, &format!("{host}-upgraded-{leader}-leads"))?;
+        }
+        // After the first upgrade the election needs a vote of each version; after the second, both are upgraded.
+        cluster.host(last)?.kill_agent()?;
+        cluster.api().until(START_TIMEOUT, "another leader", |status| {
+            if [last.as_str(), ""].contains(&status.leader.as_str()) {
+                return Err(format!("the leader is {:?}", status.leader));
+            }
+            Ok(())
+        })?;
+        cluster.host(last)?.start()?;
+        cluster.whole()?;
+    }
+    write_and_read(cluster, &mut written, "finished")?;
+    cluster.stamps().untouched(SERVICE, &run)?;
+    cluster.stamps().only(SERVICE, &[&run])?;
+    // The upgraded guard can stop a task that the released one started.
+    let target = cluster.others(&[&run.node]).swap_remove(0);
+    cluster.api().move_service(SERVICE, &target, false)?;
+    cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    cluster.stamps().never_two(SERVICE)
+}
+
+fn snapshots(cluster: &mut Cluster) -> Played {
+    form_with_release(cluster)?;
+    let mut written = BTreeMap::new();
+    write_and_read(cluster, &mut written, "released")?;
+    // The log is first purged at the third snapshot.
+    fill_log(cluster, SNAPSHOT_EVERY * 3 + SNAPSHOT_EVERY / 10)?;
+    // A released worker keeps the feature level down, so that a released voter can still join later.
+    let worker = cluster.add_host()?;
+    cluster.host(&worker)?.install(Binaries::released(RELEASE));
+    cluster.join(&worker, "worker")?;
+    join_from_snapshot(cluster, cluster.binaries().clone())?;
+    // The leader restarts from a snapshot file that the release wrote.
+    upgrade(cluster, "n1")?;
+    fill_log(cluster, SNAPSHOT_EVERY)?;
+    join_from_snapshot(cluster, Binaries::released(RELEASE))?;
+    cluster.whole()?;
+    write_and_read(cluster, &mut written, "finished")
+}
+
+/// Forms a cluster of the release and declares an exclusive service.
+fn form_with_release(cluster: &mut Cluster) -> Played {
+    let released = Binaries::released(RELEASE);
+    for host in cluster.hosts_mut() {
+        host.install(released.clone());
+    }
+    cluster.form()?;
+    let directory = cluster.stamps().directory();
+    cluster.api().apply(&stamps::service(&released.muster, directory, SERVICE, "stop_timeout = \"2s\""))
+}
+
+/// Replaces the guard in place and restarts the agent.
+fn upgrade(cluster: &mut Cluster, name: &str) -> Played {
+    let binaries = cluster.binaries().clone();
+    let host = cluster.host(name)?;
+    let guard = host.guard_pid();
+    runs(guard, &Binaries::released(RELEASE).muster)?;
+    host.install(binaries.clone());
+    let run_dir = host.run_dir().display().to_string();
+    says(&host.muster_plain(&["guard", "--upgrade", "--run-dir", &run_dir])?, 0, &[])?;
+    runs(guard, &binaries.muster)?;
+    host.stop_agent()?;
+    host.start()?;
+    wait::until(START_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
+    runs(host.agent_pid(), &binaries.muster)
+}
+
+/// Waits until the process executes this program.
+fn runs(pid: Option<Pid>, program: &Path) -> Played {
+    let pid = pid.ok_or_else(|| HarnessError::broken(format!("no process runs {}", program.display())))?;
+    wait::until(START_TIMEOUT, &format!("process {pid} to run {}", program.display()), || {
+        let actual = std::fs::read_link(format!("/proc/{pid}/exe")).map_err(|error| error.to_string())?;
+        if actual == program { Ok(()) } else { Err(format!("it runs {}", actual.display())) }
+    })
+}
+
+/// Writes one more annotation through each voter. Every earlier one must be there, also in each voter's own replica.
+fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, step: &str) -> Played {
+    let nodes = cluster.api().until(START_TIMEOUT, "the status", |status| Ok(status.nodes.clone()))?;
+    let votes = |host: &&Host| nodes.iter().any(|node| node.name == host.name() && node.role == "voter");
+    let voters: Vec<&Host> = cluster.hosts().iter().filter(votes).collect();
+    if voters.is_empty() {
+        return Err(HarnessError::broken("the status shows no voter"));
+    }
+    for host in &voters {
+        let (key, value) = (format!("key{}", written.len()), format!("{step}-through-{}", host.name()));
+        says(&host.musterctl(&["service", "annotate", SERVICE, &format!("{key}={value}")])?, 0, &[])?;
+        written.insert(key, value);
+    }
+    let values: Vec<&str> = written.values().map(String::as_str).collect();
+    for host in &voters {
+        let read = ["-o", "json", "service", "show", SERVICE];
+        says(&host.musterctl(&read)?, 0, &values)?;
+        comes_to_say(START_TIMEOUT, &values, || host.musterctl(&[&read[..], &["--stale"]].concat()))?;
+    }
+    Ok(())
+}
+
+/// Appends so many entries on the first host, which leads, and waits until it has written a new snapshot.
+fn fill_log(cluster: &Cluster, entries: u64) -> Played {
+    cluster.api().leader()?;
+    let leader = &cluster.hosts()[0];
+    let before = newest_snapshot(leader);
+    let filled = cluster.api().ask_agent(0, FILL_TIMEOUT, |client| async move {
+        let writes = futures::stream::iter(0..entries).map(move |number| {
+            let mut client = client.clone();
+            let request = v1::AnnotateRequest {
+                request: None,
+                service: SERVICE.to_owned(),
+                key: "filler".to_owned(),
+                value: Some(number.to_string()),
+            };
+            async move { client.annotate(request).await.map(drop) }
+        });
+        writes.buffer_unordered(WRITERS).try_collect::<()>().await.map(tonic::Response::new)
+    });
+    filled.map_err(|status| HarnessError::Refused { call: "annotate", status: Box::new(status) })?;
+    wait::until(START_TIMEOUT, "a new snapshot", || {
+        if newest_snapshot(leader) > before { Ok(()) } else { Err(format!("the newest is {before:?}")) }
+    })
+}
+
+/// Adds a member with these binaries, which must receive the first host's snapshot.
+fn join_from_snapshot(cluster: &mut Cluster, binaries: Binaries) -> Played {
+    let name = cluster.add_host()?;
+    cluster.host(&name)?.install(binaries);
+    cluster.join(&name, "auto")?;
+    let sent = newest_snapshot(&cluster.hosts()[0]);
+    let host = cluster.host(&name)?;
+    wait::until(START_TIMEOUT, &format!("{name} to install the snapshot {sent:?}"), || {
+        let received = newest_snapshot(host);
+        if sent.is_some() && sent == received { host.ready() } else { Err(format!("it has {received:?}")) }
+    })
+}
+
+/// The file name of a host's newest snapshot, which consists of its index and term.
+fn newest_snapshot(host: &Host) -> Option<OsString> {
+    let files = std::fs::read_dir(host.machine().path(&host.data_dir().join("raft/snapshots"))).ok()?;
+    let names = files.flatten().map(|file| file.file_name());
+    names.filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "snap")).max()
+}

@@ -1,0 +1,147 @@
+//! Cables are pulled, packets are lost, hosts freeze.
+
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_harness::wait::Moment;
+use muster_harness::{Cluster, HarnessError, leases, wait};
+
+use crate::scene::{START_TIMEOUT, Scene, only_leads};
+use crate::stage::{Played, Stage};
+
+/// How long a fault lasts that must change nothing: several leases.
+const QUIET: Duration = Duration::from_secs(3);
+/// How long an old copy gets to show itself after its host is back: several leases.
+const HAUNT: Duration = Duration::from_millis(1500);
+
+/// How long a guard may take from the end of the clean-up to its word to the voters.
+const FENCED_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.shared("partition::of_a_follower", |c| cut(c, "cut-follower", false)),
+        stage.shared("partition::of_the_leader", |c| cut(c, "cut-leader", true)),
+        stage.shared("partition::a_host_that_is_not_clean_is_not_called_clean", not_clean),
+        stage.shared("partition::between_leader_and_host_only", between_leader_and_host),
+        stage.shared("partition::host_hears_nothing", host_hears_nothing),
+        stage.shared("partition::a_fifth_of_the_packets_is_lost", lossy),
+        stage.shared("frozen::follower", |c| freeze(c, "frozen-follower", false)),
+        stage.shared("frozen::leader", |c| freeze(c, "frozen-leader", true)),
+    ]
+}
+
+fn cut(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+    let scene = Scene::open(cluster, service)?;
+    let old = scene.run()?;
+    scene.lead(&old.node, leads)?;
+    scene.cluster.network().cut(&old.node)?;
+    let new = scene.failed_over(&old, "host cut off", Moment::now())?;
+    elsewhere(&old.node, &new.node)?;
+    only_leads(scene.cluster, service, Some(&new.node))?;
+    scene.cluster.network().heal(&old.node)?;
+    scene.cluster.whole()?;
+    wait::pass(HAUNT);
+    scene.cluster.stamps().untouched(service, &new)?;
+    scene.close()
+}
+
+/// Everybody hears the host, the host hears nobody: its lease ends although its heartbeats arrive. Its own proof
+/// that all is dead moves the service.
+fn host_hears_nothing(cluster: &mut Cluster) -> Played {
+    let scene = Scene::open(cluster, "deaf")?;
+    let old = scene.run()?;
+    scene.lead(&old.node, false)?;
+    scene.cluster.network().deafen(&old.node)?;
+    let new = scene.failed_over(&old, "acknowledgements lost one way", Moment::now())?;
+    elsewhere(&old.node, &new.node)?;
+    scene.cluster.network().heal(&old.node)?;
+    scene.cluster.whole()?;
+    wait::pass(HAUNT);
+    scene.cluster.stamps().untouched("deaf", &new)?;
+    scene.close()
+}
+
+/// The voters are told that nothing of a lease is left when that is so, and not when its end has come: here the clean-up
+/// takes longer than any lease.
+fn not_clean(cluster: &mut Cluster) -> Played {
+    let watch = cluster.watch_leases()?;
+    let may_end = cluster.dir().join("may-end").display().to_string();
+    let script = format!("until [ -e {may_end} ]; do sleep 0.02; done");
+    let clean_up =
+        format!("clean_up = {{ command = [\"/bin/sh\", \"-c\", {script:?}], timeout = \"60s\" }}\n");
+    let scene = Scene::open_with(cluster, "unclean", &clean_up)?;
+    let old = scene.run()?;
+    scene.lead(&old.node, false)?;
+    wait::until(START_TIMEOUT, "a renewal of the lease", || watch.under(&old).map_err(|e| e.to_string()))?;
+    scene.cluster.network().deafen(&old.node)?;
+    // The voters hear it until its lease ends, and only then begin to count.
+    let unheard = Moment::now() + leases::TTL;
+    let new = scene.failed_over(&old, "host neither hears nor is clean, its lease over", unheard)?;
+    elsewhere(&old.node, &new.node)?;
+    let early = watch.under(&old)?.fenced;
+    std::fs::write(&may_end, "").map_err(HarnessError::io("ending the clean-up"))?;
+    if early.is_some() {
+        return Err(HarnessError::broken("the voters were told that nothing is left, and something was"));
+    }
+    wait::unless_wrong(FENCED_TIMEOUT, "the voters to be told that nothing is left", || {
+        Ok(watch.under(&old)?.fenced.map(drop).ok_or_else(|| "nobody has told them".to_owned()))
+    })?;
+    scene.cluster.network().heal(&old.node)?;
+    scene.cluster.whole()?;
+    scene.cluster.stamps().untouched("unclean", &new)?;
+    scene.close()
+}
+
+fn between_leader_and_host(cluster: &mut Cluster) -> Played {
+    let scene = Scene::open(cluster, "partial")?;
+    let run = scene.run()?;
+    scene.lead(&run.node, false)?;
+    let leader = scene.cluster.api().leader()?;
+    scene.cluster.network().separate(&leader, &run.node)?;
+    wait::pass(QUIET);
+    let judged = scene.cluster.stamps().untouched("partial", &run);
+    for host in [&leader, &run.node] {
+        scene.cluster.network().heal(host)?;
+    }
+    judged?;
+    scene.cluster.whole()?;
+    scene.cluster.stamps().untouched("partial", &run)?;
+    scene.close()
+}
+
+fn lossy(cluster: &mut Cluster) -> Played {
+    let scene = Scene::open(cluster, "lossy")?;
+    let run = scene.run()?;
+    scene.cluster.network().lose(&run.node, 20)?;
+    wait::pass(QUIET);
+    let judged = scene.cluster.stamps().untouched("lossy", &run);
+    scene.cluster.network().heal(&run.node)?;
+    judged?;
+    scene.cluster.whole()?;
+    scene.close()
+}
+
+fn freeze(cluster: &mut Cluster, service: &'static str, leads: bool) -> Played {
+    let scene = Scene::open(cluster, service)?;
+    let old = scene.run()?;
+    scene.lead(&old.node, leads)?;
+    scene.cluster.host(&old.node)?.freeze()?;
+    let new = scene.failed_over(&old, "host frozen", Moment::now());
+    wait::pass(QUIET);
+    // Also when the case has failed already: the next one needs its processes.
+    scene.cluster.host(&old.node)?.thaw()?;
+    let new = new?;
+    elsewhere(&old.node, &new.node)?;
+    wait::pass(HAUNT);
+    scene.cluster.stamps().never_two(service)?;
+    scene.cluster.whole()?;
+    scene.cluster.stamps().untouched(service, &new)?;
+    scene.close()
+}
+
+fn elsewhere(old: &str, new: &str) -> Played {
+    if old == new {
+        return Err(HarnessError::broken(format!("it runs on {old} again, which is not there")));
+    }
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! A majority of the voters is lost.
+
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use muster_dev::demo_service::Run;
+use muster_harness::wait::{Moment, millis};
+use muster_harness::{Cluster, HarnessError, leases, stamps, wait};
+
+use crate::scene::{START_TIMEOUT, only_leads};
+use crate::stage::{Played, Stage};
+
+/// How long nothing may begin to run without a quorum: several leases.
+const QUIET: Duration = Duration::from_millis(2500);
+/// A copy whose last stamp is older than this has ended: it stamps every millisecond.
+const SILENT: Duration = Duration::from_millis(300);
+/// How long the services may take to run again once the voters are switched on: their agents start and elect, and every host
+/// opens a new session.
+const BACK_LIMIT: Duration = Duration::from_secs(5);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![stage.own("quorum::without_one_exclusive_services_stop_on_every_host", 3, lost_and_back)]
+}
+
+/// What is exclusive dies within its lease, on a voter that is left as on a worker; everything else runs on. With the
+/// voters it comes back.
+fn lost_and_back(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let worker = cluster.add_host()?;
+    cluster.join(&worker, "worker")?;
+    cluster.whole()?;
+    let leader = cluster.api().leader()?;
+    let voter = cluster.others(&[&leader, &worker]).swap_remove(0);
+    let lost = cluster.others(&[&voter, &worker]);
+
+    // Before the services start: a lease that is not renewed any more would not be seen.
+    let leases = cluster.watch_leases()?;
+    let goes_on = open(cluster, "goes-on", "mode = \"replicated\"\ncount = 1", &worker)?;
+    let exclusive = [
+        ("on-a-voter", open(cluster, "on-a-voter", "", &voter)?),
+        ("on-a-worker", open(cluster, "on-a-worker", "", &worker)?),
+    ];
+    for host in &lost {
+        cluster.host(host)?.crash()?;
+    }
+    for (service, run) in &exclusive {
+        let ended = ended(cluster, service, run)?;
+        let before = leases.died_in_time(&ended)?;
+        println!("    {service} ended on {} {:.1} ms before its lease", run.node, millis(before));
+        only_leads(cluster, service, None)?;
+    }
+    wait::pass(QUIET);
+    for (service, run) in &exclusive {
+        cluster.stamps().only(service, &[run])?;
+    }
+    cluster.stamps().untouched("goes-on", &goes_on)?;
+
+    let back = Moment::now();
+    for host in &lost {
+        cluster.host(host)?.start()?;
+    }
+    for (service, old) in &exclusive {
+        let (new, _gap) = cluster.stamps().next_run(service, old, START_TIMEOUT)?;
+        let took = Moment(new.first_ns).since(back);
+        println!(
+            "    {service} runs on {} again {:.1} ms after the voters were started",
+            new.node,
+            millis(took)
+        );
+        if took > BACK_LIMIT {
+            return Err(HarnessError::broken(format!("more than {:.1} ms", millis(BACK_LIMIT))));
+        }
+        cluster.whole()?;
+        cluster.stamps().only(service, &[old, &new])?;
+        cluster.stamps().never_two(service)?;
+    }
+    cluster.stamps().untouched("goes-on", &goes_on)?;
+    cluster.stamps().only("goes-on", &[&goes_on])
+}
+
+fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run, HarnessError> {
+    let head = format!("{head}\n[service.placement]\nrequire = [\"zone == {host}\"]");
+    let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), service, &head);
+    cluster.api().apply(&file)?;
+    cluster.stamps().running(service, START_TIMEOUT)
+}
+
+/// The run once it has ended, within a lease and what it takes to be sure.
+fn ended(cluster: &Cluster, service: &str, run: &Run) -> Result<Run, HarnessError> {
+    wait::until(leases::TTL + 2 * SILENT, &format!("{service} to end"), || {
+        let runs = cluster.stamps().runs(service).map_err(|e| e.to_string())?;
+        let now = runs.into_iter().find(|now| now.path == run.path).ok_or("its stamps are gone")?;
+        if Moment(now.last_ns).elapsed() > SILENT { Ok(now) } else { Err("it stamps".to_owned()) }
+    })
+}

@@ -1,0 +1,126 @@
+//! Writes a second: each client makes one change, waits for the acknowledgement, and goes on. Muster and etcd
+//! get the same hosts, network, disk and generator, in turns, and the disk alone is measured before. etcd is
+//! measured with encrypted connections, as Muster's are, and without, as it comes.
+
+mod disk;
+mod encrypted;
+mod etcd;
+mod load;
+mod target;
+
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use muster_proto::v1;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+
+use super::report::{Rate, Report, Writes};
+use super::{Interrupt, say, scene};
+use etcd::Wire;
+use load::{Door, Load, Turn};
+use muster_harness::{Cluster, HarnessError};
+use target::{Call, Muster};
+
+/// How many clients there are at a time.
+const CLIENTS: [usize; 4] = [1, 16, 64, 256];
+/// How often each has its turn: the speed of a shared machine changes within a minute.
+const TURNS: usize = 4;
+/// Bytes of a value.
+const VALUE_BYTES: usize = 256;
+/// How long the disk alone is measured.
+const DISK_TIME: Duration = Duration::from_secs(3);
+
+/// Measures it.
+///
+/// # Errors
+/// When a cluster does not come up.
+pub fn measure(stop: &Interrupt, report: &mut Report) -> Result<(), HarnessError> {
+    let mut contenders = muster(report)?;
+    if etcd::is_installed() {
+        contenders.extend([etcd(Wire::Encrypted)?, etcd(Wire::Plain)?]);
+    } else {
+        say("  etcd is not installed (Debian: etcd-server); no comparison");
+    }
+    for clients in CLIENTS {
+        let mut turns: Vec<Vec<Turn>> = contenders.iter().map(|_| Vec::new()).collect();
+        for _ in 0..TURNS {
+            for (contender, turns) in contenders.iter().zip(&mut turns) {
+                stop.check()?;
+                turns.push(contender(clients)?);
+            }
+        }
+        let rates: Vec<Rate> = turns.iter().map(|turns| load::rate(turns)).collect();
+        let each: Vec<String> =
+            rates.iter().map(|rate| format!("{:.0} ({} failed)", rate.per_s, rate.failed)).collect();
+        say(&format!("  {clients} clients, writes/s: {}", each.join(", ")));
+        let (muster, peers) = rates.split_at(Call::ALL.len());
+        let (etcd, etcd_plain) = (peers.first().copied(), peers.get(1).copied());
+        let rows = Call::ALL.iter().zip(muster);
+        report.writes.extend(rows.map(|(call, &muster)| Writes {
+            call: call.name(),
+            clients,
+            muster,
+            etcd,
+            etcd_plain,
+        }));
+    }
+    Ok(())
+}
+
+/// Lets so many clients write for one turn. Its servers live as long as it does.
+type Contender = Box<dyn Fn(usize) -> Result<Turn, HarnessError>>;
+
+/// Starts one cluster and returns a contender for each call.
+fn muster(report: &mut Report) -> Result<Vec<Contender>, HarnessError> {
+    let cluster = Cluster::start(scene::HOSTS)?;
+    real_disk(&cluster.dir())?;
+    let syncs_per_s = disk::syncs_per_s(&cluster.dir(), VALUE_BYTES, DISK_TIME)?;
+    say(&format!("  disk: {syncs_per_s:.0} fdatasync of {VALUE_BYTES} bytes a second"));
+    report.syncs_per_s = Some(syncs_per_s);
+    let most = CLIENTS[CLIENTS.len() - 1];
+    cluster.api().apply(&(0..most).map(target::service_file).collect::<String>())?;
+    for client in 0..most {
+        let (name, value) = (target::name(client), target::value(0).into());
+        let request = v1::PutSecretRequest { request: None, name, value, create: true };
+        cluster.api().ask("secret create", |mut agent| {
+            let request = request.clone();
+            async move { agent.put_secret(request).await }
+        })?;
+    }
+    let load = Load::new(&cluster.network().switch(), Door::Operator(cluster.operator().clone()))?;
+    let shared = Rc::new((load, cluster));
+    let contender = |call| -> Contender {
+        let shared = Rc::clone(&shared);
+        Box::new(move |clients| {
+            let (load, cluster) = &*shared;
+            let leader = cluster.api().leader()?;
+            let leader = cluster.hosts().iter().find(|host| host.name() == leader);
+            let leader = leader.ok_or_else(|| HarnessError::broken("an unknown host leads"))?.endpoint();
+            load.drive(&leader, clients, Muster::factory(call)?)
+        })
+    };
+    Ok(Call::ALL.map(contender).into())
+}
+
+fn etcd(wire: Wire) -> Result<Contender, HarnessError> {
+    // Only the hosts and their network: no agent is started.
+    let cluster = Cluster::prepare(scene::HOSTS)?;
+    let door = if wire == Wire::Encrypted { Door::Encrypted } else { Door::Plain };
+    let load = Load::new(&cluster.network().switch(), door)?;
+    let servers = (etcd::Etcd::start(&cluster, wire)?, cluster);
+    Ok(Box::new(move |clients| {
+        let (etcd, _hosts) = &servers;
+        load.drive(&etcd.leader(&load)?, clients, etcd::Put::new)
+    }))
+}
+
+/// A file system in memory would measure nothing.
+fn real_disk(dir: &Path) -> Result<(), HarnessError> {
+    let kind = statfs(dir).map_err(HarnessError::errno(format!("{}", dir.display())))?.filesystem_type();
+    if kind == TMPFS_MAGIC {
+        let dir = dir.display();
+        return Err(HarnessError::broken(format!("{dir} is in memory; set TMPDIR to a directory on a disk")));
+    }
+    Ok(())
+}

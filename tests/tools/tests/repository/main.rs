@@ -1,0 +1,10 @@
+//! Checks of the repository itself: documentation, packaging and the layering of crates.
+
+mod docs;
+mod layers;
+mod limits;
+mod packages;
+
+fn repository() -> &'static std::path::Path {
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository")
+}

@@ -1,8 +1,8 @@
 //! One agent, put together: opens what is on disk, starts the parts, and ends them in order.
 
 mod boots;
-mod duties;
-pub mod ground;
+pub mod node_io;
+mod registration;
 mod sockets;
 
 use std::path::PathBuf;
@@ -23,19 +23,18 @@ use tonic::transport::server::Connected;
 
 use crate::monitor::Monitor;
 use boots::Boots;
-use ground::Ground;
 use muster_api::handles::Handles;
-use muster_auth::gate::Gate;
+use muster_auth::authorizer::Authorizer;
 use muster_auth::principal::Caller;
 use muster_auth::recorder::Recorder;
 use muster_auth::store::{Store, StoreError};
 use muster_base::notify;
 use muster_base::raft_thread::{self, RaftThread};
-use muster_cluster::address_book::Whereabouts;
+use muster_cluster::address_book::AddressBook;
 use muster_cluster::follow;
 use muster_cluster::followers::Followers;
 use muster_cluster::leader_view::LeaderView;
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::peers::{Peers, sender};
 use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::{self, Group, RaftHandle, RaftService};
@@ -53,6 +52,7 @@ use muster_storage::directory::{DataDirectory, DirectoryError, Identity};
 use muster_storage::history::History;
 use muster_storage::keys::{self, KeyError};
 use muster_storage::seed::{self, Seed};
+use node_io::NodeIo;
 
 /// Proofs of guards that wait for the controller: one for each session at most, repeated by the guards.
 const FENCED_QUEUE: usize = 256;
@@ -162,8 +162,8 @@ pub async fn run(options: RunOptions, stop: CancellationToken) -> Result<(), Nod
     let directory = DataDirectory::open(&options.config.node.data_dir)?;
     let origin = Origin::read(&directory)?;
     let thread = RaftThread::start().await.map_err(NodeError::Thread)?;
-    let ground = ground::on_this_host(&options, &directory, thread.runtime.clone()).await?;
-    run_from(origin, options, directory, ground, stop).await
+    let node_io = node_io::on_this_host(&options, &directory, thread.runtime.clone()).await?;
+    run_from(origin, options, directory, node_io, stop).await
 }
 
 /// [`run`] on another ground than this host's. The configuration has been checked.
@@ -173,7 +173,7 @@ pub async fn run(options: RunOptions, stop: CancellationToken) -> Result<(), Nod
 pub async fn run_on<I, C>(
     options: RunOptions,
     directory: DataDirectory,
-    ground: Ground<I>,
+    node_io: NodeIo<I>,
     stop: CancellationToken,
 ) -> Result<(), NodeError>
 where
@@ -181,14 +181,14 @@ where
     C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
 {
     let origin = Origin::read(&directory)?;
-    run_from(origin, options, directory, ground, stop).await
+    run_from(origin, options, directory, node_io, stop).await
 }
 
 async fn run_from<I, C>(
     origin: Origin,
     options: RunOptions,
     directory: DataDirectory,
-    ground: Ground<I>,
+    node_io: NodeIo<I>,
     stop: CancellationToken,
 ) -> Result<(), NodeError>
 where
@@ -197,46 +197,47 @@ where
 {
     let boot = random_boot()?;
     let boots = Boots::begin(directory.path(), origin.me, boot);
-    let acks = Acks::new(VoterIdentity {
+    let lease_voter = LeaseVoter::new(VoterIdentity {
         cluster: origin.cluster,
         incarnation: origin.incarnation,
         node: origin.me,
         boot,
     });
-    let (replica, published) = NodeReplica::new(acks.clone(), ground.history.clone());
-    let bystander = Acks::new(VoterIdentity { boot: BootId(0), ..acks.identity() });
+    let (replica, published) = NodeReplica::new(lease_voter.clone(), node_io.history.clone());
+    let bystander = LeaseVoter::new(VoterIdentity { boot: BootId(0), ..lease_voter.identity() });
     let follower = replica.beside(bystander);
-    let whereabouts = Whereabouts::from(published.state.clone());
-    let raft_options = raft_options(&origin, &directory, &acks, &ground, replica, whereabouts.clone())?;
+    let address_book = AddressBook::from(published.state.clone());
+    let raft_options =
+        raft_options(&origin, &directory, &lease_voter, &node_io, replica, address_book.clone())?;
     let keyring = Keyring::open(directory.path())?;
-    let starting = raft::start_on(raft_options, Arc::clone(&ground.log));
-    let (raft, service) = raft_thread::on(&ground.raft_runtime, starting).await?;
+    let starting = raft::start_on(raft_options, Arc::clone(&node_io.log));
+    let (raft, service) = raft_thread::on(&node_io.raft_runtime, starting).await?;
     let running = CancellationToken::new();
     let tasks = TaskTracker::new();
-    let history = ground.history.clone();
+    let history = node_io.history.clone();
     let store = Store::new(directory.path());
     let parts = Parts {
         options,
         origin,
         directory,
         boots,
-        acks,
+        lease_voter,
         history,
         raft,
         published,
-        whereabouts,
+        address_book,
         store,
         keyring,
     };
-    let started = parts.start(ground, service, follower, &running, &tasks)?;
+    let started = parts.start(node_io, service, follower, &running, &tasks)?;
     let ended = tokio::select! {
         () = stop.cancelled() => Ok(()),
         why = parts.raft.stopped() => Err(NodeError::RaftStopped(why)),
-        () = parts.boots.twin(parts.published.calm.clone()) => Err(NodeError::Twin(parts.origin.name.clone())),
+        () = parts.boots.twin(parts.published.structural_changes.clone()) => Err(NodeError::Twin(parts.origin.name.clone())),
     };
     notify::stopping();
     let state = parts.published.state.borrow().clone();
-    duties::hand_over(&parts.raft, &state).await;
+    registration::hand_over(&parts.raft, &state).await;
     started.agent.stop().await;
     running.cancel();
     tasks.close();
@@ -271,10 +272,10 @@ fn random_boot() -> Result<BootId, getrandom::Error> {
 fn raft_options<I>(
     origin: &Origin,
     directory: &DataDirectory,
-    acks: &Acks,
-    ground: &Ground<I>,
+    lease_voter: &LeaseVoter,
+    node_io: &NodeIo<I>,
     replica: NodeReplica,
-    whereabouts: Whereabouts,
+    address_book: AddressBook,
 ) -> Result<raft::Options, KeyError> {
     Ok(raft::Options {
         id: origin.me.0,
@@ -282,11 +283,11 @@ fn raft_options<I>(
         timing: origin.seed.timing,
         directory: directory.raft(),
         storage_key: Arc::new(keys::storage_key(directory.path())?),
-        dialer: Arc::clone(&ground.raft_dialer),
-        locate: Arc::new(move |peer| whereabouts.of(NodeId(peer))),
-        gate: Arc::new(acks.clone()),
+        dialer: Arc::clone(&node_io.raft_dialer),
+        locate: Arc::new(move |peer| address_book.of(NodeId(peer))),
+        gate: Arc::new(lease_voter.clone()),
         replica: Box::new(replica),
-        snapshot_every: ground.snapshot_every,
+        snapshot_every: node_io.snapshot_every,
         snapshot_bytes: raft::SNAPSHOT_BYTES,
     })
 }
@@ -296,11 +297,11 @@ struct Parts {
     origin: Origin,
     directory: DataDirectory,
     boots: Boots,
-    acks: Acks,
+    lease_voter: LeaseVoter,
     history: History,
     raft: RaftHandle,
     published: Published,
-    whereabouts: Whereabouts,
+    address_book: AddressBook,
     store: Store,
     keyring: Keyring,
 }
@@ -313,7 +314,7 @@ struct Started {
 impl Parts {
     fn start<I, C>(
         &self,
-        ground: Ground<I>,
+        node_io: NodeIo<I>,
         service: RaftService,
         follower: NodeReplica,
         running: &CancellationToken,
@@ -325,8 +326,8 @@ impl Parts {
     {
         let me = self.origin.me;
         let state = self.published.state.clone();
-        let peers = Peers::new(self.whereabouts.clone(), ground.agent_dialer);
-        let (rejections, recorder) = (ground.rejections, Recorder::default());
+        let peers = Peers::new(self.address_book.clone(), node_io.agent_dialer);
+        let (rejections, recorder) = (node_io.rejections, Recorder::default());
         let name = self.origin.identity.node_name.as_str();
         let leader_view = LeaderView::new(me, self.raft.clone(), state.clone());
         let proposer =
@@ -334,12 +335,13 @@ impl Parts {
         let (fenced_tx, fenced) = mpsc::channel(FENCED_QUEUE);
         let (healths, healths_rx) = watch::channel(Healths::default());
         let heartbeats =
-            (ground.heartbeats)(self.acks.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
-        let options = self.agent_options(ground.guard, &peers);
-        let agent = agent::start(options, self.published.calm.clone(), Arc::new(proposer.clone()));
+            (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
+        let options = self.agent_options(node_io.guard, &peers);
+        let agent =
+            agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
         let followers = Followers::default();
         let controller =
-            self.controller_options(&proposer, &peers, &followers, fenced, healths, ground.planner);
+            self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
         let (stalled, report) = (controller.stalled.subscribe(), watch::Sender::default());
         tasks.spawn(muster_controller::run(controller, running.clone()));
         let (is_in_touch, in_touch) = watch::channel(false);
@@ -354,7 +356,7 @@ impl Parts {
             leader_view,
             raft: self.raft.clone(),
             peers: peers.clone(),
-            acks: self.acks.clone(),
+            lease_voter: self.lease_voter.clone(),
             history: self.history.clone(),
             healths: healths_rx,
             stalled,
@@ -362,25 +364,25 @@ impl Parts {
             fenced: fenced_tx,
             agent: agent.clone(),
             warnings: self.warnings().into(),
-            gate: Gate::new(me, state.clone(), rejections.clone(), recorder.clone()),
+            authorizer: Authorizer::new(me, state.clone(), rejections.clone(), recorder.clone()),
             joins: muster_auth::join_rate::JoinRate::default(),
-            live: ground.live.clone(),
+            live: node_io.live.clone(),
             keyring: self.keyring.clone(),
             rejections,
             recorder: recorder.clone(),
         };
         tasks.spawn(recorder.run(me, Arc::new(proposer.clone()), running.clone()));
-        if let Some(live) = ground.live {
+        if let Some(live) = node_io.live {
             tasks.spawn(self.renewal(live, &handles).run(running.clone()));
         }
-        if ground.is_real_host {
+        if node_io.is_real_host {
             tasks.spawn(self.monitor(report, &handles).run(running.clone()));
         }
-        let incoming = (ground.incoming)(self.published.state.clone(), running);
-        let api = muster_api::serve(handles.clone(), incoming, ground.unix, service, running.clone());
-        tasks.spawn_on(api, &ground.raft_runtime);
+        let incoming = (node_io.incoming)(self.published.state.clone(), running);
+        let api = muster_api::serve(handles.clone(), incoming, node_io.unix, service, running.clone());
+        tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
-        tasks.spawn(muster_api::http::serve(handles, ground.http, details, running.clone()));
+        tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
         let follower = self.follower(follower, peers.clone(), is_in_touch);
         tasks.spawn(follower.run(running.clone()));
         self.start_duties(&proposer, peers, running, tasks)?;
@@ -421,7 +423,7 @@ impl Parts {
         peers: Peers,
         is_in_touch: watch::Sender<bool>,
     ) -> follow::Follower {
-        let (me, state) = (self.origin.me, self.published.calm.clone());
+        let (me, state) = (self.origin.me, self.published.structural_changes.clone());
         let mut who = sender(&state.borrow(), me);
         who.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
         who.incarnation = self.origin.incarnation.0;
@@ -431,7 +433,7 @@ impl Parts {
             me,
             sender: who,
             peers,
-            whereabouts: self.whereabouts.clone(),
+            address_book: self.address_book.clone(),
             seeds,
             told,
             raft: self.raft.clone(),
@@ -449,7 +451,7 @@ impl Parts {
         tasks: &TaskTracker,
     ) -> Result<(), NodeError> {
         let me = self.origin.me;
-        let state = self.published.calm.clone();
+        let state = self.published.structural_changes.clone();
         let keeper = Keeper {
             me,
             keyring: self.keyring.clone(),
@@ -462,19 +464,19 @@ impl Parts {
         let data_dir = self.directory.path().to_owned();
         let undone = self.origin.seed.bootstrap.clone();
         tasks.spawn(seed::keep(data_dir, me, undone, state.clone(), running.clone()));
-        tasks.spawn(duties::announce_voter(
-            self.acks.identity(),
+        tasks.spawn(registration::announce_voter(
+            self.lease_voter.identity(),
             self.boots.clone(),
             state.clone(),
             proposer.clone(),
             running.clone(),
         ));
         let config = self.options.config.clone();
-        tasks.spawn(duties::compare_timing(config, state.clone(), running.clone()));
+        tasks.spawn(registration::compare_timing(config, state.clone(), running.clone()));
         let host = self.host()?;
         tasks.spawn(host.clone().describe(me, state, proposer.clone(), running.clone()));
         if let Some(token) = self.origin.seed.bootstrap.clone() {
-            let bootstrap = duties::Bootstrapping {
+            let bootstrap = registration::Bootstrapping {
                 identity: self.origin.identity.clone(),
                 cluster: self.origin.cluster,
                 timing: self.origin.seed.timing,
@@ -483,7 +485,7 @@ impl Parts {
                 store: self.store.clone(),
             };
             let (raft, proposer, state) = (self.raft.clone(), proposer.clone(), self.published.state.clone());
-            tasks.spawn(duties::bootstrap(bootstrap, raft, proposer, state, running.clone()));
+            tasks.spawn(registration::bootstrap(bootstrap, raft, proposer, state, running.clone()));
         } else {
             // A start that made the cluster may have been cut short.
             let (store, proposer, stop) = (self.store.clone(), proposer.clone(), running.clone());
@@ -491,7 +493,7 @@ impl Parts {
             tasks.spawn(async move {
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    _done = duties::hand_over_authority(&store, &proposer, state) => {}
+                    _done = registration::hand_over_authority(&store, &proposer, state) => {}
                 }
             });
         }
@@ -513,7 +515,7 @@ impl Parts {
             proposer: proposer.clone(),
             peers: peers.clone(),
             followers: followers.clone(),
-            acks: self.acks.clone(),
+            lease_voter: self.lease_voter.clone(),
             state: self.published.state.clone(),
             to_control: self.published.to_control.clone(),
             fenced,
@@ -542,7 +544,7 @@ impl Parts {
         }
     }
 
-    fn host(&self) -> Result<duties::Host, ConfigError> {
+    fn host(&self) -> Result<registration::Host, ConfigError> {
         let config = &self.options.config;
         let description = muster_core::command::NodeDescription {
             addresses: Vec::new(),
@@ -551,7 +553,7 @@ impl Parts {
             version: muster_guard::version::get().to_owned(),
             features: (features::LOWEST, features::HIGHEST),
         };
-        Ok(duties::Host { addresses: config.own_addresses()?, description })
+        Ok(registration::Host { addresses: config.own_addresses()?, description })
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -175,8 +175,9 @@ mod tests {
             certificate: muster_core::id::CertificateId(2),
             ends: muster_core::time::Stamp(1),
         };
-        let (remote, door) = (Some(std::net::IpAddr::from([10, 0, 0, 2])), principal::Door::Any);
-        request.extensions_mut().insert(principal::Caller { principal, remote, uid: None, door });
+        let (remote, listener_kind) =
+            (Some(std::net::IpAddr::from([10, 0, 0, 2])), principal::ListenerKind::Any);
+        request.extensions_mut().insert(principal::Caller { principal, remote, uid: None, listener_kind });
         request.extensions_mut().insert(CallNote::new(Actor::agent("n2"), "n2".to_owned(), true));
         request
     }

@@ -9,13 +9,13 @@ use muster_core::problem::HostReport;
 use muster_tls::Live;
 use tokio::sync::{mpsc, watch};
 
-use muster_auth::gate::Gate;
+use muster_auth::authorizer::Authorizer;
 use muster_auth::join_rate::JoinRate;
 use muster_auth::recorder::Recorder;
 use muster_auth::rejections::Rejections;
 use muster_cluster::followers::Followers;
 use muster_cluster::leader_view::LeaderView;
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::peers::Peers;
 use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::RaftHandle;
@@ -49,7 +49,7 @@ pub struct Handles {
     /// Channels to the other agents.
     pub peers: Peers,
     /// The voter's half of the leases.
-    pub acks: Acks,
+    pub lease_voter: LeaseVoter,
     /// The history of events.
     pub history: History,
     /// What the detector sees while this node leads.
@@ -65,7 +65,7 @@ pub struct Handles {
     /// What `status` should warn of, found at start.
     pub warnings: Arc<[String]>,
     /// Who may call what.
-    pub gate: Gate,
+    pub authorizer: Authorizer,
     /// How many hosts may ask to join at once.
     pub joins: JoinRate,
     /// This node's credentials; none in a simulation without TLS.

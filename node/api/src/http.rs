@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::handles::Handles;
-use muster_auth::listen::{Strangers, StrangersPlace};
+use muster_auth::listen::{UnauthenticatedClients, UnauthenticatedPermit};
 use muster_auth::rejections::Rejections;
 
 /// What `/` answers.
@@ -67,7 +67,7 @@ pub async fn serve(
 #[derive(Clone)]
 struct Door {
     router: Router,
-    strangers: Arc<Mutex<Strangers>>,
+    strangers: Arc<Mutex<UnauthenticatedClients>>,
     rejections: Rejections,
     shutdown: CancellationToken,
 }
@@ -83,7 +83,7 @@ impl Door {
                     continue;
                 }
             };
-            let Some(place) = StrangersPlace::take(&self.strangers, remote.ip()) else {
+            let Some(place) = UnauthenticatedPermit::take(&self.strangers, remote.ip()) else {
                 self.rejections.connection(remote, "too_many_http", &"too many connections for HTTP");
                 continue;
             };

@@ -20,6 +20,7 @@ mod calls;
 mod certificates;
 mod cluster;
 mod convert;
+mod dry_run;
 mod follow;
 mod forward;
 pub mod handles;
@@ -37,7 +38,6 @@ mod removal;
 mod route;
 mod secrets;
 mod services;
-mod thinking;
 mod threads;
 mod tokens;
 mod view;
@@ -67,11 +67,11 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tower::layer::layer_fn;
 
-use self::thinking::Thinker;
+use self::dry_run::DryRunQueue;
 use crate::handles::Handles;
 use muster_auth::api_error::ApiError;
 use muster_auth::principal::Caller;
-use muster_base::raft_thread::aside;
+use muster_base::raft_thread::offload;
 use muster_cluster::peers::{MAX_ANSWER_BYTES, MAX_MESSAGE_BYTES};
 use muster_cluster::raft::RaftService;
 
@@ -108,7 +108,7 @@ struct Api {
     stop: CancellationToken,
     streams: Arc<Semaphore>,
     followers: Arc<Semaphore>,
-    thinker: Thinker,
+    dry_runs: DryRunQueue,
     /// Held exclusively to create a secrets key, and shared to write a value that is encrypted with the current key.
     secret_key_turn: tokio::sync::RwLock<()>,
     /// Which voters answered last.
@@ -119,8 +119,8 @@ impl Api {
     fn new(handles: Handles, stop: CancellationToken) -> Self {
         let streams = Arc::new(Semaphore::new(MAX_STREAMS));
         let followers = Arc::new(Semaphore::new(MAX_FOLLOWERS));
-        let (thinker, secret_key_turn, reach) = Default::default();
-        Self { handles, stop, streams, followers, thinker, secret_key_turn, reach }
+        let (dry_runs, secret_key_turn, reach) = Default::default();
+        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, reach }
     }
 
     /// The newest state that this node has applied.
@@ -177,13 +177,13 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
 {
-    let gate = handles.gate.clone();
+    let authorizer = handles.authorizer.clone();
     let api = Arc::new(Api::new(handles, shutdown.clone()));
     let remote = || {
         let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
         let serving = server()
-            .layer(layer_fn(threads::Aside))
-            .layer(gate.clone())
+            .layer(layer_fn(threads::Offload))
+            .layer(authorizer.clone())
             .add_service(cluster_service(&api))
             .add_service(link_service(&api))
             .add_service(joining_service(&api))
@@ -199,7 +199,7 @@ pub async fn serve<C>(
     let dividing = shutdown.run_until_cancelled(dividing);
     let local = OptionFuture::from(unix.map(|listener| {
         server()
-            .layer(gate.clone())
+            .layer(authorizer.clone())
             .add_service(cluster_service(&api))
             .add_service(link_service(&api))
             .serve_with_incoming_shutdown(
@@ -209,7 +209,7 @@ pub async fn serve<C>(
     }));
     let all = async {
         // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
-        let (_, others, workers, local) = tokio::join!(dividing, others, aside(workers), aside(local));
+        let (_, others, workers, local) = tokio::join!(dividing, others, offload(workers), offload(local));
         for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
             tracing::error!(%error, "the API's server ended");
         }

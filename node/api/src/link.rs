@@ -77,9 +77,9 @@ impl NodeLink for Api {
         let request = request.into_inner();
         self.check_sender(&caller, request.sender.as_ref())?;
         let release: BTreeSet<SessionId> = request.release.iter().copied().map(SessionId).collect();
-        self.handles.acks.set_release(&release);
+        self.handles.lease_voter.set_release(&release);
         let wanted: BTreeSet<u64> = request.sessions.into_iter().collect();
-        let reports = self.handles.acks.ages();
+        let reports = self.handles.lease_voter.ages();
         let micros = |age: Duration| u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         let ages = reports.sessions.iter().filter(|r| wanted.is_empty() || wanted.contains(&r.session.0));
         let ages = ages.map(|report| v1::LeaseAge {
@@ -115,12 +115,12 @@ impl NodeLink for Api {
             reopens: Reopens(request.reopens),
         };
         let patience = Duration::from_millis(u64::from(request.wait_ms)).min(LONGEST_PROMISE_WAIT);
-        let mut result = self.handles.acks.promise(close);
+        let mut result = self.handles.lease_voter.promise(close);
         if let Err(NoPromise::TooYoung { wait }) = result
             && wait <= patience
         {
             tokio::time::sleep(wait).await;
-            result = self.handles.acks.promise(close);
+            result = self.handles.lease_voter.promise(close);
         }
         let voter = self.handles.me.0;
         Ok(Response::new(match result {

@@ -10,7 +10,7 @@ use muster_core::state::State;
 use muster_core::time::Stamp;
 use muster_proto::v1;
 
-use super::thinking::LONGEST_THOUGHT;
+use super::dry_run::LONGEST_THOUGHT;
 use muster_auth::api_error::ApiError;
 
 /// How many nodes are named when one line says why none can take an instance.

@@ -11,7 +11,7 @@ use muster_core::state::State;
 use muster_core::state::secret::SecretKey;
 use muster_proto::v1;
 
-use super::view::{Page, Sight, View, raft_view, token_view};
+use super::view::{LiveStatus, Page, View, raft_view, token_view};
 use super::{Api, convert};
 use muster_auth::api_error::ApiError;
 use muster_base::blocking;
@@ -24,12 +24,12 @@ impl Api {
         state: Arc<State>,
         request: &v1::GetStatusRequest,
     ) -> v1::ClusterStatus {
-        let mut sight = self.sight(&state, request.stale).await;
+        let mut live_status = self.live_status(&state, request.stale).await;
         let page = Page::of(request.paged, &request.after);
         let look = move || {
-            sight.warnings.extend(broken_invariants(&state));
-            sight.warnings.extend(misplaced(&state));
-            View::new(&state, &sight).cluster(&page)
+            live_status.warnings.extend(broken_invariants(&state));
+            live_status.warnings.extend(misplaced(&state));
+            View::new(&state, &live_status).cluster(&page)
         };
         // It fails only while the agent ends.
         blocking::run(look).await.unwrap_or_default()
@@ -48,9 +48,9 @@ impl Api {
             }
             names.push(name);
         }
-        let sight = self.sight(&state, request.stale).await;
+        let live_status = self.live_status(&state, request.stale).await;
         let page = Page::of(request.paged, &request.after);
-        let look = move || View::new(&state, &sight).declared(&names, &page, request.with_kept);
+        let look = move || View::new(&state, &live_status).declared(&names, &page, request.with_kept);
         // It fails only while the agent ends.
         Ok(blocking::run(look).await.unwrap_or_default())
     }
@@ -61,7 +61,7 @@ impl Api {
     }
 
     /// What this node sees besides the replicated state.
-    async fn sight(&self, state: &State, stale: bool) -> Sight {
+    async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
         let raft = self.handles.raft.status();
         let leader = raft.leader.map(NodeId);
         let mut warnings = self.handles.warnings.to_vec();
@@ -79,7 +79,7 @@ impl Api {
         }
         let stalled = self.handles.stalled.borrow().clone();
         let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
-        Sight {
+        LiveStatus {
             stalled,
             own_report,
             answered_by: self.handles.name.to_string(),

@@ -15,10 +15,10 @@ use tonic::body::Body;
 use tonic::transport::server::Connected;
 use tower::Service;
 
-use self::encode::encoded_aside;
-use muster_auth::gate::RAFT;
+use self::encode::encode_offloaded;
+use muster_auth::authorizer::RAFT;
 use muster_auth::principal::Caller;
-use muster_base::raft_thread::aside;
+use muster_base::raft_thread::offload;
 
 /// Hands each connection to its server.
 pub(super) async fn divide<C: Connected<ConnectInfo = Caller>>(
@@ -45,9 +45,9 @@ fn is_outside_raft(state: &State, caller: &Caller) -> bool {
 
 /// A service whose calls are answered off Raft's thread, except Raft's own.
 #[derive(Clone)]
-pub(super) struct Aside<S>(pub S);
+pub(super) struct Offload<S>(pub S);
 
-impl<S, B, E: Send + 'static> Service<Request<B>> for Aside<S>
+impl<S, B, E: Send + 'static> Service<Request<B>> for Offload<S>
 where
     S: Service<Request<B>, Error = E, Future = BoxFuture<'static, Result<Response<Body>, E>>>,
 {
@@ -64,7 +64,7 @@ where
             return self.0.call(request);
         }
         let answering = self.0.call(request);
-        Box::pin(async { Ok(aside(answering).await?.map(encoded_aside)) })
+        Box::pin(async { Ok(offload(answering).await?.map(encode_offloaded)) })
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
     use muster_core::time::Stamp;
 
     use super::*;
-    use muster_auth::principal::{Door, Principal};
+    use muster_auth::principal::{ListenerKind, Principal};
     use muster_base::raft_thread::{self, RaftThread};
 
     struct OfNode(u64);
@@ -86,7 +86,7 @@ mod tests {
         fn connect_info(&self) -> Caller {
             let principal =
                 Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Stamp(0) };
-            Caller { principal, remote: None, uid: None, door: Door::Any }
+            Caller { principal, remote: None, uid: None, listener_kind: ListenerKind::Any }
         }
     }
 
@@ -106,7 +106,7 @@ mod tests {
     async fn only_raft_calls_are_answered_on_its_thread() {
         let thread = RaftThread::start().await.unwrap();
         let is_rafts = || std::thread::current().name() == Some("raft");
-        let mut service = Aside(tower::service_fn(move |_| async move { Err(is_rafts()) }.boxed()));
+        let mut service = Offload(tower::service_fn(move |_| async move { Err(is_rafts()) }.boxed()));
         for (method, stays) in [("Raft/Vote", true), ("Cluster/Annotate", false), ("Cluster/Apply", false)] {
             let call = service.call(Request::post(format!("/muster.v1.{method}")).body(()).unwrap());
             assert_eq!(raft_thread::on(&thread.runtime, call).await.err(), Some(stays), "{method}");

@@ -29,7 +29,7 @@ use super::route::margin;
 
 /// What is not in the replicated state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sight {
+pub(super) struct LiveStatus {
     /// Who answers.
     pub answered_by: String,
     /// Raft's term.
@@ -63,7 +63,7 @@ pub(super) struct Load {
 /// A state prepared for showing.
 pub(super) struct View<'a> {
     state: &'a State,
-    sight: &'a Sight,
+    live_status: &'a LiveStatus,
     load: BTreeMap<NodeId, Load>,
     labels: BTreeMap<NodeId, Labels>,
     /// No leader, and too few voters answer to find one.
@@ -72,7 +72,7 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     /// Counts what is needed more than once.
-    pub fn new(state: &'a State, sight: &'a Sight) -> Self {
+    pub fn new(state: &'a State, live_status: &'a LiveStatus) -> Self {
         let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
         for (id, slot) in &state.slots {
             let resources = state.services.get(&id.service).map(|s| s.spec.resources).unwrap_or_default();
@@ -84,25 +84,26 @@ impl<'a> View<'a> {
             }
         }
         let labels = state.nodes.values().map(|node| (node.id, node.all_labels())).collect();
-        let lacks_quorum = sight.leader.is_none() && margin(state, |id| sight.voters_alive.contains(&id)) < 0;
-        Self { state, sight, load, labels, lacks_quorum }
+        let lacks_quorum =
+            live_status.leader.is_none() && margin(state, |id| live_status.voters_alive.contains(&id)) < 0;
+        Self { state, live_status, load, labels, lacks_quorum }
     }
 
     /// A page of `status`; the first one has all but the services that do not fit.
     pub fn cluster(&self, page: &Page) -> v1::ClusterStatus {
-        let (state, sight) = (self.state, self.sight);
+        let (state, live_status) = (self.state, self.live_status);
         let (services, next) = self.services(page);
         let nodes = state.nodes.values().filter(|_| page.after.is_empty());
         let cluster = state.cluster.as_ref();
         let voters = state.membership.voters();
-        let alive = |voter: NodeId| sight.voters_alive.contains(&voter);
+        let alive = |voter: NodeId| live_status.voters_alive.contains(&voter);
         let (problems, warnings) = if page.after.is_empty() { self.problems() } else { Default::default() };
         v1::ClusterStatus {
             id: cluster.map(|c| c.id.to_string()).unwrap_or_default(),
             name: cluster.map(|c| c.name.clone()).unwrap_or_default(),
             revision: state.revision.0,
-            term: sight.term,
-            leader: sight.leader.map(|id| state.name_of(id)).unwrap_or_default(),
+            term: live_status.term,
+            leader: live_status.leader.map(|id| state.name_of(id)).unwrap_or_default(),
             voters: count(voters.len()),
             voters_alive: count(voters.iter().filter(|v| alive(**v)).count()),
             margin: margin(state, |voter| alive(voter) && self.can_commit(voter)),
@@ -110,9 +111,9 @@ impl<'a> View<'a> {
             nodes: nodes.map(|node| self.node(node)).collect(),
             services,
             next,
-            answered_by: sight.answered_by.clone(),
-            stale: sight.stale,
-            warnings: sight.warnings.iter().cloned().chain(warnings).collect(),
+            answered_by: live_status.answered_by.clone(),
+            stale: live_status.stale,
+            warnings: live_status.warnings.iter().cloned().chain(warnings).collect(),
             problems,
         }
     }

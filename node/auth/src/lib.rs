@@ -5,7 +5,7 @@
 //!   Unix socket ─▶ uid ─────▶ Principal ─┴▶ Gate: access table × admission ─▶ handler
 //!   dial ◀─ Live credentials ◀─ store (files) ◀─ renew ◀─ issue (a member of Raft signs)
 //! ```
-//! **Architecture invariant:** every call passes [`gate`] before any handler; a method that is not in the table of
+//! **Architecture invariant:** every call passes [`authorizer`] before any handler; a method that is not in the table of
 //! [`access`] is refused.
 
 #![forbid(unsafe_code)]
@@ -13,8 +13,8 @@
 pub mod access;
 pub mod admission;
 pub mod api_error;
+pub mod authorizer;
 pub mod dial;
-pub mod gate;
 pub mod issue;
 pub mod join_rate;
 pub mod listen;

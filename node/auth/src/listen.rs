@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use muster_core::state::State;
-use muster_tls::{Acceptor, Live, TlsStream};
+use muster_tls::{Live, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -17,7 +17,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::admission::admit;
-use super::principal::{Caller, Door, Principal};
+use super::principal::{Caller, ListenerKind, Principal};
 use super::rejections::Rejections;
 use crate::api_error::ApiError;
 use muster_base::clock;
@@ -43,18 +43,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the listeners share.
 #[derive(Clone)]
-pub struct Entrance {
-    acceptor: Acceptor,
+pub struct Acceptor {
+    tls: muster_tls::Acceptor,
     state: watch::Receiver<Arc<State>>,
     rejections: Rejections,
     places: Arc<Semaphore>,
-    strangers: Arc<Mutex<Strangers>>,
+    strangers: Arc<Mutex<UnauthenticatedClients>>,
     open: Arc<Mutex<HashMap<u64, Open>>>,
 }
 
 /// Strangers by address, and the number of the next connection.
 #[derive(Default)]
-pub struct Strangers {
+pub struct UnauthenticatedClients {
     by_address: HashMap<IpAddr, usize>,
     all: usize,
     connections: u64,
@@ -66,12 +66,12 @@ struct Open {
     end: CancellationToken,
 }
 
-impl Entrance {
+impl Acceptor {
     /// With the credentials in use.
     #[must_use]
     pub fn new(live: Live, state: watch::Receiver<Arc<State>>, rejections: Rejections) -> Self {
         Self {
-            acceptor: Acceptor::new(live),
+            tls: muster_tls::Acceptor::new(live),
             state,
             rejections,
             places: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
@@ -84,24 +84,24 @@ impl Entrance {
     #[must_use]
     pub fn open(
         &self,
-        listeners: Vec<(TcpListener, Door)>,
+        listeners: Vec<(TcpListener, ListenerKind)>,
         stop: &CancellationToken,
     ) -> ReceiverStream<std::io::Result<Secured>> {
         let (ready, secured) = mpsc::channel(READY_QUEUE);
-        for (listener, door) in listeners {
-            let (entrance, ready, stop) = (self.clone(), ready.clone(), stop.clone());
+        for (listener, listener_kind) in listeners {
+            let (acceptor, ready, stop) = (self.clone(), ready.clone(), stop.clone());
             tokio::spawn(async move {
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = entrance.accept_all(listener, door, ready) => {}
+                    () = acceptor.accept_all(listener, listener_kind, ready) => {}
                 }
             });
         }
-        let (entrance, stop) = (self.clone(), stop.clone());
+        let (acceptor, stop) = (self.clone(), stop.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = raft_thread::aside(entrance.end_the_unadmitted()) => {}
+                () = raft_thread::offload(acceptor.end_the_unadmitted()) => {}
             }
         });
         ReceiverStream::new(secured)
@@ -110,7 +110,7 @@ impl Entrance {
     async fn accept_all(
         &self,
         listener: TcpListener,
-        door: Door,
+        listener_kind: ListenerKind,
         ready: mpsc::Sender<std::io::Result<Secured>>,
     ) {
         loop {
@@ -122,13 +122,13 @@ impl Entrance {
                     continue;
                 }
             };
-            let Some(place) = StrangersPlace::take(&self.strangers, remote.ip()) else {
+            let Some(place) = UnauthenticatedPermit::take(&self.strangers, remote.ip()) else {
                 self.rejections.connection(remote, "too_many", &"too many that are not known yet");
                 continue;
             };
-            let (entrance, ready) = (self.clone(), ready.clone());
+            let (acceptor, ready) = (self.clone(), ready.clone());
             raft_thread::general().spawn(async move {
-                if let Some(secured) = entrance.secure(tcp, remote, door, place).await {
+                if let Some(secured) = acceptor.secure(tcp, remote, listener_kind, place).await {
                     // The server is gone only when the agent stops.
                     let _sent = ready.send(Ok(secured)).await;
                 }
@@ -141,14 +141,14 @@ impl Entrance {
         &self,
         tcp: TcpStream,
         remote: SocketAddr,
-        door: Door,
-        place: StrangersPlace,
+        listener_kind: ListenerKind,
+        place: UnauthenticatedPermit,
     ) -> Option<Secured> {
         if let Err(error) = tcp.set_nodelay(true) {
             tracing::debug!(%remote, %error, "the connection was lost");
             return None;
         }
-        let accepted = match self.acceptor.accept(tcp, clock::wall_now()).await {
+        let accepted = match self.tls.accept(tcp, clock::wall_now()).await {
             Ok(accepted) => accepted,
             Err(refused) => {
                 self.rejections.handshake(remote, &refused);
@@ -174,7 +174,7 @@ impl Entrance {
             };
             Place::Known { _place: known }
         };
-        let caller = Caller { principal, remote: Some(remote.ip()), uid: None, door };
+        let caller = Caller { principal, remote: Some(remote.ip()), uid: None, listener_kind };
         let ended = Box::pin(leave.end.clone().cancelled_owned());
         Some(Secured { stream: accepted.stream, caller, ended, _leave: leave, _place: place })
     }
@@ -219,14 +219,14 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 /// A place among those that are not known, in all and from one address; free again when it is dropped.
-pub struct StrangersPlace {
-    strangers: Arc<Mutex<Strangers>>,
+pub struct UnauthenticatedPermit {
+    strangers: Arc<Mutex<UnauthenticatedClients>>,
     address: IpAddr,
 }
 
-impl StrangersPlace {
+impl UnauthenticatedPermit {
     /// None when all are taken.
-    pub fn take(strangers: &Arc<Mutex<Strangers>>, address: IpAddr) -> Option<Self> {
+    pub fn take(strangers: &Arc<Mutex<UnauthenticatedClients>>, address: IpAddr) -> Option<Self> {
         let mut counts = lock(strangers);
         let of_address = counts.by_address.get(&address).copied().unwrap_or_default();
         if counts.all >= MAX_STRANGERS || of_address >= MAX_STRANGERS_OF_ADDRESS {
@@ -238,7 +238,7 @@ impl StrangersPlace {
     }
 }
 
-impl Drop for StrangersPlace {
+impl Drop for UnauthenticatedPermit {
     fn drop(&mut self) {
         let mut counts = lock(&self.strangers);
         counts.all = counts.all.saturating_sub(1);
@@ -254,7 +254,7 @@ impl Drop for StrangersPlace {
 /// What a connection holds for as long as it stands.
 enum Place {
     Known { _place: OwnedSemaphorePermit },
-    Stranger { _place: StrangersPlace },
+    Stranger { _place: UnauthenticatedPermit },
 }
 
 /// Takes a connection off the list.
@@ -343,8 +343,8 @@ mod tests {
 
     #[test]
     fn one_address_cannot_take_all_places_of_strangers() {
-        let strangers = Arc::new(Mutex::new(Strangers::default()));
-        let take = |last: u8| StrangersPlace::take(&strangers, IpAddr::from([10, 0, 0, last]));
+        let strangers = Arc::new(Mutex::new(UnauthenticatedClients::default()));
+        let take = |last: u8| UnauthenticatedPermit::take(&strangers, IpAddr::from([10, 0, 0, last]));
         let flood: Vec<_> = (0..MAX_STRANGERS_OF_ADDRESS).map(|_| take(1).unwrap()).collect();
         assert!(take(1).is_none());
         let others: Vec<_> = (2..=4).flat_map(|last| std::iter::repeat_n(last, 64)).map(take).collect();
@@ -360,18 +360,18 @@ mod tests {
     fn each_connection_is_on_the_list_until_it_ends() {
         let authority = muster_fixtures::authority();
         let live = Live::new(muster_fixtures::credentials(&authority, Stamp(0), Stamp(1))).unwrap();
-        let entrance = Entrance::new(live, watch::channel(Arc::default()).1, Rejections::default());
-        let connections = [(); 3].map(|()| entrance.enter(&Principal::Stranger));
-        assert_eq!(lock(&entrance.open).len(), 3);
+        let acceptor = Acceptor::new(live, watch::channel(Arc::default()).1, Rejections::default());
+        let connections = [(); 3].map(|()| acceptor.enter(&Principal::Stranger));
+        assert_eq!(lock(&acceptor.open).len(), 3);
         let [first, others @ ..] = connections;
         let end = first.end.clone();
         drop(first);
         assert!(end.is_cancelled() && others.iter().all(|other| !other.end.is_cancelled()));
-        assert_eq!(lock(&entrance.open).len(), 2);
+        assert_eq!(lock(&acceptor.open).len(), 2);
     }
 
     /// The entrance of node 1, which is not open yet, with what it takes to get in.
-    async fn listening() -> (muster_tls::Authority, Live, TcpListener, String, Entrance) {
+    async fn listening() -> (muster_tls::Authority, Live, TcpListener, String, Acceptor) {
         let now = clock::wall_now();
         let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
         let live =
@@ -379,14 +379,14 @@ mod tests {
                 .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let entrance = Entrance::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
-        (authority, live, listener, address, entrance)
+        let acceptor = Acceptor::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());
+        (authority, live, listener, address, acceptor)
     }
 
     #[tokio::test]
     async fn a_slow_reader_gets_all_that_was_written_and_then_the_end() {
-        let (_, live, listener, address, entrance) = listening().await;
-        let mut incoming = entrance.open(vec![(listener, Door::Any)], &CancellationToken::new());
+        let (_, live, listener, address, acceptor) = listening().await;
+        let mut incoming = acceptor.open(vec![(listener, ListenerKind::Any)], &CancellationToken::new());
         let mut reader =
             SecureConnector::new(live, &address, Expected::Node(NodeId(1))).connect().await.unwrap();
         let mut writer = incoming.next().await.unwrap().unwrap();
@@ -404,19 +404,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_too_many_is_refused_and_a_stranger_has_half_a_minute() {
-        let (authority, live, listener, address, entrance) = listening().await;
+        let (authority, live, listener, address, acceptor) = listening().await;
         let accept = async || {
             let (tcp, remote) = listener.accept().await.unwrap();
-            entrance
+            acceptor
                 .secure(
                     tcp,
                     remote,
-                    Door::Any,
-                    StrangersPlace::take(&entrance.strangers, remote.ip()).unwrap(),
+                    ListenerKind::Any,
+                    UnauthenticatedPermit::take(&acceptor.strangers, remote.ip()).unwrap(),
                 )
                 .await
         };
-        let _others = entrance.places.try_acquire_many(4096).unwrap();
+        let _others = acceptor.places.try_acquire_many(4096).unwrap();
         let node = SecureConnector::new(live, &address, Expected::Node(NodeId(1)));
         assert!(tokio::join!(accept(), node.connect()).0.is_none());
 

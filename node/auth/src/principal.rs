@@ -102,7 +102,7 @@ pub struct Caller {
     /// The user of the process, on this host's own socket.
     pub uid: Option<u32>,
     /// Through which listener.
-    pub door: Door,
+    pub listener_kind: ListenerKind,
 }
 
 impl Caller {
@@ -119,7 +119,7 @@ impl Caller {
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Door {
+pub enum ListenerKind {
     /// Everybody.
     Any,
     /// Other agents, and hosts that join.

@@ -6,7 +6,7 @@
 //! A flood costs memory and entries of the log that are bounded by the constants below, whoever causes it and however
 //! he varies it; what is not told one by one is told as a number.
 
-mod desk;
+mod buffer;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use muster_core::id::{NodeId, Revision};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use desk::Desk;
+use buffer::AuditBuffer;
 use muster_base::clock;
 use muster_base::submit::{Submit, SubmitError};
 
@@ -44,7 +44,7 @@ pub struct AnsweredCall {
 /// Takes calls from everywhere, hands them in from one task. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Recorder {
-    desk: Arc<Mutex<Desk>>,
+    buffer: Arc<Mutex<AuditBuffer>>,
     came: Arc<Notify>,
 }
 
@@ -77,7 +77,7 @@ impl Recorder {
             tokio::time::sleep(COLLECT).await;
             let due = self.lock().due(clock::monotonic());
             if !due.is_empty() {
-                let calls = due.iter().map(desk::Due::call).collect();
+                let calls = due.iter().map(buffer::Due::call).collect();
                 let told = Command::RecordCalls(RecordedCalls { node: me, calls });
                 match proposer.submit(told).await {
                     Ok(_) => {}
@@ -94,8 +94,8 @@ impl Recorder {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, AuditBuffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The thread that carries a write from its connection through Raft and back, and does nothing else (decision 37).
 //!
 //! A write passes a dozen tasks. On one thread none of them has to wake another processor, and whatever else keeps the agent busy
-//! does not hold up Raft's heartbeats. So nothing that takes long may run here: it goes [`aside`], or to `blocking::run`.
+//! does not hold up Raft's heartbeats. So nothing that takes long may run here: it goes [`offload`], or to `blocking::run`.
 
 use std::cell::OnceCell;
 use std::thread::JoinHandle;
@@ -64,7 +64,7 @@ pub fn general() -> Handle {
 }
 
 /// Does something off Raft's thread; anywhere else it is done in place.
-pub async fn aside<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+pub async fn offload<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     match elsewhere() {
         Some(general) => on(&general, work).await,
         None => work.await,
@@ -97,11 +97,11 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn what_goes_aside_leaves_the_thread_and_ends_with_who_waits_for_it() {
         let thread = RaftThread::start().await.unwrap();
-        let places = on(&thread.runtime, async { (aside(async { is_rafts() }).await, is_rafts()) });
+        let places = on(&thread.runtime, async { (offload(async { is_rafts() }).await, is_rafts()) });
         assert_eq!(places.await, (false, true));
 
         let ((begun, has_begun), (mut held, holding)) = (oneshot::channel(), oneshot::channel::<()>());
-        thread.runtime.spawn(aside(async {
+        thread.runtime.spawn(offload(async {
             begun.send(()).unwrap();
             holding.await
         }));

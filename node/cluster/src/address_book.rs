@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 /// Cheap to clone; all clones know the same.
 #[derive(Clone)]
-pub struct Whereabouts {
+pub struct AddressBook {
     state: watch::Receiver<Arc<State>>,
     found: Arc<Mutex<BTreeMap<NodeId, Found>>>,
 }
@@ -23,13 +23,13 @@ struct Found {
     instead_of: Vec<String>,
 }
 
-impl From<watch::Receiver<Arc<State>>> for Whereabouts {
+impl From<watch::Receiver<Arc<State>>> for AddressBook {
     fn from(state: watch::Receiver<Arc<State>>) -> Self {
         Self { state, found: Arc::default() }
     }
 }
 
-impl Whereabouts {
+impl AddressBook {
     /// The addresses of a node, each HOST:PORT, in the order in which they are to be tried; none of an unknown one.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Vec<String> {
@@ -77,19 +77,19 @@ mod tests {
     fn where_a_node_was_found_counts_until_the_state_says_something_new() {
         let mut state = muster_fixtures::founded(Stamp(0), at("10.0.0.1:1"));
         let (tell, states) = watch::channel(Arc::new(state.clone()));
-        let whereabouts = Whereabouts::from(states);
-        assert_eq!(whereabouts.of(ME), ["10.0.0.1:1"]);
-        assert_eq!(whereabouts.of(NodeId(9)), [""; 0]);
-        whereabouts.found(ME, &["10.0.5.1:1".to_owned()]);
-        assert_eq!(whereabouts.of(ME), ["10.0.5.1:1", "10.0.0.1:1"]);
+        let address_book = AddressBook::from(states);
+        assert_eq!(address_book.of(ME), ["10.0.0.1:1"]);
+        assert_eq!(address_book.of(NodeId(9)), [""; 0]);
+        address_book.found(ME, &["10.0.5.1:1".to_owned()]);
+        assert_eq!(address_book.of(ME), ["10.0.5.1:1", "10.0.0.1:1"]);
         muster_fixtures::write(
             &mut state,
             Stamp(0),
             Command::DescribeNode { node: ME, description: at("n1:1") },
         );
         tell.send_replace(Arc::new(state));
-        assert_eq!(whereabouts.of(ME), ["n1:1"]);
-        whereabouts.found(ME, &["n1:1".to_owned()]);
-        assert_eq!(whereabouts.of(ME), ["n1:1"], "no address is named twice");
+        assert_eq!(address_book.of(ME), ["n1:1"]);
+        address_book.found(ME, &["n1:1".to_owned()]);
+        assert_eq!(address_book.of(ME), ["n1:1"], "no address is named twice");
     }
 }

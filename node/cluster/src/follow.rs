@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use crate::address_book::Whereabouts;
+use crate::address_book::AddressBook;
 use crate::peers::{MAX_MESSAGE_BYTES, Peers};
 use crate::raft::RaftHandle;
 use crate::replica::NodeReplica;
@@ -62,7 +62,7 @@ pub struct Follower {
     /// The other agents.
     pub peers: Peers,
     /// Takes note of where they are found.
-    pub whereabouts: Whereabouts,
+    pub address_book: AddressBook,
     /// Where to ask before the state names any member.
     pub seeds: Vec<String>,
     /// Where the operator says that others are: the state may be older than their addresses.
@@ -125,11 +125,11 @@ impl Follower {
     fn learn(&self, address: &str, view: &v1::RaftView) {
         let state = self.state.borrow().clone();
         if let Some(node) = state.node_named(&view.node).filter(|node| node.id != self.me) {
-            self.whereabouts.found(node.id, &[address.to_owned()]);
+            self.address_book.found(node.id, &[address.to_owned()]);
         }
         let others = view.members.iter().filter(|member| member.id != self.me.0 && member.name != view.node);
         for member in others.filter(|_| view.membership_id > state.membership.id.0) {
-            self.whereabouts.found(NodeId(member.id), &member.addresses);
+            self.address_book.found(NodeId(member.id), &member.addresses);
         }
     }
 

@@ -43,7 +43,7 @@ const GATHER: Duration = Duration::from_millis(1);
 
 /// The voter's half, shared by the datagram thread, the replica, the log store and the controller.
 #[derive(Clone)]
-pub struct Acks {
+pub struct LeaseVoter {
     identity: VoterIdentity,
     inner: Arc<Mutex<Inner>>,
     counters: Arc<Counters>,
@@ -81,7 +81,7 @@ impl Counters {
     }
 }
 
-impl Acks {
+impl LeaseVoter {
     /// A voter that has applied nothing yet.
     #[must_use]
     pub fn new(identity: VoterIdentity) -> Self {
@@ -226,7 +226,7 @@ impl Acks {
 }
 
 /// R2b: the gate closes before a membership entry goes to disk.
-impl VoterGate for Acks {
+impl VoterGate for LeaseVoter {
     fn appended_membership(&self, index: u64) {
         self.lock().hold_back(index);
     }
@@ -335,7 +335,7 @@ impl Drop for AckThread {
 /// # Errors
 /// If the thread can't be started.
 pub fn serve(
-    acks: Acks,
+    lease_voter: LeaseVoter,
     sockets: Vec<UdpSocket>,
     fenced: mpsc::Sender<SessionId>,
 ) -> std::io::Result<AckThread> {
@@ -347,9 +347,10 @@ pub fn serve(
         let mut spaces = vec![[0; _]; BATCH];
         while !seen.load(Ordering::Relaxed) {
             wait_readable(&sockets);
-            acks.tick();
-            let most = sockets.iter_mut().map(|socket| drain(&acks, socket, &mut spaces, &fenced)).max();
-            if most < Some(BATCH) && acks.lock().is_crowded() {
+            lease_voter.tick();
+            let most =
+                sockets.iter_mut().map(|socket| drain(&lease_voter, socket, &mut spaces, &fenced)).max();
+            if most < Some(BATCH) && lease_voter.lock().is_crowded() {
                 std::thread::sleep(GATHER);
             }
         }
@@ -367,7 +368,7 @@ fn wait_readable(sockets: &[Listening]) {
 
 /// Answers one batch; how many datagrams it had.
 fn drain(
-    acks: &Acks,
+    lease_voter: &LeaseVoter,
     listening: &mut Listening,
     spaces: &mut [Space],
     fenced: &mpsc::Sender<SessionId>,
@@ -377,13 +378,13 @@ fn drain(
     let count = batch.len();
     let mut replies = Vec::with_capacity(count);
     for (to, datagram) in batch.into_iter().zip(spaces) {
-        acks.counters.overflowed.fetch_add(u64::from(to.dropped), Ordering::Relaxed);
-        if let Some((bytes, length)) = acks.answer(&datagram[..to.length], fenced) {
+        lease_voter.counters.overflowed.fetch_add(u64::from(to.dropped), Ordering::Relaxed);
+        if let Some((bytes, length)) = lease_voter.answer(&datagram[..to.length], fenced) {
             replies.push(Reply { to, bytes, length });
         }
     }
     // A lost answer is what the protocol is made for.
-    acks.counters.answered.fetch_add(listening.answer(&replies) as u64, Ordering::Relaxed);
+    lease_voter.counters.answered.fetch_add(listening.answer(&replies) as u64, Ordering::Relaxed);
     count
 }
 

@@ -13,7 +13,7 @@ use muster_proto::v1::node_link_client::NodeLinkClient;
 use muster_tls::Expected;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::address_book::Whereabouts;
+use crate::address_book::AddressBook;
 use muster_auth::dial::Dial;
 
 /// How long a connection attempt may take: a dead peer must not hold anything up.
@@ -39,7 +39,7 @@ pub enum PeerError {
 /// Channels to other agents, made on first use and kept.
 #[derive(Clone)]
 pub struct Peers {
-    whereabouts: Whereabouts,
+    address_book: AddressBook,
     dialer: Arc<dyn Dial>,
     channels: Arc<Mutex<HashMap<NodeId, Connected>>>,
 }
@@ -54,8 +54,8 @@ struct Connected {
 impl Peers {
     /// No channels yet.
     #[must_use]
-    pub fn new(whereabouts: impl Into<Whereabouts>, dialer: Arc<dyn Dial>) -> Self {
-        Self { whereabouts: whereabouts.into(), dialer, channels: Arc::default() }
+    pub fn new(address_book: impl Into<AddressBook>, dialer: Arc<dyn Dial>) -> Self {
+        Self { address_book: address_book.into(), dialer, channels: Arc::default() }
     }
 
     /// A channel to HOST:PORT, for an agent that is not known by the state.
@@ -91,7 +91,7 @@ impl Peers {
     /// # Errors
     /// [`PeerError`] when its address isn't known.
     pub fn cluster_apart(&self, node: NodeId) -> Result<ClusterClient<Channel>, PeerError> {
-        let addresses = self.whereabouts.of(node);
+        let addresses = self.address_book.of(node);
         let turn = lock(&self.channels).get(&node).filter(|c| c.addresses == addresses).map_or(0, |c| c.turn);
         let address = addresses.get(turn).ok_or(PeerError::NoAddress(node))?;
         Ok(operators_api(self.dial_node(node, address)?))
@@ -118,7 +118,7 @@ impl Peers {
     }
 
     fn channel(&self, node: NodeId) -> Result<Channel, PeerError> {
-        let addresses = self.whereabouts.of(node);
+        let addresses = self.address_book.of(node);
         let first = addresses.first().ok_or(PeerError::NoAddress(node))?;
         let mut channels = lock(&self.channels);
         if let Some(known) = channels.get(&node).filter(|c| c.addresses == addresses) {

@@ -8,28 +8,28 @@
 //! **Architecture invariant:** openraft's types appear only in this module and below it, never in its public
 //! signatures.
 
-mod confirmations;
 #[cfg(test)]
 mod conformance;
 mod contact;
 mod error;
-mod gathering;
-mod hand_over;
+mod group_commit;
 mod handle;
 mod heartbeats;
+mod leader_transfer;
 mod log_store;
 pub mod network;
+mod prevote_tiebreak;
+mod read_quorum;
 mod replica;
-mod rivals;
+mod snapshot_trigger;
 mod state_machine;
 mod status;
 mod types;
-mod unsaved;
 mod wire;
 
 pub use self::error::{ChangeError, ProposeError, ReadError};
-pub use self::hand_over::TransferError;
 pub use self::handle::{LeadershipWatch, RaftHandle};
+pub use self::leader_transfer::TransferError;
 pub use self::log_store::VoterGate;
 pub use self::network::Group;
 pub use self::network::link::Locate;
@@ -49,8 +49,8 @@ use openraft::{Config, SnapshotPolicy};
 use self::contact::Contact;
 use self::log_store::LogStore;
 use self::network::Network;
+use self::snapshot_trigger::SnapshotTrigger;
 use self::state_machine::StateMachine;
-use self::unsaved::Unsaved;
 use muster_auth::dial::Dial;
 use muster_base::blocking;
 use muster_storage::FileError;
@@ -158,14 +158,14 @@ pub async fn start_on(
     let config = Arc::new(config(&options)?);
     let stores = open_stores(&options, log).await?;
     let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);
-    let (confirmations, rivals) = (network.confirmations.clone(), network.rivals.clone());
-    let unsaved = Unsaved::new(options.snapshot_bytes);
+    let (read_quorum, tiebreak) = (network.read_quorum.clone(), network.tiebreak.clone());
+    let snapshot_trigger = SnapshotTrigger::new(options.snapshot_bytes);
     let state_machine = StateMachine::new(
         options.replica,
         Arc::clone(&stores.snapshots),
         stores.newest,
         options.directory.clone(),
-        unsaved.clone(),
+        snapshot_trigger.clone(),
     );
     let raft = openraft::Raft::new(options.id, config, network, stores.log_store, state_machine)
         .await
@@ -176,12 +176,19 @@ pub async fn start_on(
         options.group,
         raft.clone(),
         Arc::clone(&contact),
-        rivals,
+        tiebreak,
         Arc::clone(&stores.snapshots),
         options.directory,
     );
-    let handle =
-        RaftHandle::new(options.id, raft, stores.log, contact, confirmations, &options.timing, unsaved);
+    let handle = RaftHandle::new(
+        options.id,
+        raft,
+        stores.log,
+        contact,
+        read_quorum,
+        &options.timing,
+        snapshot_trigger,
+    );
     handle.lead_if_alone().await;
     Ok((handle, service))
 }

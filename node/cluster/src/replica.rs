@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::{broadcast, watch};
 
 pub use self::entries::Entries;
-use crate::lease_voter::Acks;
+use crate::lease_voter::LeaseVoter;
 use crate::raft::{FatalApply, Frozen, MembershipView, Position, Replica, Reply};
 use muster_storage::history::{self, History};
 use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError};
@@ -32,7 +32,7 @@ pub struct Published {
     pub state: watch::Receiver<Arc<State>>,
     /// The same state, but nobody is woken for observations: they are most of all entries, and give an agent
     /// nothing to do on its own host.
-    pub calm: watch::Receiver<Arc<State>>,
+    pub structural_changes: watch::Receiver<Arc<State>>,
     /// The last revision that changed the topology or what is observed; told after the state that holds it.
     pub to_control: watch::Receiver<Revision>,
     /// The events of each entry that had some.
@@ -51,21 +51,26 @@ pub struct NodeReplica {
     quiet: (u64, u64),
     events: broadcast::Sender<Arc<Vec<Event>>>,
     entries: Entries,
-    acks: Acks,
+    lease_voter: LeaseVoter,
     history: History,
 }
 
 impl NodeReplica {
     /// An empty replica, and what it publishes.
     #[must_use]
-    pub fn new(acks: Acks, history: History) -> (Self, Published) {
+    pub fn new(lease_voter: LeaseVoter, history: History) -> (Self, Published) {
         let (publish, state) = watch::channel(Arc::default());
-        let (publish_calmly, calm) = watch::channel(Arc::default());
+        let (publish_calmly, structural_changes) = watch::channel(Arc::default());
         let (tell_controller, to_control) = watch::channel(Revision::default());
         let (events, _) = broadcast::channel(EVENT_QUEUE);
         let entries = Entries::default();
-        let published =
-            Published { state, calm, to_control, events: events.clone(), entries: entries.clone() };
+        let published = Published {
+            state,
+            structural_changes,
+            to_control,
+            events: events.clone(),
+            entries: entries.clone(),
+        };
         (
             Self {
                 state: State::default(),
@@ -75,7 +80,7 @@ impl NodeReplica {
                 quiet: (0, 0),
                 events,
                 entries,
-                acks,
+                lease_voter,
                 history,
             },
             published,
@@ -84,7 +89,7 @@ impl NodeReplica {
 
     /// Another empty replica that publishes to the same readers: for a node outside Raft, which grants no leases.
     #[must_use]
-    pub fn beside(&self, acks: Acks) -> Self {
+    pub fn beside(&self, lease_voter: LeaseVoter) -> Self {
         Self {
             state: State::default(),
             publish: self.publish.clone(),
@@ -93,7 +98,7 @@ impl NodeReplica {
             quiet: (0, 0),
             events: self.events.clone(),
             entries: self.entries.clone(),
-            acks,
+            lease_voter,
             history: self.history.clone(),
         }
     }
@@ -129,7 +134,7 @@ impl NodeReplica {
     pub fn apply_members(&mut self, index: u64, configs: Vec<BTreeSet<NodeId>>, standbys: BTreeSet<NodeId>) {
         let content = follow_membership(&configs, &standbys);
         let events = self.state.apply_membership(Revision(index), configs, standbys);
-        self.acks.applied(|entry| {
+        self.lease_voter.applied(|entry| {
             entry.list(&self.state);
             entry.up_to(self.state.revision);
         });
@@ -140,14 +145,14 @@ impl NodeReplica {
     /// Applies an entry without content.
     pub fn apply_nothing(&mut self, index: u64) {
         self.state.apply_blank(Revision(index));
-        self.acks.applied(|entry| entry.up_to(Revision(index)));
+        self.lease_voter.applied(|entry| entry.up_to(Revision(index)));
         self.entries.push(index, v1::follow_entry::Content::Blank(true));
     }
 
     /// Replaces the state.
     pub fn replace(&mut self, state: State) {
         self.state = state;
-        self.acks.snapshot_installed(&self.state);
+        self.lease_voter.snapshot_installed(&self.state);
         self.entries.clear();
         // What was applied elsewhere went past this history.
         let mut records: Vec<_> = self.state.audit.records().collect();
@@ -192,7 +197,7 @@ impl NodeReplica {
 
     /// LEASES.md R2: what the voter's half must know is told before anything of the next entry is applied.
     fn tell_acks(&self, proposal: &Proposal, accepted: bool) {
-        self.acks.applied(|entry| {
+        self.lease_voter.applied(|entry| {
             if accepted {
                 match &proposal.command {
                     Command::VoterUp { voter, boot, .. } => entry.voter_up(*voter, *boot),
@@ -320,8 +325,8 @@ mod tests {
             node: NodeId(1),
             boot: BootId(1),
         };
-        let (mut replica, Published { mut calm, .. }) =
-            NodeReplica::new(Acks::new(identity), History::nowhere());
+        let (mut replica, Published { mut structural_changes, .. }) =
+            NodeReplica::new(LeaseVoter::new(identity), History::nowhere());
         let service = ServiceName::new("web").unwrap();
         let command = Command::Observe(muster_core::command::Observation {
             slot: muster_core::id::SlotId { service, index: 0 },
@@ -344,8 +349,8 @@ mod tests {
                 }
             }
             replica.publish_state();
-            assert_eq!(calm.has_changed().unwrap(), batch.contains('-'), "{batch}");
-            assert_eq!(calm.borrow_and_update().revision, replica.state().revision);
+            assert_eq!(structural_changes.has_changed().unwrap(), batch.contains('-'), "{batch}");
+            assert_eq!(structural_changes.borrow_and_update().revision, replica.state().revision);
         }
     }
 }

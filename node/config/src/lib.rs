@@ -370,7 +370,7 @@ impl Config {
     /// # Errors
     /// The first thing that is wrong, with its place.
     pub fn check(&self) -> Result<(), ConfigError> {
-        self.judge().map_err(|error| self.placed(error))
+        self.validate().map_err(|error| self.placed(error))
     }
 
     fn placed(&self, error: ConfigError) -> ConfigError {
@@ -380,7 +380,7 @@ impl Config {
         }
     }
 
-    fn judge(&self) -> Result<(), ConfigError> {
+    fn validate(&self) -> Result<(), ConfigError> {
         self.node_name()?;
         self.advertised()?;
         self.timing()?;

@@ -69,8 +69,8 @@ impl Controller {
 
     fn ask_ages(&self, leading: &mut Leading, state: &Arc<State>, voter: NodeId) {
         if voter == self.me {
-            self.acks.set_release(&leading.released);
-            leading.detector.on_ages(clock::host_now(), &self.acks.ages());
+            self.lease_voter.set_release(&leading.released);
+            leading.detector.on_ages(clock::host_now(), &self.lease_voter.ages());
             leading.followed.heard(clock::monotonic(), self.followers.now());
             return;
         }
@@ -99,7 +99,7 @@ impl Controller {
     fn ask_promise(&self, leading: &mut Leading, state: &Arc<State>, voter: NodeId, request: CloseRequest) {
         if voter == self.me {
             let at = clock::host_now();
-            match self.acks.promise(request) {
+            match self.lease_voter.promise(request) {
                 Ok(promise) => leading.detector.on_promise(promise),
                 Err(refusal) => leading.detector.on_refusal(at, voter, request.session, refusal),
             }

@@ -16,11 +16,11 @@ mod close_round;
 mod failover;
 mod features;
 mod followed;
-mod lately;
 mod members;
 mod placing;
 pub mod planner;
 mod progress;
+mod throttle;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,15 +42,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use close_round::VoterAnswer;
-use lately::Lately;
 use muster_base::clock;
 use muster_cluster::followers::Followers;
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::peers::Peers;
 use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::{LeadershipWatch, RaftHandle, Role};
 use muster_cluster::session_health::Healths;
 use planner::{Planner, Thought};
+use throttle::Throttle;
 
 /// Answers of voters and outcomes of proposals that wait for the controller: a few for each session and voter.
 const NEWS_QUEUE: usize = 4096;
@@ -72,7 +72,7 @@ pub struct Options {
     /// The nodes outside Raft that follow this one.
     pub followers: Followers,
     /// This node's own half as a voter.
-    pub acks: Acks,
+    pub lease_voter: LeaseVoter,
     /// The state as applied.
     pub state: watch::Receiver<Arc<State>>,
     /// The last revision that it has to look at.
@@ -114,7 +114,7 @@ struct Controller {
     proposer: Proposer,
     peers: Peers,
     followers: Followers,
-    acks: Acks,
+    lease_voter: LeaseVoter,
     state: watch::Receiver<Arc<State>>,
     healths: watch::Sender<Healths>,
     stalled: watch::Sender<BTreeSet<NodeId>>,
@@ -135,8 +135,8 @@ struct Leading {
     last_plan: Option<(Vec<Action>, tokio::time::Instant)>,
     members_in_flight: bool,
     members_checked: Option<tokio::time::Instant>,
-    proposed: Lately<Proposed>,
-    handed_over: Lately<()>,
+    proposed: Throttle<Proposed>,
+    handed_over: Throttle<()>,
     released: BTreeSet<SessionId>,
     noted: agents::Noted,
     out_of_reach: agents::OutOfReach,
@@ -154,7 +154,7 @@ pub async fn run(options: Options, stop: CancellationToken) {
         proposer,
         peers,
         followers,
-        acks,
+        lease_voter,
         state,
         mut to_control,
         mut fenced,
@@ -164,8 +164,19 @@ pub async fn run(options: Options, stop: CancellationToken) {
     } = options;
     let (news, mut heard) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
-    let controller =
-        Controller { me, raft, proposer, peers, followers, acks, state, healths, stalled, planner, news };
+    let controller = Controller {
+        me,
+        raft,
+        proposer,
+        peers,
+        followers,
+        lease_voter,
+        state,
+        healths,
+        stalled,
+        planner,
+        news,
+    };
     loop {
         if leadership.now().role == Role::Leader {
             tracing::info!(term = leadership.now().term, "this node leads");
@@ -313,8 +324,8 @@ impl Leading {
             last_plan: None,
             members_in_flight: false,
             members_checked: None,
-            proposed: Lately::default(),
-            handed_over: Lately::default(),
+            proposed: Throttle::default(),
+            handed_over: Throttle::default(),
             noted: agents::Noted::default(),
             out_of_reach: agents::OutOfReach::default(),
             followed: followed::Followed::default(),

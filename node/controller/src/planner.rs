@@ -43,15 +43,15 @@ impl Thought {
 }
 
 /// Thinks on a thread of its own, about one state at a time: what a former leadership began is finished first.
-pub struct Aside(Arc<Semaphore>);
+pub struct BackgroundPlanner(Arc<Semaphore>);
 
-impl Default for Aside {
+impl Default for BackgroundPlanner {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(1)))
     }
 }
 
-impl Planner for Aside {
+impl Planner for BackgroundPlanner {
     fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>> {
         let turns = Arc::clone(&self.0);
         let thought = async move {

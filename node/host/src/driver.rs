@@ -1,9 +1,9 @@
 //! What runs a task. A driver is a set of verbs; what to do, and when, is decided elsewhere.
 
-pub mod beside;
 pub mod calls;
 mod container;
 mod exec;
+pub mod exec_session;
 mod mount;
 mod ocf;
 pub mod under_guard;

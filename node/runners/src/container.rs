@@ -1,10 +1,10 @@
 //! What a task of the driver `container` runs: has this host's engine start the container, in the PID namespace of the task. There
 //! the kernel ends it with the lease, whatever becomes of the engine, the guard or this process (decision 32).
 
+pub mod bind_mount;
 mod inside;
 mod leftovers;
 mod limits;
-pub mod loan;
 mod main_process;
 mod namespace;
 pub mod order;
@@ -25,10 +25,10 @@ use muster_core::spec::driver::container::{
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::engine::{Engine, EngineError, Kind, Question};
+use crate::engine::{Engine, EngineError, EngineRequest, Kind};
+use bind_mount::{Lent, Taken, TemporaryBindMount};
 pub use inside::{Inside, run as run_inside};
 use leftovers::remove;
-use loan::{Lent, Loan, Taken};
 use main_process::{Found, MainProcess};
 use muster_base::notify;
 use namespace::Namespace;
@@ -132,8 +132,12 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
 pub fn run() -> Result<i32, HoldError> {
     let order = Order::of_environment().map_err(failed("read what to run"))?;
     // First: the name of the namespace covers a directory.
-    let taken =
-        order.loan.clone().map(Loan::take).transpose().map_err(failed("use a directory of its mounts"))?;
+    let taken = order
+        .loan
+        .clone()
+        .map(TemporaryBindMount::take)
+        .transpose()
+        .map_err(failed("use a directory of its mounts"))?;
     let namespace = Namespace::find().map_err(failed("find the task's namespace"))?;
     let lent = taken.map(Taken::lend).transpose().map_err(failed("show its mounts to the engine"))?;
     in_runtime(hold(order, &namespace, lent))
@@ -300,7 +304,7 @@ async fn ask(
     path: &str,
     body: Option<&Value>,
 ) -> Result<Value, EngineError> {
-    engine.ask(Question { step, method, path, body, limit: STEP_TIME }).await
+    engine.ask(EngineRequest { step, method, path, body, limit: STEP_TIME }).await
 }
 
 /// Waits for the end of the container; how it was, if the engine can say so.
@@ -310,7 +314,7 @@ async fn status(engine: Engine, id: String) -> Option<i32> {
     loop {
         let path = format!("/containers/{id}/wait?condition={condition}");
         let question =
-            Question { step: "its end", method: Method::POST, path: &path, body: None, limit: FOR_EVER };
+            EngineRequest { step: "its end", method: Method::POST, path: &path, body: None, limit: FOR_EVER };
         match engine.ask(question).await {
             Ok(answer) => {
                 return answer["StatusCode"].as_i64().and_then(|status| i32::try_from(status).ok());

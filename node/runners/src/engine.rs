@@ -106,7 +106,7 @@ pub struct Engine {
 }
 
 /// What is asked of an engine.
-pub struct Question<'a> {
+pub struct EngineRequest<'a> {
     /// What it is about, as a noun for messages.
     pub step: &'static str,
     /// The verb of HTTP.
@@ -139,7 +139,7 @@ impl Engine {
             container::Engine::Docker => &[docker],
         };
         for &engine in engines {
-            let ping = Question {
+            let ping = EngineRequest {
                 step: "a sign of life",
                 method: Method::GET,
                 path: "/_ping",
@@ -162,7 +162,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`EngineError`].
-    pub async fn ask(&self, question: Question<'_>) -> Result<Value, EngineError> {
+    pub async fn ask(&self, question: EngineRequest<'_>) -> Result<Value, EngineError> {
         let (step, limit) = (question.step, question.limit);
         let answering = async { self.open(question).await?.whole().await };
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
@@ -177,7 +177,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`EngineError`].
-    pub async fn open(&self, question: Question<'_>) -> Result<Stream, EngineError> {
+    pub async fn open(&self, question: EngineRequest<'_>) -> Result<Stream, EngineError> {
         let (step, limit) = (question.step, question.limit);
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
         let asking = async {
@@ -235,7 +235,8 @@ mod tests {
         }))
         .await;
         for (path, asked) in [("/info", "/v1.41/info"), ("/upgraded", "/upgraded")] {
-            let question = Question { step: "it", method: Method::GET, path, body: None, limit: PING_TIME };
+            let question =
+                EngineRequest { step: "it", method: Method::GET, path, body: None, limit: PING_TIME };
             assert_eq!(engine.ask(question).await.unwrap(), asked);
         }
     }

@@ -2,10 +2,10 @@
 //! foreground, and ends with what it started. All of that is below this process, and ends with the task whatever happens to it.
 
 pub(crate) mod children;
+pub(crate) mod environment;
 mod leftovers;
 mod relay;
 pub(crate) mod reloads;
-pub(crate) mod surroundings;
 
 use std::io;
 use std::time::Duration;

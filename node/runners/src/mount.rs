@@ -248,7 +248,8 @@ impl Order {
         file.take(content::LOOKED_AT_BYTES)
             .read_to_end(&mut start)
             .map_err(|error| (Obstacle::Refused, errno_of(&error)))?;
-        content::judge(&start, &self.kind, self.shared && !self.fenced).map_err(|obstacle| (obstacle, None))
+        content::validate(&start, &self.kind, self.shared && !self.fenced)
+            .map_err(|obstacle| (obstacle, None))
     }
 
     fn bind(&self) -> Result<(), Failed> {

@@ -1,6 +1,6 @@
 //! Has a resource agent do its verbs, as Pacemaker would: start, look again and again, stop.
 
-mod surroundings;
+mod environment;
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-use self::surroundings::Surroundings;
+use self::environment::ProcessEnvironment;
 use crate::foreground::children::{Children, News};
 use crate::foreground::reloads::Reloads;
 use crate::foreground::{ForegroundError, after, failed, told};
@@ -50,10 +50,10 @@ pub fn run(
     said: fn(&str),
 ) -> Result<(), ForegroundError> {
     let children = Children::begin().map_err(failed("hear of processes"))?;
-    let surroundings = Surroundings::make(name).map_err(failed("make a folder for the agent"))?;
+    let environment = ProcessEnvironment::make(name).map_err(failed("make a folder for the agent"))?;
     let mut agent = Agent {
         path: path_of(name),
-        surroundings,
+        environment,
         children,
         reloads: Reloads::listen(said),
         meta: MetaData::default(),
@@ -97,7 +97,7 @@ impl From<io::Error> for Halt {
 
 struct Agent {
     path: PathBuf,
-    surroundings: Surroundings,
+    environment: ProcessEnvironment,
     children: Children,
     reloads: Reloads,
     meta: MetaData,
@@ -111,12 +111,12 @@ struct Agent {
 impl Agent {
     /// Asks it what it takes, and looks whether it has got that.
     fn learn(&mut self, interval: Option<Duration>) -> Result<(), Halt> {
-        let path = self.surroundings.folder.join("meta-data");
+        let path = self.environment.folder.join("meta-data");
         let pid = self.begin("meta-data", &File::create(&path)?)?;
         self.until_ended(pid, after(Some(DEFAULT_TIMEOUT)))?;
         let unfit = |error: muster_unit_ocf::agent::Misfit| Halt::Unfit(error.to_string());
         self.meta = MetaData::parse(&String::from_utf8_lossy(&fs::read(&path)?)).map_err(unfit)?;
-        self.meta.check(self.surroundings.parameters.iter().map(String::as_str)).map_err(unfit)?;
+        self.meta.check(self.environment.parameters.iter().map(String::as_str)).map_err(unfit)?;
         let advised = self.meta.action("monitor").and_then(|action| action.interval);
         self.interval = interval.or(advised.filter(|time| !time.is_zero())).unwrap_or(DEFAULT_INTERVAL);
         Ok(())
@@ -153,7 +153,7 @@ impl Agent {
             Some(ExitHow::Code(SUCCESS)) => {}
             how => return Err(Halt::NotUp(failure("start", how))),
         }
-        self.surroundings.look_every(self.interval);
+        self.environment.look_every(self.interval);
         notify::ready();
         (self.said)(&format!("started; it is looked at every {:?}", self.interval));
         Ok(())
@@ -232,7 +232,7 @@ impl Agent {
     fn begin(&self, action: &str, output: &impl AsFd) -> Result<Pid, Halt> {
         let program = self.path.display().to_string();
         let argv = vec![program.clone(), action.to_owned()];
-        let env = self.surroundings.env_for(self.time_of(action));
+        let env = self.environment.env_for(self.time_of(action));
         let spec = TaskSpec { argv, env, ..TaskSpec::default() };
         let step = Step { program, spec, ..Step::default() };
         step.start_into(output.as_fd()).map_err(|refusal| Halt::Unfit(refusal.to_string()))

@@ -17,8 +17,8 @@ use nix::unistd::Pid;
 use tokio::time::Instant;
 
 use crate::foreground::children::{Children, News};
+use crate::foreground::environment::ProcessEnvironment;
 use crate::foreground::reloads::Reloads;
-use crate::foreground::surroundings::Surroundings;
 use crate::foreground::{ForegroundError, after, failed, status_of, told};
 use crate::signal::signal_number;
 use muster_base::clock;
@@ -44,12 +44,12 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     }
     let children = Children::begin().map_err(failed("hear of processes"))?;
     let reloads = Reloads::listen(said);
-    let surroundings = Surroundings::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
+    let environment = ProcessEnvironment::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
     let mut life = Life {
         work,
         children,
         reloads,
-        surroundings,
+        environment,
         said,
         main: None,
         end: None,
@@ -95,7 +95,7 @@ struct Life {
     work: Work,
     children: Children,
     reloads: Reloads,
-    surroundings: Surroundings,
+    environment: ProcessEnvironment,
     said: fn(&str),
     main: Option<Pid>,
     /// How the main process ended.
@@ -190,7 +190,7 @@ impl Life {
     }
 
     fn start(&self, line: &Line, output: BorrowedFd<'_>) -> Result<Pid, Halt> {
-        let started = self.surroundings.start(line, self.main, output);
+        let started = self.environment.start(line, self.main, output);
         started.map_err(|refusal| Halt::Failed(format!("{}: {refusal}", line.key)))
     }
 

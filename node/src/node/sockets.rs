@@ -7,7 +7,7 @@ use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::NodeError;
-use muster_auth::principal::Door;
+use muster_auth::principal::ListenerKind;
 use muster_config::Config;
 
 /// Room for bursts of heartbeats while the thread is not running.
@@ -15,7 +15,7 @@ const UDP_BUFFER_BYTES: usize = 4 << 20;
 
 /// The listeners.
 pub(super) struct Sockets {
-    pub(super) tcp: Vec<(TcpListener, Door)>,
+    pub(super) tcp: Vec<(TcpListener, ListenerKind)>,
     pub(super) udp: Vec<UdpSocket>,
     pub(super) http: Vec<TcpListener>,
     pub(super) unix: Option<UnixListener>,
@@ -23,9 +23,10 @@ pub(super) struct Sockets {
 
 impl Sockets {
     pub(super) async fn open(config: &Config) -> Result<Self, NodeError> {
-        let agents = if config.admin.listen.is_empty() { Door::Any } else { Door::Agents };
+        let agents = if config.admin.listen.is_empty() { ListenerKind::Any } else { ListenerKind::Agents };
         let mut tcp = Vec::new();
-        for (addresses, door) in [(&config.node.listen, agents), (&config.admin.listen, Door::Users)] {
+        for (addresses, door) in [(&config.node.listen, agents), (&config.admin.listen, ListenerKind::Users)]
+        {
             tcp.extend(bind_all(addresses).await?.into_iter().map(|listener| (listener, door)));
         }
         let http = bind_all(&config.http.listen).await?;

@@ -39,7 +39,7 @@ async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old
     // A voter that was asleep gives everybody a fresh start.
     let staying_awake = async {
         loop {
-            solo.handles.acks.tick();
+            solo.handles.lease_voter.tick();
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

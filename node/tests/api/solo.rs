@@ -1,24 +1,24 @@
 //! A cluster of one voter in this process, which a second agent may join.
 
-#[path = "solo/aids.rs"]
-mod aids;
 #[path = "solo/facts.rs"]
 mod facts;
+#[path = "solo/support.rs"]
+mod support;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_host::agent;
 
 use muster_api::handles::Handles;
 use muster_api::http;
+use muster_auth::authorizer::Authorizer;
 use muster_auth::dial::SecureDial;
-use muster_auth::gate::Gate;
 use muster_auth::join_rate::JoinRate;
-use muster_auth::listen::Entrance;
-use muster_auth::principal::Door;
+use muster_auth::listen::Acceptor;
+use muster_auth::principal::ListenerKind;
 use muster_auth::recorder::Recorder;
 use muster_auth::rejections::Rejections;
 use muster_base::clock;
@@ -59,7 +59,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-pub use self::aids::{between, credentials, exec_service, found, meta, until};
+pub use self::support::{between, credentials, exec_service, found, meta, until};
 
 pub const CLUSTER: ClusterId = ClusterId(0x5010);
 const ME: NodeId = NodeId(1);
@@ -106,7 +106,7 @@ fn raft_options(
     member: &Member,
     directory: &std::path::Path,
     live: &Live,
-    acks: &Acks,
+    lease_voter: &LeaseVoter,
     replica: NodeReplica,
 ) -> raft::Options {
     raft::Options {
@@ -117,7 +117,7 @@ fn raft_options(
         storage_key: Arc::new(keys::storage_key(directory).unwrap()),
         dialer: Arc::new(SecureDial(live.clone())),
         locate: Arc::new(|_| Vec::new()),
-        gate: Arc::new(acks.clone()),
+        authorizer: Arc::new(lease_voter.clone()),
         replica: Box::new(replica),
         snapshot_every: raft::SNAPSHOT_EVERY,
         snapshot_bytes: raft::SNAPSHOT_BYTES,
@@ -203,10 +203,10 @@ impl Solo {
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let history = History::open(&directory.path().join("history"));
         let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
-        let acks = Acks::new(VoterIdentity { cluster, incarnation, node: id, boot });
-        let (replica, published) = NodeReplica::new(acks.clone(), history.clone());
+        let lease_voter = LeaseVoter::new(VoterIdentity { cluster, incarnation, node: id, boot });
+        let (replica, published) = NodeReplica::new(lease_voter.clone(), history.clone());
         let (raft, service) =
-            raft::start(raft_options(&member, directory.path(), &live, &acks, replica)).await.unwrap();
+            raft::start(raft_options(&member, directory.path(), &live, &lease_voter, replica)).await.unwrap();
         let state = published.state.clone();
         let peers = Peers::new(state.clone(), Arc::new(SecureDial(live.clone())));
         let leader_view = LeaderView::new(id, raft.clone(), state.clone());
@@ -218,7 +218,7 @@ impl Solo {
         let (fenced, fenced_receiver) = mpsc::channel(1);
         let (healths, healths_receiver) = watch::channel(Healths::default());
         let handles = Handles {
-            gate: Gate::new(id, state.clone(), rejections.clone(), recorder.clone()),
+            authorizer: Authorizer::new(id, state.clone(), rejections.clone(), recorder.clone()),
             joins: JoinRate::default(),
             stalled: watch::channel(Default::default()).1,
             report: watch::channel(Arc::default()).1,
@@ -236,7 +236,7 @@ impl Solo {
             leader_view,
             raft,
             peers,
-            acks,
+            lease_voter,
             history,
             healths: healths_receiver,
             fenced,
@@ -246,7 +246,8 @@ impl Solo {
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();
         servers.spawn(keeper(id, &handles).run(stop.clone()));
-        let secured = Entrance::new(live, state, rejections.clone()).open(vec![(listener, Door::Any)], &stop);
+        let secured =
+            Acceptor::new(live, state, rejections.clone()).open(vec![(listener, ListenerKind::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
         servers.spawn(muster_api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
@@ -296,8 +297,8 @@ impl Solo {
         let name = self.state().name_of(me).into();
         let mut handles = Handles { me, name, leader_view, ..self.handles.clone() };
         handles.published.state = state.clone();
-        let entrance = Entrance::new(handles.live.clone().unwrap(), state, self.rejections.clone());
-        let secured = entrance.open(vec![(listening().await.0, Door::Any)], &self.stop);
+        let acceptor = Acceptor::new(handles.live.clone().unwrap(), state, self.rejections.clone());
+        let secured = acceptor.open(vec![(listening().await.0, ListenerKind::Any)], &self.stop);
         let unix = tokio::net::UnixListener::bind(self.data_dir().join("follower.sock")).unwrap();
         self.servers.spawn(muster_api::serve(
             handles,
@@ -316,7 +317,7 @@ impl Solo {
 
     /// Puts this start of the voter on record, as an agent's own duty does.
     pub async fn announce_voter(&self) {
-        let boot = self.handles.acks.identity().boot;
+        let boot = self.handles.lease_voter.identity().boot;
         let up = Command::VoterUp { voter: ME, boot, replaces: None };
         self.handles.proposer.submit(up).await.unwrap();
     }
@@ -365,8 +366,11 @@ impl Solo {
     /// A channel to this agent with credentials.
     pub fn with(&self, credentials: Credentials) -> Channel {
         let live = Live::new(credentials).unwrap();
-        let connector =
-            SecureConnector::new(live, &self.address, Expected::Node(self.handles.acks.identity().node));
+        let connector = SecureConnector::new(
+            live,
+            &self.address,
+            Expected::Node(self.handles.lease_voter.identity().node),
+        );
         muster_tls::channel(&peers::settings(&self.address).unwrap(), connector)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use muster::command::init;
-use muster::node::ground::Ground;
+use muster::node::node_io::NodeIo;
 use muster::node::{self, RunOptions};
 use muster_auth::api_error::EXIT_KEY;
 use muster_auth::dial::Dial;
@@ -16,7 +16,7 @@ use muster_auth::principal::Principal;
 use muster_auth::rejections::Rejections;
 use muster_auth::store::Store;
 use muster_auth::token::Token;
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_cluster::peers;
 use muster_config::Config;
 use muster_core::command::NodeDescription;
@@ -37,8 +37,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::disk::Disk;
 use crate::machine::Place;
 use crate::network::{Network, SimDial, SimUdp, node};
+use crate::planning::Thinking;
 use crate::process::Exit;
-use crate::thinking::Thinking;
 
 /// How often the voter's half is told that it is awake; as the product's own thread does.
 const TICK: Duration = Duration::from_millis(20);
@@ -129,7 +129,7 @@ pub async fn run(setting: Setting) -> Exit {
     let who = node(id);
     let dialer = Arc::new(SimDial { network: setting.network.clone(), from: setting.place.ip(), who });
     let (network, place) = (setting.network.clone(), setting.place.clone());
-    let ground = Ground {
+    let node_io = NodeIo {
         raft_runtime: tokio::runtime::Handle::current(),
         log: setting.disk.open(),
         snapshot_every: setting.snapshot_every,
@@ -151,11 +151,11 @@ pub async fn run(setting: Setting) -> Exit {
         is_real_host: false,
     };
     let options = RunOptions { config, guard_exe: PathBuf::new(), autostart_guard: false };
-    node::run_on(options, directory, ground, setting.stop).await.map_err(|e| e.to_string())
+    node::run_on(options, directory, node_io, setting.stop).await.map_err(|e| e.to_string())
 }
 
 /// The product does this on a thread of its own, with sockets of its own.
-async fn answer_heartbeats(acks: Acks, fenced: mpsc::Sender<SessionId>, socket: SimUdp) {
+async fn answer_heartbeats(acks: LeaseVoter, fenced: mpsc::Sender<SessionId>, socket: SimUdp) {
     loop {
         let first = tokio::time::timeout(TICK, socket.receive()).await.ok();
         acks.tick();

@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::disk::Disk;
 use crate::kernel::Clocks;
+use crate::planning::Thinking;
 use crate::process::Process;
 use crate::tasks::Tasks;
-use crate::thinking::Thinking;
 
 /// When the simulated world begins, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_700_000_000_000;

@@ -13,9 +13,9 @@ use crate::invariants::Checker;
 use crate::machine::{Machine, Place, Skew};
 use crate::mutant::Mutant;
 use crate::network::Network;
+use crate::planning::{Shared, Thinking};
 use crate::process::Process;
 use crate::tasks::Tasks;
-use crate::thinking::{Shared, Thinking};
 use crate::trace;
 use crate::{guard, kernel, operators};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_cluster::lease_voter::Acks;
+use muster_cluster::lease_voter::LeaseVoter;
 use muster_core::id::{BootId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::voter::{Applied, CloseRequest, OpenSession, VoterIdentity, VoterLease};
 use muster_core::lease::{
@@ -210,9 +210,9 @@ impl Scene {
 }
 
 /// The voter of an agent, whole: it knows no key, so that nothing may be answered.
-fn stranger() -> &'static (Acks, mpsc::Sender<SessionId>) {
-    static ACKS: OnceLock<(Acks, mpsc::Sender<SessionId>)> = OnceLock::new();
-    ACKS.get_or_init(|| (Acks::new(identity()), mpsc::channel(1).0))
+fn stranger() -> &'static (LeaseVoter, mpsc::Sender<SessionId>) {
+    static ACKS: OnceLock<(LeaseVoter, mpsc::Sender<SessionId>)> = OnceLock::new();
+    ACKS.get_or_init(|| (LeaseVoter::new(identity()), mpsc::channel(1).0))
 }
 
 pub(super) fn body(bytes: &[u8]) {

@@ -11,7 +11,7 @@
 //! one more `Stage` in [`stages`].
 
 pub mod campaign;
-pub mod hostile;
+pub mod fuzz_targets;
 pub mod mutants;
 pub mod options;
 pub mod priority;
@@ -36,7 +36,7 @@ pub fn stages(options: &Options) -> Vec<Box<dyn Stage>> {
     let mut all: Vec<Box<dyn Stage>> = vec![
         Box::new(simulation::Simulation { seed: options.seed }),
         Box::new(whole_stack::WholeStack { seed: options.seed }),
-        Box::new(hostile::HostileInput { seed: options.seed }),
+        Box::new(fuzz_targets::HostileInput { seed: options.seed }),
         Box::new(whole_stack::Mutants),
         Box::new(campaign::CampaignStage::new(options)),
         Box::new(quiet::Quiet { loss_percent: 0 }),

@@ -25,9 +25,9 @@ use crate::route::Client;
 use crate::{Answers, Api, Told, convert};
 use muster_auth::api_error::ApiError;
 use muster_host::driver::TaskId;
-use muster_host::driver::beside::Beside;
-use muster_host::driver::beside::terminal::{Screen, Size, Terminal};
 use muster_host::driver::calls::CallError;
+use muster_host::driver::exec_session::ExecSession;
+use muster_host::driver::exec_session::terminal::{Screen, Size, Terminal};
 
 /// How long a caller may take to say what to run, and another agent to begin with it.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ impl Api {
         let place = self.stream_place()?;
         let what = format!("task {} of {}", id.task, id.slot);
         let refused = |error: CallError| ApiError::NotCalled(format!("{what}: {error}"));
-        let beside = self.handles.agent.run_beside(id, command, terminal).await.map_err(refused)?;
+        let beside = self.handles.agent.exec(id, command, terminal).await.map_err(refused)?;
         // When the stream ends, what is dropped with it ends the command.
         let attend = |out| async move { attend(beside, typed, &out, &what).await };
         Ok(self.stream(place, CHUNKS_AHEAD, attend))
@@ -203,8 +203,8 @@ fn inputs(order: v1::ExecOrder, mut typed: Typed) -> ReceiverStream<v1::ExecInpu
 }
 
 /// Hands on what the command reads and writes, and at last how it ended.
-async fn attend(beside: Beside, typed: Typed, out: &Outputs, what: &str) {
-    let Beside { stdin, stdout, stderr, screen, mut watcher } = beside;
+async fn attend(beside: ExecSession, typed: Typed, out: &Outputs, what: &str) {
+    let ExecSession { stdin, stdout, stderr, screen, mut watcher } = beside;
     let ended = async {
         let mut written = std::pin::pin!(futures::future::join(
             tell(stdout, out, Output::Stdout),

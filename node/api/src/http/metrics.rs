@@ -135,7 +135,7 @@ fn agent(handles: &Handles) {
     if guard.boot.is_some() {
         gauge!("muster_build_info", "component" => "guard", "version" => guard.program).set(1.0);
     }
-    let counters = handles.acks.counters();
+    let counters = handles.lease_voter.counters();
     counter!("muster_heartbeats_answered_total").absolute(counters.answered.load(Ordering::Relaxed));
     let kinds = Rejection::ALL.iter();
     let all: u64 = kinds.clone().map(|kind| counters.rejected(*kind)).sum();

@@ -14,7 +14,13 @@ const BEHIND_MAX: u64 = 64;
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
     let state = handles.published.state.borrow().clone();
     let is_in_touch = *handles.is_in_touch.borrow();
-    match why_not(&state, &handles.raft.status(), is_in_touch, handles.me, handles.acks.identity().boot) {
+    match why_not(
+        &state,
+        &handles.raft.status(),
+        is_in_touch,
+        handles.me,
+        handles.lease_voter.identity().boot,
+    ) {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
     }

@@ -17,7 +17,7 @@ use muster_base::raft_thread::elsewhere;
 const FRAMES_AHEAD: usize = 2;
 
 /// The same answer, encoded off Raft's thread: tonic does that only when the connection asks for the next frame.
-pub(super) fn encoded_aside(mut body: Body) -> Body {
+pub(super) fn encode_offloaded(mut body: Body) -> Body {
     let Some(general) = elsewhere().filter(|_| !body.is_end_stream()) else {
         return body;
     };
@@ -64,7 +64,7 @@ mod tests {
         let thread = RaftThread::start().await.unwrap();
         let frames = futures::stream::iter((0..5).map(|_| Ok::<_, Status>(vec![u8::from(is_rafts())])));
         let body = Body::new(axum::body::Body::from_stream(frames));
-        let body = on(&thread.runtime, async { axum::body::Body::new(encoded_aside(body)) }).await;
+        let body = on(&thread.runtime, async { axum::body::Body::new(encode_offloaded(body)) }).await;
         assert_eq!(on(&thread.runtime, axum::body::to_bytes(body, 99)).await.unwrap(), vec![0; 5]);
     }
 }

@@ -64,7 +64,7 @@ impl View<'_> {
             |s: &v1::ServiceStatus| s.state == "unplaced" || (s.state == "degraded" && s.reason.is_empty());
         match services.iter().filter(|s| lacks(s)).count() {
             1..=EXPLAINED_MAX => {
-                let reasons = planner::unplaced(self.state, self.sight.now);
+                let reasons = planner::unplaced(self.state, self.live_status.now);
                 for service in services.iter_mut().filter(|s| lacks(s)) {
                     let reason = reasons.iter().find(|(name, _)| name.as_str() == service.name);
                     service.reason = reason.map(|(_, reason)| reason.clone()).unwrap_or_default();

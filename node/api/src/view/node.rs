@@ -21,7 +21,7 @@ impl View<'_> {
     pub(super) fn node(&self, node: &Node) -> v1::NodeStatus {
         let state = self.state;
         let session = node.session.and_then(|id| state.sessions.get(&id));
-        let health = node.session.and_then(|id| self.sight.healths.get(&id));
+        let health = node.session.and_then(|id| self.live_status.healths.get(&id));
         let load = self.load.get(&node.id).copied().unwrap_or_default();
         let timing = session.map(|s| s.timing).or(state.cluster.as_ref().map(|c| c.timing));
         v1::NodeStatus {
@@ -56,7 +56,7 @@ impl View<'_> {
     fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> &'static str {
         if !self.lacks_quorum || node.session.is_none() || !self.state.membership.contains(node.id) {
             state_of(node, health)
-        } else if self.sight.voters_alive.contains(&node.id) {
+        } else if self.live_status.voters_alive.contains(&node.id) {
             "alive"
         } else {
             "suspect"
@@ -76,7 +76,7 @@ impl View<'_> {
 
     fn drain(&self, node: &Node) -> Option<v1::DrainStatus> {
         let drain = node.drain?;
-        let blocked = scheduler::drain_blocked(self.state, node.id, self.sight.now);
+        let blocked = scheduler::drain_blocked(self.state, node.id, self.live_status.now);
         let blocked = blocked
             .into_iter()
             .map(|(slot, reason)| v1::BlockedInstance { instance: slot.to_string(), reason });

@@ -47,11 +47,11 @@ impl View<'_> {
             let mut problems = self.report_of(node).problems.iter();
             problems.any(|problem| problem.stops_the_log() || problem.kind == kind::DISK_FAILED)
         });
-        !(is_deaf || is_broken || self.sight.stalled.contains(&voter))
+        !(is_deaf || is_broken || self.live_status.stalled.contains(&voter))
     }
 
     pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
-        let own = self.sight.own_report.as_ref().filter(|(id, _)| *id == node.id);
+        let own = self.live_status.own_report.as_ref().filter(|(id, _)| *id == node.id);
         own.map_or(&node.report, |(_, report)| report)
     }
 
@@ -78,9 +78,11 @@ impl View<'_> {
             format!(
                 "{} has not followed the log for {}: nothing new is placed there; look at its addresses, firewall and disk",
                 node.name,
-                scheduler::span(self.sight.now.since(session.agent_gone.unwrap_or_default()))
+                scheduler::span(self.live_status.now.since(session.agent_gone.unwrap_or_default()))
             )
-        } else if self.sight.stalled.contains(&node.id) && self.sight.voters_alive.contains(&node.id) {
+        } else if self.live_status.stalled.contains(&node.id)
+            && self.live_status.voters_alive.contains(&node.id)
+        {
             format!("{} answers the leader but stores no log entries; check its disk", node.name)
         } else {
             return None;

@@ -52,14 +52,14 @@ impl View<'_> {
             instances: slots.iter().flat_map(|(id, slot)| self.instances(service, id, slot)).collect(),
             priority: service.spec.priority,
             rollout: service.rollout.0,
-            rollout_status: Some(rollout(service, &slots, self.sight.now)),
+            rollout_status: Some(rollout(service, &slots, self.live_status.now)),
         }
     }
 
     /// Why an instance does not run any more although the log says so: nobody can write there what became of it.
     fn is_over(&self, service: &Service, placement: &Placement) -> Option<&'static str> {
         let node = placement.node;
-        let answers = !self.state.membership.contains(node) || self.sight.voters_alive.contains(&node);
+        let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
         match service.spec.on_quorum_loss {
             _ if !self.lacks_quorum => None,
             OnQuorumLoss::Stop => Some("without a quorum it stops"),
@@ -124,7 +124,7 @@ impl View<'_> {
     fn is_settling(&self, service: &Service, placement: &Placement) -> bool {
         let is_checked = |task: &TaskSpec| task.check().is_some() || task.restart == Restart::Once;
         !service.spec.tasks.iter().all(is_checked)
-            && self.sight.now.since(placement.observed.since) < SETTLED_AFTER
+            && self.live_status.now.since(placement.observed.since) < SETTLED_AFTER
     }
 
     /// What is to be said of a service that does not run as wished: removal first, then the newest failure.

@@ -24,7 +24,7 @@ use muster_core::state::{State, features};
 use muster_core::time::{Stamp, Timing};
 use muster_proto::v1;
 
-use super::{Page, Sight, View};
+use super::{LiveStatus, Page, View};
 use crate::planner;
 
 mod details;
@@ -116,11 +116,11 @@ impl Log {
     }
 
     fn status(&self) -> v1::ClusterStatus {
-        View::new(&self.state, &self.sight()).cluster(&Page::default())
+        View::new(&self.state, &self.live_status()).cluster(&Page::default())
     }
 
     /// What a leader sees when all is well.
-    fn sight(&self) -> Sight {
+    fn live_status(&self) -> LiveStatus {
         let health = |node| SessionHealth {
             node,
             lease_age: Some(Duration::from_millis(40)),
@@ -129,14 +129,14 @@ impl Log {
             overdue: false,
             agent: AgentHeard::Present,
         };
-        Sight {
+        LiveStatus {
             answered_by: "n1".into(),
             term: 3,
             leader: Some(NodeId(1)),
             voters_alive: self.state.membership.voters(),
             healths: self.state.sessions.values().map(|s| (s.id, health(s.node))).collect(),
             now: self.state.now,
-            ..Sight::default()
+            ..LiveStatus::default()
         }
     }
 }
@@ -258,11 +258,11 @@ fn suspects_lost_nodes_and_silent_agents_are_told_apart() {
     let [first, second, third] = log.state.sessions.keys().copied().collect::<Vec<SessionId>>()[..] else {
         panic!("three sessions")
     };
-    let mut sight = log.sight();
-    sight.healths.get_mut(&first).unwrap().overdue = true;
-    sight.healths.get_mut(&second).unwrap().agent = AgentHeard::Absent(Duration::from_secs(1));
+    let mut live_status = log.live_status();
+    live_status.healths.get_mut(&first).unwrap().overdue = true;
+    live_status.healths.get_mut(&second).unwrap().agent = AgentHeard::Absent(Duration::from_secs(1));
     log.state = log.state.without_session(third);
-    let status = View::new(&log.state, &sight).cluster(&Page::default());
+    let status = View::new(&log.state, &live_status).cluster(&Page::default());
     let seen: Vec<_> = status.nodes.iter().map(|n| (n.state.as_str(), n.agent.as_str())).collect();
     assert_eq!(seen, [("suspect", "unknown"), ("alive", "down"), ("lost", "unknown")]);
     assert!(status.nodes[2].lost_since_ms.is_some());
@@ -310,17 +310,17 @@ fn without_a_quorum_nothing_dead_is_listed_as_running() {
     for instance in ["db/0", "web/0", "web/1", "web/2"] {
         log.report(instance, InstanceState::Running);
     }
-    let seen = |sight: &Sight| {
-        let status = View::new(&log.state, sight).cluster(&Page::default());
+    let seen = |live_status: &LiveStatus| {
+        let status = View::new(&log.state, live_status).cluster(&Page::default());
         ["db", "web"].map(|name| service(&status, name)).map(|s| (s.state.clone(), s.running))
     };
     // A new leader has heard of nobody yet.
-    let mut sight = log.sight();
-    sight.voters_alive = [NodeId(1)].into();
-    assert_eq!(seen(&sight), [("running".to_owned(), 1), ("running".to_owned(), 3)]);
-    sight.leader = None;
-    assert_eq!(seen(&sight), [("down".to_owned(), 0), ("degraded".to_owned(), 1)]);
-    let status = View::new(&log.state, &sight).cluster(&Page::default());
+    let mut live_status = log.live_status();
+    live_status.voters_alive = [NodeId(1)].into();
+    assert_eq!(seen(&live_status), [("running".to_owned(), 1), ("running".to_owned(), 3)]);
+    live_status.leader = None;
+    assert_eq!(seen(&live_status), [("down".to_owned(), 0), ("degraded".to_owned(), 1)]);
+    let status = View::new(&log.state, &live_status).cluster(&Page::default());
     assert_eq!(Vec::from_iter(status.nodes.iter().map(|node| &node.state)), ["alive", "suspect", "suspect"]);
     let db = service(&status, "db");
     assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("without a quorum it stops", "lost"));

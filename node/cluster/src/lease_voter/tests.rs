@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The voter's half on its thread, and a guard's socket.
 struct Voter {
-    acks: Acks,
+    lease_voter: LeaseVoter,
     address: SocketAddr,
     guard: UdpSocket,
     _thread: AckThread,
@@ -29,9 +29,9 @@ struct Voter {
 
 impl Voter {
     fn start() -> Self {
-        let acks = Acks::new(IDENTITY);
+        let lease_voter = LeaseVoter::new(IDENTITY);
         {
-            let mut inner = acks.lock();
+            let mut inner = lease_voter.lock();
             let membership = Membership::uniform(MembershipId(5), [NodeId(1)]);
             let applied = Applied {
                 revision: Revision(30),
@@ -53,10 +53,10 @@ impl Voter {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let (sender, fenced) = mpsc::channel(4);
-        let thread = serve(acks.clone(), vec![socket], sender).unwrap();
+        let thread = serve(lease_voter.clone(), vec![socket], sender).unwrap();
         let guard = UdpSocket::bind("127.0.0.1:0").unwrap();
         guard.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self { acks, address, guard, _thread: thread, fenced }
+        Self { lease_voter, address, guard, _thread: thread, fenced }
     }
 
     fn send(&self, bytes: &[u8]) {
@@ -71,20 +71,24 @@ impl Voter {
 
     /// Sends what must get no answer. The heartbeat behind it does; whatever came first would be received first.
     fn is_passed_over(&self, bytes: &[u8], rejection: Rejection, seq: u64) {
-        let (age, seen) = (self.acks.ages(), self.acks.counters().rejected(rejection));
+        let (age, seen) = (self.lease_voter.ages(), self.lease_voter.counters().rejected(rejection));
         self.send(bytes);
         let until = clock::monotonic() + PATIENCE;
-        while self.acks.counters().rejected(rejection) == seen {
+        while self.lease_voter.counters().rejected(rejection) == seen {
             assert!(clock::monotonic() < until, "{rejection:?} is not counted");
             std::thread::yield_now();
         }
-        let later = self.acks.ages();
+        let later = self.lease_voter.ages();
         assert!(later.sessions[0].age >= age.sessions[0].age, "{rejection:?} made the session younger");
         self.send(&heartbeat(TENURE, seq, KEY));
         let Ok(Answer::Ack(ack)) = datagram::open_answer(&self.receive(), &KEY) else {
             panic!("{rejection:?} was answered")
         };
-        assert_eq!((ack.seq, self.acks.counters().rejected(rejection)), (seq, seen + 1), "{rejection:?}");
+        assert_eq!(
+            (ack.seq, self.lease_voter.counters().rejected(rejection)),
+            (seq, seen + 1),
+            "{rejection:?}"
+        );
     }
 }
 
@@ -152,17 +156,17 @@ fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() 
     let recorded = heartbeat(TENURE, 1, KEY);
     voter.send(&recorded);
     voter.receive();
-    let before = voter.acks.ages();
+    let before = voter.lease_voter.ages();
     for _ in 0..100 {
         voter.send(&recorded);
         let answer = voter.receive();
         assert!(answer.len() <= recorded.len(), "{} bytes for {}", answer.len(), recorded.len());
     }
-    assert!(voter.acks.ages().sessions[0].age >= before.sessions[0].age);
+    assert!(voter.lease_voter.ages().sessions[0].age >= before.sessions[0].age);
     voter.send(&heartbeat(TENURE, 100, KEY));
     voter.receive();
     voter.is_passed_over(&recorded, Rejection::Replayed, 101);
-    assert_eq!(voter.acks.counters().rejected(Rejection::Replayed), 1);
+    assert_eq!(voter.lease_voter.counters().rejected(Rejection::Replayed), 1);
 }
 
 #[test]
@@ -191,7 +195,7 @@ fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
 
 #[test]
 fn what_the_kernel_drops_is_counted() {
-    let acks = Acks::new(IDENTITY);
+    let lease_voter = LeaseVoter::new(IDENTITY);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     setsockopt(&socket, sockopt::RcvBuf, &4096).unwrap();
     let (address, sender) = (socket.local_addr().unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -199,10 +203,10 @@ fn what_the_kernel_drops_is_counted() {
     (0..200).for_each(|_| drop(sender.send_to(&[0; 1000], address)));
     let (fenced, _proofs) = mpsc::channel(1);
     // The count comes with the next datagram that finds room.
-    drain(&acks, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
     sender.send_to(&[0; 10], address).unwrap();
-    drain(&acks, &mut listening, &mut [[0; _]; BATCH], &fenced);
-    let counters = acks.counters();
+    drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
+    let counters = lease_voter.counters();
     let (dropped, seen) =
         (counters.overflowed.load(Ordering::Relaxed), counters.rejected(Rejection::Foreign));
     assert_eq!(dropped + seen, 201, "{dropped} dropped, {seen} seen");

@@ -9,9 +9,9 @@ use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::log_store::{LogStore, VoterGate};
 use super::replica::{FatalApply, Frozen, MembershipView, Replica};
+use super::snapshot_trigger::SnapshotTrigger;
 use super::state_machine::StateMachine;
 use super::types::{Reply, TypeConfig};
-use super::unsaved::Unsaved;
 use muster_storage::Position;
 use muster_storage::log::Log;
 use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError, Snapshots};
@@ -61,7 +61,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
         let log_store = LogStore::new(log, Arc::new(Nothing)).unwrap();
         let path = directory.path().to_owned();
         let state_machine =
-            StateMachine::new(Box::new(Nothing), snapshots, None, path, Unsaved::new(u64::MAX));
+            StateMachine::new(Box::new(Nothing), snapshots, None, path, SnapshotTrigger::new(u64::MAX));
         Ok((directory, log_store, state_machine))
     }
 }

@@ -14,15 +14,15 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::MAX_COMMAND_BYTES;
-use super::confirmations::{Confirmations, Sent};
 use super::contact::Contact;
 use super::error::{ChangeError, ProposeError, ReadError, Refusal, change_error, propose_error};
-use super::gathering::Gathering;
+use super::group_commit::GroupCommit;
 use super::heartbeats::send_while_leading;
+use super::read_quorum::{ReadQuorum, Sent};
+use super::snapshot_trigger::SnapshotTrigger;
 use super::state_machine::StateMachine;
 use super::status::{Leadership, RaftStatus, Role};
 use super::types::{Applied, Peer, TypeConfig, position};
-use super::unsaved::Unsaved;
 use muster_storage::log::EntryLog;
 
 pub(super) type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
@@ -40,10 +40,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 pub struct RaftHandle {
     id: u64,
     pub(super) raft: OpenRaft,
-    proposals: Gathering,
+    proposals: GroupCommit,
     log: Arc<dyn EntryLog>,
     contact: Arc<Contact>,
-    confirmations: Confirmations,
+    read_quorum: ReadQuorum,
     election_max: Duration,
     pub(super) heartbeat: Duration,
     /// Names successors until one leads.
@@ -58,24 +58,24 @@ impl RaftHandle {
         raft: OpenRaft,
         log: Arc<dyn EntryLog>,
         contact: Arc<Contact>,
-        confirmations: Confirmations,
+        read_quorum: ReadQuorum,
         timing: &Timing,
-        unsaved: Unsaved,
+        snapshot_trigger: SnapshotTrigger,
     ) -> Self {
         let election_max = Duration::from_millis(u64::from(timing.raft_election_max_ms));
         let heartbeat = Duration::from_millis(u64::from(timing.raft_heartbeat_ms));
         let leadership = LeadershipWatch::of(&raft);
         let heartbeats = tokio::spawn(send_while_leading(raft.clone(), leadership, heartbeat));
-        let snapshots = tokio::spawn(unsaved.keep_small(raft.clone()));
-        let (proposals, gathering) = Gathering::new(raft.clone());
-        let tasks = Arc::new([heartbeats, snapshots, tokio::spawn(gathering)].map(AbortOnDropHandle::new));
+        let snapshots = tokio::spawn(snapshot_trigger.keep_small(raft.clone()));
+        let (proposals, group_commit) = GroupCommit::new(raft.clone());
+        let tasks = Arc::new([heartbeats, snapshots, tokio::spawn(group_commit)].map(AbortOnDropHandle::new));
         Self {
             id,
             raft,
             proposals,
             log,
             contact,
-            confirmations,
+            read_quorum,
             election_max,
             heartbeat,
             hand_over: Arc::default(),
@@ -127,7 +127,7 @@ impl RaftHandle {
         loop {
             let since = Sent { term: self.read_index().await?, at };
             let membership = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
-            if self.confirmations.by_a_quorum(self.id, membership.membership().get_joint_config(), since) {
+            if self.read_quorum.by_a_quorum(self.id, membership.membership().get_joint_config(), since) {
                 return Ok(());
             }
         }

@@ -27,8 +27,8 @@ use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::Channel;
 
 use self::link::{Link, Links, Locate};
-use super::confirmations::Confirmations;
-use super::rivals::{Rank, Rivals};
+use super::prevote_tiebreak::{PrevoteTiebreak, Rank};
+use super::read_quorum::ReadQuorum;
 use super::state_machine::Snapshot;
 use super::types::{Peer, TypeConfig, Vote};
 use super::wire::{self, WireError};
@@ -67,8 +67,8 @@ pub(crate) struct Network {
     reconnect_pause: Duration,
     links: Arc<Links>,
     resting: pace::Resting,
-    pub(super) confirmations: Confirmations,
-    pub(super) rivals: Rivals,
+    pub(super) read_quorum: ReadQuorum,
+    pub(super) tiebreak: PrevoteTiebreak,
 }
 
 impl Network {
@@ -86,8 +86,8 @@ impl Network {
             reconnect_pause: Duration::from_millis(u64::from(timing.raft_heartbeat_ms)),
             links: Arc::new(Links::new(dialer, locate)),
             resting: Arc::default(),
-            confirmations: Confirmations::default(),
-            rivals: Rivals::new(timing),
+            read_quorum: ReadQuorum::default(),
+            tiebreak: PrevoteTiebreak::new(timing),
         }
     }
 }
@@ -109,8 +109,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             append_patience: self.append_patience,
             reconnect_pause: self.reconnect_pause,
             link: self.links.link(target, node),
-            confirmations: self.confirmations.clone(),
-            rivals: self.rivals.clone(),
+            read_quorum: self.read_quorum.clone(),
+            tiebreak: self.tiebreak.clone(),
             resting: Arc::clone(&self.resting),
             beats: false,
             line: None,
@@ -127,8 +127,8 @@ pub(crate) struct Client {
     reconnect_pause: Duration,
     link: Arc<Link>,
     resting: pace::Resting,
-    confirmations: Confirmations,
-    rivals: Rivals,
+    read_quorum: ReadQuorum,
+    tiebreak: PrevoteTiebreak,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,
     /// The stream that carries them.
@@ -241,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.rivals.ask(Rank::of(self.id, &request), self.ask_for_vote(request, option, true)).await
+        self.tiebreak.ask(Rank::of(self.id, &request), self.ask_for_vote(request, option, true)).await
     }
 
     async fn full_snapshot(

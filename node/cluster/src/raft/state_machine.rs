@@ -11,8 +11,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::replica::{Frozen, MembershipView, Replica};
+use super::snapshot_trigger::SnapshotTrigger;
 use super::types::{Applied, LogId, Peer, Reply, StoredMembership, TypeConfig, position};
-use super::unsaved::Unsaved;
 use super::wire;
 use muster_storage::snapshot::{SNAPSHOT_FORMAT, SnapshotError, SnapshotFile, Snapshots};
 use muster_storage::{Position, directory};
@@ -40,7 +40,7 @@ pub(crate) struct StateMachine {
     snapshots: Arc<Snapshots>,
     current: Current,
     data_directory: PathBuf,
-    unsaved: Unsaved,
+    snapshot_trigger: SnapshotTrigger,
 }
 
 impl StateMachine {
@@ -50,7 +50,7 @@ impl StateMachine {
         snapshots: Arc<Snapshots>,
         newest: Option<Arc<SnapshotFile>>,
         data_directory: PathBuf,
-        unsaved: Unsaved,
+        snapshot_trigger: SnapshotTrigger,
     ) -> Self {
         let current = Arc::new(Mutex::new(newest));
         let membership = StoredMembership::default();
@@ -61,12 +61,12 @@ impl StateMachine {
             snapshots,
             current,
             data_directory,
-            unsaved,
+            snapshot_trigger,
         }
     }
 
     async fn apply_command(&mut self, at: Position, command: Bytes) -> io::Result<Option<Reply>> {
-        self.unsaved.add(command.len());
+        self.snapshot_trigger.add(command.len());
         let mut replica = self.replica.take().ok_or_else(replica_gone)?;
         let is_small = command.len() <= SMALL_COMMAND_BYTES;
         let apply = move || (replica.apply(at, command), replica);
@@ -147,7 +147,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.unsaved.saved();
+        self.snapshot_trigger.saved();
         let replica = self.replica.as_ref().expect("an install ends before the next call begins");
         Builder {
             frozen: Some(replica.freeze()),

@@ -9,9 +9,9 @@ use nix::sys::signal::Signal;
 
 use super::AgentHandle;
 use crate::driver::TaskId;
-use crate::driver::beside::Beside;
-use crate::driver::beside::terminal::Terminal;
 use crate::driver::calls::{CallError, Delivered, ORDER_TIME};
+use crate::driver::exec_session::ExecSession;
+use crate::driver::exec_session::terminal::Terminal;
 use crate::guard_link::GuardError;
 use muster_runners::reload_socket;
 use muster_runners::signal::signal_number;
@@ -46,7 +46,7 @@ impl AgentHandle {
             }
             Reload::Command(argv) => argv,
         };
-        let beside = self.run_beside(id, argv, None).await?;
+        let beside = self.exec(id, argv, None).await?;
         let Ok(ended) = tokio::time::timeout(RELOAD_TIME, beside.finish()).await else {
             let limit = RELOAD_TIME.as_secs();
             return Err(CallError::ReloadFailed(format!("the command did not exit within {limit} s")));
@@ -90,13 +90,13 @@ impl AgentHandle {
     ///
     /// # Errors
     /// [`CallError`].
-    pub async fn run_beside(
+    pub async fn exec(
         &self,
         id: TaskId,
         argv: Vec<String>,
         terminal: Option<Terminal>,
-    ) -> Result<Beside, CallError> {
+    ) -> Result<ExecSession, CallError> {
         let run_dir = self.run_dir.as_deref().ok_or(CallError::NotRunning)?;
-        Beside::start(&self.guard, run_dir, id, argv, terminal).await
+        ExecSession::start(&self.guard, run_dir, id, argv, terminal).await
     }
 }

@@ -124,7 +124,7 @@ async fn report_needs(
     mut state: watch::Receiver<Arc<State>>,
     submit: &dyn Submit,
 ) {
-    let (mut wanted, mut manners) = (Wanted::default(), Manners::default());
+    let (mut wanted, mut manners) = (Wanted::default(), ReportThrottle::default());
     let mut look_at = clock::monotonic();
     loop {
         if wanted.follow(&state.borrow_and_update(), node) {
@@ -228,13 +228,13 @@ impl Wanted {
 
 /// How often the cluster is told.
 #[derive(Default)]
-struct Manners {
+struct ReportThrottle {
     told_at: Option<Instant>,
     pause: Duration,
     progress_at: Option<Instant>,
 }
 
-impl Manners {
+impl ReportThrottle {
     /// How far an image is fetched is told at a pace of its own, so that its arrival is not held up.
     fn may_tell_of(&mut self, missing: &BTreeSet<HostPath>, told: &BTreeSet<HostPath>) -> bool {
         let now = clock::monotonic();
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn what_comes_and_goes_is_told_ever_more_rarely() {
         let begin = Instant::now();
-        let mut manners = Manners::default();
+        let mut manners = ReportThrottle::default();
         let mut told = |range: std::ops::Range<u64>| -> Vec<u64> {
             range.filter(|s| manners.may_tell(begin + Duration::from_secs(*s))).collect()
         };
@@ -282,7 +282,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_is_told_every_three_seconds_and_holds_up_no_other_news() {
         let images = |told: &[&str]| told.iter().map(|told| HostPath::Image((*told).to_owned())).collect();
-        let mut manners = Manners::default();
+        let mut manners = ReportThrottle::default();
         for (seconds, missing, is_told) in
             [(0, "a 10%", true), (0, "b 0%", true), (2, "a 20%", false), (1, "a 30%", true)]
         {

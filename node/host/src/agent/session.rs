@@ -111,9 +111,9 @@ enum StepError {
 /// Counts the sessions that got no lease, one after the other: this host's guard and the voters don't reach each other. Each is
 /// several entries of the log, and what is placed on such a host comes to nothing.
 #[derive(Debug, Default)]
-struct InVain(u32);
+struct SessionBackoff(u32);
 
-impl InVain {
+impl SessionBackoff {
     fn see(&mut self, view: &GuardView) {
         if view.valid_session().is_some() {
             self.0 = 0;
@@ -146,7 +146,7 @@ impl SessionKeeper {
     pub(super) async fn run(mut self) {
         let (mut backoff, mut patience) = (BACKOFF_MIN, CATCH_UP_TIME);
         let mut granted: Option<(BootId, SessionId)> = None;
-        let mut in_vain = InVain::default();
+        let mut in_vain = SessionBackoff::default();
         loop {
             let view = self.view.borrow_and_update().clone();
             in_vain.see(&view);

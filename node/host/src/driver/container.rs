@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::under_guard::environment;
 use super::{Cause, SecretValues, StartOrder, mount};
-use muster_runners::container::loan::Loan;
+use muster_runners::container::bind_mount::TemporaryBindMount;
 use muster_runners::container::order::{Order, TASK_LABEL};
 
 /// What the program is told that runs a command in a container.
@@ -34,16 +34,17 @@ pub(super) fn work(
     muster: &Path,
 ) -> Result<guard::TaskSpec, Cause> {
     let value = |(file, name): (&String, _)| Some((file.clone(), secrets.get(name)?.as_str().to_owned()));
-    let company = Company::of(&order.service, &order.id.task);
+    let company = NetworkMode::of(&order.service, &order.id.task);
     let (instance, task) = (order.id.slot.to_string(), order.id.to_string());
     // Those after it need its network, and go first.
-    let leftovers = if company == Company::Host {
+    let leftovers = if company == NetworkMode::Host {
         format!("{NETWORK_LABEL}={instance}")
     } else {
         format!("{TASK_LABEL}={task}")
     };
-    let is_guest =
-        |task: &&TaskSpec| Company::of(&order.service, &task.name) == Company::Guest(order.id.task.clone());
+    let is_guest = |task: &&TaskSpec| {
+        NetworkMode::of(&order.service, &task.name) == NetworkMode::Guest(order.id.task.clone())
+    };
     let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
     // It may be killed while the host has them.
@@ -71,11 +72,15 @@ pub(super) fn work(
 }
 
 /// Its volumes and mounts as the engine finds them, and what has to be lent to the host for that.
-fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<Loan>) {
+fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<TemporaryBindMount>) {
     let mounts = &order.spec.mounts;
     // No name has a '+'.
     let folder = format!("{}+{}", mount::way_to_host(order), order.id.task);
-    let mut loan = Loan { host: mount::way_to_host(order).into(), folder: folder.into(), parts: Vec::new() };
+    let mut loan = TemporaryBindMount {
+        host: mount::way_to_host(order).into(),
+        folder: folder.into(),
+        parts: Vec::new(),
+    };
     let targets = || container.volumes.iter().filter_map(|volume| volume.split(':').nth(1));
     let free =
         mounts.iter().filter(|mount| targets().all(|target| target.trim_end_matches('/') != mount.path));
@@ -97,7 +102,7 @@ fn name_of(slot: &SlotId, task: &TaskName) -> String {
 
 /// Whose network a container has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Company {
+enum NetworkMode {
     /// Its own, or the one that it names.
     Alone,
     /// Its own, which those after it share.
@@ -106,7 +111,7 @@ enum Company {
     Guest(TaskName),
 }
 
-impl Company {
+impl NetworkMode {
     fn of(service: &ServiceSpec, task: &TaskName) -> Self {
         let mut all = sociable(service);
         // Its network has to last as long as the instance.
@@ -129,7 +134,12 @@ fn sociable(service: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &Containe
 }
 
 /// What the engine is told.
-fn description(container: &ContainerSpec, order: &StartOrder, company: Company, binds: &[String]) -> Value {
+fn description(
+    container: &ContainerSpec,
+    order: &StartOrder,
+    company: NetworkMode,
+    binds: &[String],
+) -> Value {
     let texts = container.env.iter().map(|(name, text)| (name.clone(), EnvText::from(text.as_str())));
     let base = ["PATH", "LANG"];
     // The image has its own base.
@@ -143,18 +153,18 @@ fn description(container: &ContainerSpec, order: &StartOrder, company: Company, 
         "Binds": binds,
     });
     let mut labels = json!({ INSTANCE_LABEL: order.id.slot.to_string(), TASK_LABEL: order.id.to_string() });
-    if company != Company::Alone {
+    if company != NetworkMode::Alone {
         labels[NETWORK_LABEL] = json!(order.id.slot.to_string());
     }
     let (mut ports, mut names) = (container.ports.clone(), Vec::new());
     match company {
-        Company::Alone => {}
-        Company::Host => {
+        NetworkMode::Alone => {}
+        NetworkMode::Host => {
             let all: Vec<_> = sociable(&order.service).collect();
             ports = all.iter().flat_map(|(_, container)| container.ports.iter().copied()).collect();
             names = all.iter().map(|(task, _)| format!("{}:{LOCALHOST}", task.name)).collect();
         }
-        Company::Guest(of) => {
+        NetworkMode::Guest(of) => {
             host["NetworkMode"] = json!(format!("container:{}", name_of(&order.id.slot, &of)));
             ports.clear();
         }

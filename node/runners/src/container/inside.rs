@@ -12,7 +12,7 @@ use super::main_process::number_in_namespace;
 use super::namespace::reveal_host;
 use super::order::Order;
 use super::{HoldError, ask, failed, in_runtime, leftovers};
-use crate::engine::{Engine, EngineError, Question};
+use crate::engine::{Engine, EngineError, EngineRequest};
 
 /// As `timeout` says it.
 const TIMED_OUT: i32 = 124;
@@ -51,7 +51,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
     let id = made["Id"].as_str().unwrap_or_default();
     let (start, look) = (format!("/exec/{id}/start"), format!("/exec/{id}/json"));
     let how = json!({ "Detach": false, "Tty": false });
-    let question = Question {
+    let question = EngineRequest {
         step: "a command in the container",
         method: Method::POST,
         path: &start,

@@ -7,7 +7,7 @@ use muster_core::spec::driver::container;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::loan::Loan;
+use super::bind_mount::TemporaryBindMount;
 
 /// The variable that it stands in, and with a number behind it those for the rest: arguments are shown to everybody.
 const VARIABLE: &str = "MUSTER_CONTAINER";
@@ -32,7 +32,7 @@ pub struct Order {
     /// Files with secrets.
     pub secrets: BTreeMap<String, String>,
     /// Its mounts.
-    pub loan: Option<Loan>,
+    pub loan: Option<TemporaryBindMount>,
     /// What the engine is told, but for its namespace and its secrets.
     pub container: Value,
 }

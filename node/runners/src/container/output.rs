@@ -7,7 +7,7 @@ use hyper::Method;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::engine::{Engine, EngineError, Question, Stream};
+use crate::engine::{Engine, EngineError, EngineRequest, Stream};
 
 /// An engine that is restarted is back after seconds.
 const ATTACH_PAUSE: Duration = Duration::from_secs(1);
@@ -58,7 +58,9 @@ impl Output {
 async fn attach(engine: Engine, id: &str) -> Result<Stream, EngineError> {
     let path = format!("/containers/{id}/attach?stream=1&stdout=1&stderr=1");
     let step = "listening to the container";
-    engine.open(Question { step, method: Method::POST, path: &path, body: None, limit: ATTACH_TIME }).await
+    engine
+        .open(EngineRequest { step, method: Method::POST, path: &path, body: None, limit: ATTACH_TIME })
+        .await
 }
 
 async fn pass_on(mut stream: Stream) {

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use super::{Engine, EngineError, Question};
+use super::{Engine, EngineError, EngineRequest};
 
 /// No answer that is read as a whole is longer: descriptions of a container, lists.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -55,7 +55,7 @@ impl Stream {
 }
 
 /// Asks, and waits until the answer begins.
-pub(super) async fn ask(engine: Engine, question: &Question<'_>) -> Result<Stream, EngineError> {
+pub(super) async fn ask(engine: Engine, question: &EngineRequest<'_>) -> Result<Stream, EngineError> {
     let socket = match UnixStream::connect(engine.socket).await {
         Ok(socket) => socket,
         // Where a socket lies without anybody behind it, the engine was removed or stopped.

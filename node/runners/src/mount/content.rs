@@ -18,7 +18,7 @@ const XFS_MAGIC: (usize, &[u8]) = (0, b"XFSB");
 const BTRFS_MAGIC: (usize, &[u8]) = (0x1_0040, b"_BHRfS_M");
 
 /// Whether a device that begins so can be mounted as this type. `needs_mmp`: nothing else keeps other hosts from it.
-pub(super) fn judge(start: &[u8], kind: &str, needs_mmp: bool) -> Result<(), Obstacle> {
+pub(super) fn validate(start: &[u8], kind: &str, needs_mmp: bool) -> Result<(), Obstacle> {
     let has = |(at, magic): (usize, &[u8])| start.get(at..).is_some_and(|rest| rest.starts_with(magic));
     let has_bit = |at: usize, bit: u8| start.get(at).is_some_and(|byte| byte & bit != 0);
     let is_ext = matches!(kind, "ext2" | "ext3" | "ext4");
@@ -66,7 +66,7 @@ mod tests {
             (Vec::new(), "f2fs", false, Ok(())),
             (Vec::new(), "f2fs", true, Err(Obstacle::Unprotected)),
         ] {
-            assert_eq!(judge(&start, kind, needs_mmp), expected, "{kind} {needs_mmp}");
+            assert_eq!(validate(&start, kind, needs_mmp), expected, "{kind} {needs_mmp}");
         }
     }
 
@@ -76,7 +76,7 @@ mod tests {
         let mut bytes = ext4(1, 0x03);
         for length in (0..bytes.len()).step_by(37) {
             for kind in ["ext4", "xfs", "btrfs", "f2fs"] {
-                let judged = judge(&bytes[..length], kind, true);
+                let judged = validate(&bytes[..length], kind, true);
                 assert!(judged.is_err() || kind == "ext4" && length > EXT_INCOMPATIBLE, "{kind} {length}");
             }
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

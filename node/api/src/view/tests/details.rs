@@ -16,13 +16,13 @@ fn a_node_is_shown_with_its_part_in_raft() {
 #[test]
 fn an_agent_is_down_after_three_heartbeats_without_it() {
     let log = Log::of_three();
-    let mut sight = log.sight();
+    let mut live_status = log.live_status();
     for (ms, agent) in [(150, "up"), (151, "down")] {
-        sight
+        live_status
             .healths
             .values_mut()
             .for_each(|health| health.agent = AgentHeard::Absent(Duration::from_millis(ms)));
-        assert_eq!(View::new(&log.state, &sight).cluster(&Page::default()).nodes[0].agent, agent);
+        assert_eq!(View::new(&log.state, &live_status).cluster(&Page::default()).nodes[0].agent, agent);
     }
 }
 

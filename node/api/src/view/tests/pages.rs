@@ -32,8 +32,8 @@ fn largest(services: usize) -> Log {
 fn the_answers_of_the_largest_cluster_fit_messages_between_agents() {
     const SERVICES: usize = 10_000;
     let log = largest(SERVICES);
-    let sight = log.sight();
-    let view = View::new(&log.state, &sight);
+    let live_status = log.live_status();
+    let view = View::new(&log.state, &live_status);
     let whole = view.cluster(&Page::default());
     let export = view.declared(&[], &Page::default(), true);
     println!("status {} bytes, services {} bytes", whole.encoded_len(), export.encoded_len());
@@ -71,8 +71,8 @@ fn named_services_come_in_pages_too_and_in_their_order() {
     for name in ["a", "b", "c"] {
         log.declare(name, Mode::Exclusive);
     }
-    let sight = log.sight();
-    let view = View::new(&log.state, &sight);
+    let live_status = log.live_status();
+    let view = View::new(&log.state, &live_status);
     let names = ["c", "a", "b"].map(|name| ServiceName::new(name).unwrap());
     let page = |after: &str| {
         let page = view.declared(&names, &Page::small(after, 1), false);

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tonic::Streaming;
 
 use super::{Client, pace};
-use crate::raft::confirmations::Sent;
+use crate::raft::read_quorum::Sent;
 use crate::raft::types::TypeConfig;
 use crate::raft::wire;
 
@@ -133,7 +133,7 @@ impl Answers<'_> {
                     self.in_flight.matched.store(matched.index(), Ordering::Relaxed);
                 }
                 if let (Some(sent), Ok(answer)) = (sent, &outcome) {
-                    self.client.confirmations.note(self.client.target, sent, answer);
+                    self.client.read_quorum.note(self.client.target, sent, answer);
                 }
                 Some(outcome.map_err(|error| self.client.malformed(&error)))
             }

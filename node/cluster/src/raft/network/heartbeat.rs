@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Client;
-use crate::raft::confirmations::Sent;
+use crate::raft::read_quorum::Sent;
 use crate::raft::types::TypeConfig;
 use crate::raft::wire;
 
@@ -58,7 +58,7 @@ where
     };
     let outcome = wire::append_outcome_from_wire(response).map_err(|error| client.malformed(&error));
     if let Ok(answer) = &outcome {
-        client.confirmations.note(client.target, sent, answer);
+        client.read_quorum.note(client.target, sent, answer);
     }
     // The peer ends the stream after an answer that is not a success.
     if matches!(outcome, Ok(Ok(_))) {

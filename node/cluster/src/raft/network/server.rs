@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Group, MAX_MESSAGE_BYTES, ORIGIN_KEY};
 use crate::raft::contact::Contact;
-use crate::raft::rivals::{Rank, Rivals};
+use crate::raft::prevote_tiebreak::{PrevoteTiebreak, Rank};
 use crate::raft::state_machine::{StateMachine, snapshot_of};
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire::{self, WireError};
@@ -32,7 +32,7 @@ pub struct RaftService {
     group: Group,
     raft: OpenRaft,
     contact: Arc<Contact>,
-    rivals: Rivals,
+    tiebreak: PrevoteTiebreak,
     snapshots: Arc<Snapshots>,
     directory: PathBuf,
 }
@@ -43,11 +43,11 @@ impl RaftService {
         group: Group,
         raft: OpenRaft,
         contact: Arc<Contact>,
-        rivals: Rivals,
+        tiebreak: PrevoteTiebreak,
         snapshots: Arc<Snapshots>,
         directory: PathBuf,
     ) -> Self {
-        Self { id, group, raft, contact, rivals, snapshots, directory }
+        Self { id, group, raft, contact, tiebreak, snapshots, directory }
     }
 
     /// The tonic service, with its limits.
@@ -197,7 +197,7 @@ impl RaftRpc for RaftService {
             if message.pre_vote { self.raft.pre_vote(decoded).await } else { self.raft.vote(decoded).await };
         let mut response = response.map_err(|error| internal(&error))?;
         if message.pre_vote && response.vote_granted {
-            response.vote_granted = self.rivals.may_grant(rank);
+            response.vote_granted = self.tiebreak.may_grant(rank);
         }
         Ok(Response::new(wire::vote_response_to_wire(&response)))
     }

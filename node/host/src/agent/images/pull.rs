@@ -7,7 +7,7 @@ use muster_core::state::image::{is_digest, repository_and_tag};
 use serde_json::Value;
 
 use super::progress::Progress;
-use muster_runners::engine::{Engine, EngineError, Kind, Question, escaped};
+use muster_runners::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
 
 pub(super) const LOOK_TIME: Duration = Duration::from_secs(5);
 /// A registry that says nothing for so long has been lost.
@@ -27,7 +27,7 @@ pub(super) fn said(why: &dyn std::fmt::Display) -> String {
 
 async fn inspect(engine: Engine, path: &str) -> Result<Value, EngineError> {
     let step = "a look at an image";
-    engine.ask(Question { step, method: Method::GET, path, body: None, limit: LOOK_TIME }).await
+    engine.ask(EngineRequest { step, method: Method::GET, path, body: None, limit: LOOK_TIME }).await
 }
 
 pub(super) async fn has(engine: Engine, name: &str) -> Result<bool, EngineError> {
@@ -42,7 +42,7 @@ pub(super) async fn has(engine: Engine, name: &str) -> Result<bool, EngineError>
 pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Result<(), String> {
     let (image, tag) = repository_and_tag(name);
     let path = format!("/images/create?fromImage={}&tag={}", escaped(image), escaped(tag));
-    let question = Question {
+    let question = EngineRequest {
         step: "fetching an image",
         method: Method::POST,
         path: &path,

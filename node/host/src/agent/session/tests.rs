@@ -79,7 +79,7 @@ fn only_the_guard_that_asked_gets_the_grant_and_only_once() {
 
 #[test]
 fn a_host_that_gets_no_lease_asks_for_sessions_ever_more_seldom() {
-    let mut in_vain = InVain::default();
+    let mut in_vain = SessionBackoff::default();
     let pauses: Vec<u64> = (0..9)
         .map(|_| {
             let pause = in_vain.pause().as_secs();

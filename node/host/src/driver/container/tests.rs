@@ -94,7 +94,7 @@ fn the_containers_of_an_instance_share_the_network_of_the_first_that_stays() {
     }
     assert_eq!(host(4)["NetworkMode"], "host");
     let apart = order(&all, 4, &[]);
-    assert_eq!(Company::of(&apart.service, &apart.id.task), Company::Alone);
+    assert_eq!(NetworkMode::of(&apart.service, &apart.id.task), NetworkMode::Alone);
 }
 
 #[test]

@@ -24,7 +24,7 @@ const READ_BYTES: usize = 4096;
 
 /// A command under way. To drop it ends the command, with all that it started.
 #[derive(Debug)]
-pub struct Beside {
+pub struct ExecSession {
     /// Its standard input.
     pub stdin: pipe::Sender,
     /// Its standard output.
@@ -44,7 +44,7 @@ pub struct Watcher {
     decoder: FrameDecoder,
 }
 
-impl Beside {
+impl ExecSession {
     /// Has the guard let a command in beside a task: in its namespaces, as its user, with its environment. Without a terminal
     /// it has pipes. `run_dir` is where its watcher finds this agent.
     ///
@@ -189,7 +189,7 @@ mod tests {
         tokio::spawn(async move { theirs.read_u8().await });
         let terminal = Terminal { name: "xterm".to_owned(), size: Size { rows: 24, columns: 80 } };
         let watcher = Watcher { socket, decoder: FrameDecoder::new() };
-        let refused = Beside::in_terminal(watcher, &terminal).await.map(drop);
+        let refused = ExecSession::in_terminal(watcher, &terminal).await.map(drop);
         assert_eq!(refused, Err(CallError::NoTerminals));
     }
 

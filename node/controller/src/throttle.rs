@@ -8,15 +8,15 @@ use tokio::time::Instant;
 
 /// Each thing with the time at which it was begun last.
 #[derive(Debug)]
-pub(super) struct Lately<T>(BTreeMap<T, Instant>);
+pub(super) struct Throttle<T>(BTreeMap<T, Instant>);
 
-impl<T> Default for Lately<T> {
+impl<T> Default for Throttle<T> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<T: Ord> Lately<T> {
+impl<T: Ord> Throttle<T> {
     /// Whether it was not begun within `pause`. If so, it is now.
     pub fn is_due(&mut self, at: Instant, what: T, pause: Duration) -> bool {
         if self.age(at, &what).is_some_and(|age| age < pause) {
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn what_was_begun_waits_for_its_pause_and_for_nothing_else() {
-        let (begin, mut lately) = (Instant::now(), Lately::default());
+        let (begin, mut lately) = (Instant::now(), Throttle::default());
         let mut due =
             |ms, what| lately.is_due(begin + Duration::from_millis(ms), what, Duration::from_millis(300));
         assert_eq!(

@@ -32,9 +32,9 @@ type Waiting = (Payload, oneshot::Sender<Written>);
 
 /// Takes proposals. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Gathering(mpsc::Sender<Waiting>);
+pub(super) struct GroupCommit(mpsc::Sender<Waiting>);
 
-impl Gathering {
+impl GroupCommit {
     /// It, and the work that must run for it.
     pub(super) fn new(raft: OpenRaft) -> (Self, impl Future<Output = ()>) {
         let (queue, waiting) = mpsc::channel(GROUP_MAX);

@@ -29,9 +29,9 @@ impl Sent {
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Confirmations(Arc<Mutex<BTreeMap<u64, Sent>>>);
+pub(super) struct ReadQuorum(Arc<Mutex<BTreeMap<u64, Sent>>>);
 
-impl Confirmations {
+impl ReadQuorum {
     /// A peer has answered. One whose log differs follows all the same.
     pub(super) fn note(&self, peer: u64, sent: Sent, answer: &StreamAppendResult<TypeConfig>) {
         if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
@@ -59,14 +59,14 @@ mod tests {
 
     #[test]
     fn only_what_was_sent_since_in_the_same_term_counts_and_in_both_halves() {
-        let (confirmations, begin) = (Confirmations::default(), clock::monotonic());
+        let (read_quorum, begin) = (ReadQuorum::default(), clock::monotonic());
         let sent = |term, ms| Sent { term, at: begin + Duration::from_millis(ms) };
-        confirmations.note(2, sent(5, 9), &Ok(None));
-        confirmations.note(2, sent(5, 1), &Ok(None));
-        confirmations.note(3, sent(5, 20), &Err(StreamAppendError::HigherVote(Vote::new(6, 3))));
+        read_quorum.note(2, sent(5, 9), &Ok(None));
+        read_quorum.note(2, sent(5, 1), &Ok(None));
+        read_quorum.note(3, sent(5, 20), &Err(StreamAppendError::HigherVote(Vote::new(6, 3))));
         let voters = [[1, 2, 3].into(), [1, 3, 4].into()];
-        let confirms = |since| confirmations.by_a_quorum(1, &voters[..1], since);
+        let confirms = |since| read_quorum.by_a_quorum(1, &voters[..1], since);
         assert_eq!([sent(5, 8), sent(5, 10), sent(4, 8)].map(confirms), [true, false, false]);
-        assert!(!confirmations.by_a_quorum(1, &voters, sent(5, 8)));
+        assert!(!read_quorum.by_a_quorum(1, &voters, sent(5, 8)));
     }
 }

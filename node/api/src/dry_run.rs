@@ -49,24 +49,24 @@ impl Api {
         think: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let now = self.handles.proposer.now(&state);
-        self.thinker.run(&caller.actor.name, timeout, move |budget| think(&state, now, budget)).await
+        self.dry_runs.run(&caller.actor.name, timeout, move |budget| think(&state, now, budget)).await
     }
 }
 
 /// Lets one question be thought about at a time.
-pub(super) struct Thinker {
+pub(super) struct DryRunQueue {
     turn: Arc<Semaphore>,
     /// The place of each caller who has a question: one may wait for the turn, and the caller's others for that one.
     places: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
-impl Default for Thinker {
+impl Default for DryRunQueue {
     fn default() -> Self {
         Self { turn: Arc::new(Semaphore::new(1)), places: Mutex::default() }
     }
 }
 
-impl Thinker {
+impl DryRunQueue {
     fn place_of(&self, who: &str) -> Arc<Semaphore> {
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         // A place that nobody has or waits for is held here alone.
@@ -133,30 +133,30 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_question_waits_for_the_one_before_it_and_then_is_refused() {
-        let thinker = Arc::new(Thinker::default());
+        let dry_runs = Arc::new(DryRunQueue::default());
         let (told, hears) = mpsc::sync_channel(2);
-        let first = Arc::clone(&thinker);
+        let first = Arc::clone(&dry_runs);
         let first = tokio::spawn(async move { first.run("ann", PATIENCE, endless(told)).await });
         assert_eq!(hears.recv(), Ok("begins"));
-        let hasty = thinker.run("bob", Duration::from_millis(20), |_| Ok(())).await;
+        let hasty = dry_runs.run("bob", Duration::from_millis(20), |_| Ok(())).await;
         assert_eq!(hasty, Err(ApiError::Busy));
         // Its caller goes, and the next one has its turn.
         first.abort();
-        assert_eq!(thinker.run("bob", PATIENCE, |budget| Ok(budget.lasts())).await, Ok(true));
+        assert_eq!(dry_runs.run("bob", PATIENCE, |budget| Ok(budget.lasts())).await, Ok(true));
         assert_eq!(hears.recv(), Ok("ends"));
-        drop(thinker.place_of("eve"));
-        let places = thinker.places.lock().unwrap();
+        drop(dry_runs.place_of("eve"));
+        let places = dry_runs.places.lock().unwrap();
         assert_eq!(places.keys().collect::<Vec<_>>(), ["eve"], "who asks no more has no place");
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn who_asks_much_keeps_nobody_out() {
-        let thinker = Thinker::default();
+        let dry_runs = DryRunQueue::default();
         let (told, hears) = mpsc::sync_channel(3);
         let (all_wait, waits) = mpsc::sync_channel(1);
         let ask = |who: &'static str, waits: Option<mpsc::Receiver<()>>| {
             let told = told.clone();
-            thinker.run(who, PATIENCE, move |_| {
+            dry_runs.run(who, PATIENCE, move |_| {
                 told.send(who).unwrap();
                 waits.into_iter().for_each(|waits| waits.recv().unwrap());
                 Ok(())
@@ -171,8 +171,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn it_ends_while_its_caller_still_waits() {
-        let (thinker, timeout) = (Thinker::default(), Duration::from_secs(8));
-        let seconds = thinker.run("ann", timeout, move |budget| {
+        let (dry_runs, timeout) = (DryRunQueue::default(), Duration::from_secs(8));
+        let seconds = dry_runs.run("ann", timeout, move |budget| {
             let seconds_of = |budget: &Budget<'_>| {
                 let second = |_: &u32| _ = tokio::time::advance(Duration::from_secs(1)).now_or_never();
                 (0..99).take_while(|_| budget.lasts()).inspect(second).count()
@@ -180,9 +180,9 @@ mod tests {
             Ok([seconds_of(&budget.first_half()), seconds_of(budget)])
         });
         assert_eq!(seconds.await, Ok([3, 3]));
-        let (_taken, begun) = (thinker.turn.acquire().await, clock::monotonic());
+        let (_taken, begun) = (dry_runs.turn.acquire().await, clock::monotonic());
         assert_eq!(
-            (thinker.run("ann", timeout, |_| Ok(())).await, begun.elapsed().as_secs()),
+            (dry_runs.run("ann", timeout, |_| Ok(())).await, begun.elapsed().as_secs()),
             (Err(ApiError::Busy), 4)
         );
     }

@@ -15,13 +15,13 @@ use tokio_util::sync::CancellationToken;
 use super::sockets::Sockets;
 use super::{NodeError, RunOptions};
 use muster_auth::dial::{Dial, SecureDial};
-use muster_auth::listen::{Entrance, Secured};
+use muster_auth::listen::{Acceptor, Secured};
 use muster_auth::rejections::Rejections;
 use muster_auth::store::Store;
 use muster_base::blocking;
-use muster_cluster::lease_voter::{self, AckThread, Acks};
+use muster_cluster::lease_voter::{self, AckThread, LeaseVoter};
 use muster_cluster::raft::{self, StartError};
-use muster_controller::planner::{Aside, Planner};
+use muster_controller::planner::{BackgroundPlanner, Planner};
 use muster_host::guard_link::door::{GuardDoor, LocalGuard};
 use muster_storage::directory::DataDirectory;
 use muster_storage::history::History;
@@ -29,13 +29,13 @@ use muster_storage::log::{EntryLog, Log};
 
 /// Begins to answer heartbeats; what it returns ends that when it is dropped.
 pub type ServeHeartbeats =
-    Box<dyn FnOnce(Acks, mpsc::Sender<SessionId>) -> std::io::Result<Box<dyn Send>> + Send>;
+    Box<dyn FnOnce(LeaseVoter, mpsc::Sender<SessionId>) -> std::io::Result<Box<dyn Send>> + Send>;
 
 /// Lets connections in, and ends those whose holders the state admits no longer.
 pub type LetIn<I> = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> I + Send>;
 
 /// The parts; `I` is a stream of connections for gRPC whose callers are known.
-pub struct Ground<I> {
+pub struct NodeIo<I> {
     /// Where Raft and its connections run.
     pub raft_runtime: Handle,
     /// The Raft log, open.
@@ -73,7 +73,7 @@ pub(super) async fn on_this_host(
     options: &RunOptions,
     directory: &DataDirectory,
     raft_runtime: Handle,
-) -> Result<Ground<ReceiverStream<std::io::Result<Secured>>>, NodeError> {
+) -> Result<NodeIo<ReceiverStream<std::io::Result<Secured>>>, NodeError> {
     let live = Live::new(Store::new(directory.path()).load()?)?;
     let rejections = Rejections::default();
     let sockets = Sockets::open(&options.config).await?;
@@ -81,7 +81,7 @@ pub(super) async fn on_this_host(
     let log = blocking::run(move || Log::open(&path)).await;
     let log = log.map_err(|panic| StartError::Restore { detail: panic.to_string() })?;
     let Sockets { tcp, udp, http, unix } = sockets;
-    Ok(Ground {
+    Ok(NodeIo {
         log: Arc::new(log.map_err(StartError::from)?),
         snapshot_every: raft::SNAPSHOT_EVERY,
         history: History::open(&directory.history()),
@@ -99,7 +99,7 @@ pub(super) async fn on_this_host(
             move |state, stop| {
                 // A socket wakes the runtime that accepted it.
                 let _there = runtime.enter();
-                Entrance::new(live, state, rejections).open(tcp, stop)
+                Acceptor::new(live, state, rejections).open(tcp, stop)
             }
         }),
         raft_runtime,
@@ -107,10 +107,11 @@ pub(super) async fn on_this_host(
         live: Some(live),
         unix,
         http,
-        heartbeats: Box::new(move |acks, fenced| {
-            lease_voter::serve(acks, udp, fenced).map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
+        heartbeats: Box::new(move |lease_voter, fenced| {
+            lease_voter::serve(lease_voter, udp, fenced)
+                .map(|thread: AckThread| Box::new(thread) as Box<dyn Send>)
         }),
-        planner: Arc::new(Aside::default()),
+        planner: Arc::new(BackgroundPlanner::default()),
         is_real_host: true,
     })
 }

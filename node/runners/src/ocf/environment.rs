@@ -35,7 +35,7 @@ esac
 const STOOD_IN_FOR: [&str; 7] =
     ["attrd_updater", "cibadmin", "crm_attribute", "crm_master", "crm_mon", "crm_node", "crm_resource"];
 
-pub(super) struct Surroundings {
+pub(super) struct ProcessEnvironment {
     env: BTreeMap<String, EnvText>,
     /// The names of the parameters that were declared.
     pub parameters: Vec<String>,
@@ -43,7 +43,7 @@ pub(super) struct Surroundings {
     pub folder: PathBuf,
 }
 
-impl Surroundings {
+impl ProcessEnvironment {
     /// `name`: `PROVIDER:AGENT`.
     pub fn make(name: &str) -> io::Result<Self> {
         // Who is ready is said by this process.

@@ -67,7 +67,7 @@ pub(super) struct Due {
 
 /// See the file.
 #[derive(Default)]
-pub(super) struct Desk {
+pub(super) struct AuditBuffer {
     waiting: BTreeMap<Key, Waiting>,
     resting: BTreeMap<Key, Rest>,
     window_began: Option<Instant>,
@@ -90,7 +90,7 @@ impl Due {
     }
 }
 
-impl Desk {
+impl AuditBuffer {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -224,23 +224,23 @@ mod tests {
 
     #[test]
     fn equal_calls_are_one_line_and_rest_longer_and_longer() {
-        let mut desk = Desk::default();
+        let mut buffer = AuditBuffer::default();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         let start = muster_base::clock::monotonic();
-        (0..3).for_each(|at| desk.take(Stamp(at), alice()));
-        let due = desk.due(start);
+        (0..3).for_each(|at| buffer.take(Stamp(at), alice()));
+        let due = buffer.due(start);
         assert_eq!((counts(&due), due[0].call().time), (vec![("token create".to_owned(), 3)], Stamp(0)));
-        (0..100).for_each(|at| desk.take(Stamp(at), alice()));
-        assert!(desk.due(start + Duration::from_secs(59)).is_empty(), "it was told a moment ago");
-        assert_eq!(counts(&desk.due(start + FIRST_REST)), [("token create".to_owned(), 100)]);
-        desk.take(Stamp(9), alice());
-        assert!(desk.due(start + FIRST_REST * 2).is_empty(), "it rests twice as long now");
-        assert_eq!(counts(&desk.due(start + FIRST_REST * 3)), [("token create".to_owned(), 1)]);
+        (0..100).for_each(|at| buffer.take(Stamp(at), alice()));
+        assert!(buffer.due(start + Duration::from_secs(59)).is_empty(), "it was told a moment ago");
+        assert_eq!(counts(&buffer.due(start + FIRST_REST)), [("token create".to_owned(), 100)]);
+        buffer.take(Stamp(9), alice());
+        assert!(buffer.due(start + FIRST_REST * 2).is_empty(), "it rests twice as long now");
+        assert_eq!(counts(&buffer.due(start + FIRST_REST * 3)), [("token create".to_owned(), 1)]);
     }
 
     #[test]
     fn a_flood_of_strangers_is_bounded_and_hides_nobody() {
-        let mut desk = Desk::default();
+        let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         let mut recorded = 0;
         for second in 0..600u64 {
@@ -250,67 +250,67 @@ mod tests {
                 stranger.actor.from = format!("10.{}.{}.{}", second % 250, at / 250, at % 250);
                 stranger.target = format!("t{at}");
                 stranger.refused = Some((format!("MU{at}"), String::new()));
-                desk.take(Stamp(second), stranger);
+                buffer.take(Stamp(second), stranger);
             }
             if second == 300 {
-                desk.take(
+                buffer.take(
                     Stamp(second),
                     call("user alice", ActorRole::User(UserRole::Viewer), "token create"),
                 );
             }
-            let due = desk.due(start + Duration::from_secs(second));
-            assert!(desk.waiting.len() <= WAITING + 1 && desk.resting.len() <= RESTING);
+            let due = buffer.due(start + Duration::from_secs(second));
+            assert!(buffer.waiting.len() <= WAITING + 1 && buffer.resting.len() <= RESTING);
             let alice = due.iter().any(|due| due.call().actor.name == "user alice");
             assert_eq!(alice, second == 300, "whoever has a certificate does not wait for strangers");
             recorded += due.len();
         }
         assert!(recorded <= 10 * 10 + 1 + 10, "{recorded} lines in ten minutes");
-        assert!(desk.summed() > 500_000);
+        assert!(buffer.summed() > 500_000);
     }
 
     #[test]
     fn many_callers_cannot_pass_the_limit_of_all() {
-        let mut desk = Desk::default();
+        let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
-        desk.take(Stamp(0), call("somebody without a certificate", ActorRole::Stranger, "join"));
+        buffer.take(Stamp(0), call("somebody without a certificate", ActorRole::Stranger, "join"));
         for at in 0..10_000 {
             let name = format!("user u{at}");
-            desk.take(Stamp(at), call(&name, ActorRole::User(UserRole::Viewer), "token create"));
+            buffer.take(Stamp(at), call(&name, ActorRole::User(UserRole::Viewer), "token create"));
         }
-        assert_eq!(desk.waiting.len(), WAITING + 1);
-        let others = desk.waiting.values().find(|line| line.call.actor.name == "others").unwrap();
-        assert_eq!((others.count, desk.summed()), (9873, 9873), "all but those that have a line");
+        assert_eq!(buffer.waiting.len(), WAITING + 1);
+        let others = buffer.waiting.values().find(|line| line.call.actor.name == "others").unwrap();
+        assert_eq!((others.count, buffer.summed()), (9873, 9873), "all but those that have a line");
         let actor = Actor { from: String::new(), ..call("others", ActorRole::Stranger, "").actor };
         assert_eq!(others.call.actor, actor);
-        let (first, second) = (desk.due(start), desk.due(start + Duration::from_secs(1)));
-        assert_eq!((first.len(), second.len(), desk.lines.len()), (60, 0, 60));
+        let (first, second) = (buffer.due(start), buffer.due(start + Duration::from_secs(1)));
+        assert_eq!((first.len(), second.len(), buffer.lines.len()), (60, 0, 60));
         assert!(first.iter().all(|due| !due.key.who.is_stranger), "strangers come last");
     }
 
     #[test]
     fn who_was_quiet_for_long_enough_begins_anew_and_so_many_are_remembered() {
-        let (mut desk, start) = (Desk::default(), muster_base::clock::monotonic());
+        let (mut buffer, start) = (AuditBuffer::default(), muster_base::clock::monotonic());
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         for rests in [0, 2, 3] {
-            desk.take(Stamp(0), alice());
-            assert_eq!(desk.due(start + FIRST_REST * rests).len(), 1, "after {rests} minutes");
+            buffer.take(Stamp(0), alice());
+            assert_eq!(buffer.due(start + FIRST_REST * rests).len(), 1, "after {rests} minutes");
         }
         for at in 0..RESTING + 9 {
-            desk.rest(start, &key_of(&call(&at.to_string(), ActorRole::Node, "drain")));
+            buffer.rest(start, &key_of(&call(&at.to_string(), ActorRole::Node, "drain")));
         }
-        assert_eq!(desk.resting.len(), RESTING);
+        assert_eq!(buffer.resting.len(), RESTING);
     }
 
     #[test]
     fn what_could_not_be_handed_in_is_handed_in_later() {
-        let mut desk = Desk::default();
+        let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
-        desk.take(Stamp(1), alice());
-        let due = desk.due(start);
-        desk.take(Stamp(2), alice());
-        desk.put_back(due);
-        let again = desk.due(start + Duration::from_secs(5));
+        buffer.take(Stamp(1), alice());
+        let due = buffer.due(start);
+        buffer.take(Stamp(2), alice());
+        buffer.put_back(due);
+        let again = buffer.due(start + Duration::from_secs(5));
         assert_eq!((counts(&again), again[0].call().time), (vec![("token create".to_owned(), 2)], Stamp(1)));
     }
 }

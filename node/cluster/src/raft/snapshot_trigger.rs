@@ -11,7 +11,7 @@ use super::types::position;
 
 /// How much was applied since the last snapshot.
 #[derive(Clone)]
-pub(crate) struct Unsaved(Arc<Inner>);
+pub(crate) struct SnapshotTrigger(Arc<Inner>);
 
 struct Inner {
     most: u64,
@@ -19,7 +19,7 @@ struct Inner {
     is_too_much: Notify,
 }
 
-impl Unsaved {
+impl SnapshotTrigger {
     /// Wants a snapshot after so many bytes.
     pub(super) fn new(most: u64) -> Self {
         Self(Arc::new(Inner { most, bytes: AtomicU64::new(0), is_too_much: Notify::new() }))

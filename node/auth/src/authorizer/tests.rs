@@ -14,12 +14,12 @@ use muster_base::submit::{Submit, SubmitError};
 const ME: NodeId = NodeId(1);
 
 /// A cluster of this node with the admin `root`; the gate, and the admin.
-fn gate(role: Role) -> (Gate, Principal) {
+fn authorizer(role: Role) -> (Authorizer, Principal) {
     gate_for(role, UserRole::Admin)
 }
 
 /// The same, where `root` has another role. This node votes unless it is a worker.
-fn gate_for(role: Role, user_role: UserRole) -> (Gate, Principal) {
+fn gate_for(role: Role, user_role: UserRole) -> (Authorizer, Principal) {
     let now = clock::wall_now();
     let mut state = muster_fixtures::founded(now, NodeDescription::default());
     let (name, life) = (UserName::new("root").unwrap(), Duration::from_secs(60));
@@ -34,16 +34,21 @@ fn gate_for(role: Role, user_role: UserRole) -> (Gate, Principal) {
     let (certificate, ends) = (CertificateId(2), now.plus(life));
     let admin = Principal::User { name, role: user_role, certificate, ends, life };
     let (_, state) = watch::channel(Arc::new(state));
-    (Gate::new(ME, state, Rejections::default(), Recorder::default()), admin)
+    (Authorizer::new(ME, state, Rejections::default(), Recorder::default()), admin)
 }
 
 fn node(id: NodeId) -> Principal {
     Principal::Node { id, certificate: CertificateId(id.0), ends: Stamp(u64::MAX) }
 }
 
-fn judged(gate: &Gate, principal: &Principal, door: Door, path: &str) -> Result<(), String> {
-    let caller = Caller { principal: principal.clone(), remote: None, uid: None, door };
-    gate.judge(&caller, path).map_err(|error| error.code().to_owned())
+fn judged(
+    authorizer: &Authorizer,
+    principal: &Principal,
+    listener_kind: ListenerKind,
+    path: &str,
+) -> Result<(), String> {
+    let caller = Caller { principal: principal.clone(), remote: None, uid: None, listener_kind };
+    authorizer.authorize(&caller, path).map_err(|error| error.code().to_owned())
 }
 
 const STATUS: &str = "/muster.v1.Cluster/GetStatus";
@@ -51,15 +56,15 @@ const JOIN: &str = "/muster.v1.Joining/Join";
 
 #[test]
 fn users_and_agents_have_doors_of_their_own_where_that_is_wished() {
-    let (gate, admin) = gate(Role::Auto);
+    let (authorizer, admin) = authorizer(Role::Auto);
     let wrong = Err("MU2035".to_owned());
     for (principal, path) in [(&node(ME), STATUS), (&Principal::Stranger, JOIN)] {
-        assert_eq!(judged(&gate, principal, Door::Any, path), Ok(()));
-        assert_eq!(judged(&gate, principal, Door::Agents, path), Ok(()));
-        assert_eq!(judged(&gate, principal, Door::Users, path), wrong);
+        assert_eq!(judged(&authorizer, principal, ListenerKind::Any, path), Ok(()));
+        assert_eq!(judged(&authorizer, principal, ListenerKind::Agents, path), Ok(()));
+        assert_eq!(judged(&authorizer, principal, ListenerKind::Users, path), wrong);
     }
-    assert_eq!(judged(&gate, &admin, Door::Users, STATUS), Ok(()));
-    assert_eq!(judged(&gate, &admin, Door::Agents, STATUS), wrong);
+    assert_eq!(judged(&authorizer, &admin, ListenerKind::Users, STATUS), Ok(()));
+    assert_eq!(judged(&authorizer, &admin, ListenerKind::Agents, STATUS), wrong);
 }
 
 /// One method for each need, in the order of [`Needs`].
@@ -77,10 +82,10 @@ const ONE_OF_EACH: [(&str, Needs); 9] = [
 
 #[test]
 fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
-    let may = |gate: &Gate, principal: &Principal| -> String {
+    let may = |authorizer: &Authorizer, principal: &Principal| -> String {
         let one = |(path, needs): (&str, Needs)| {
             assert_eq!(access::needs(path), Some(needs));
-            match judged(gate, principal, Door::Any, path) {
+            match judged(authorizer, principal, ListenerKind::Any, path) {
                 Ok(()) => 'x',
                 Err(code) => {
                     assert_eq!(code, "MU2030", "{principal} {path}");
@@ -90,7 +95,7 @@ fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
         };
         ONE_OF_EACH.into_iter().map(one).collect()
     };
-    let (member, admin) = gate(Role::Auto);
+    let (member, admin) = authorizer(Role::Auto);
     let (by_operator, operator) = gate_for(Role::Auto, UserRole::Operator);
     let (by_viewer, viewer) = gate_for(Role::Auto, UserRole::Viewer);
     let (worker, viewer_there) = gate_for(Role::Worker, UserRole::Viewer);
@@ -107,53 +112,54 @@ fn every_kind_of_caller_may_call_what_it_is_meant_to_and_nothing_else() {
         (&worker, &node(ME), "xx-x-x---"),
         (&member, &Principal::Stranger, "x--------"),
     ];
-    for (gate, principal, expected) in cases {
-        assert_eq!(may(gate, principal), expected, "{principal:?}");
+    for (authorizer, principal, expected) in cases {
+        assert_eq!(may(authorizer, principal), expected, "{principal:?}");
     }
 }
 
 #[test]
 fn what_is_not_in_the_table_is_refused_to_everybody() {
-    let (gate, admin) = gate(Role::Auto);
+    let (authorizer, admin) = authorizer(Role::Auto);
     for principal in [&admin, &node(ME), &Principal::Local { uid: 0 }] {
-        assert!(judged(&gate, principal, Door::Any, "/muster.v1.Cluster/Unheard").is_err());
+        assert!(judged(&authorizer, principal, ListenerKind::Any, "/muster.v1.Cluster/Unheard").is_err());
     }
 }
 
 #[test]
 fn root_on_a_worker_looks_and_acts_on_that_node_only() {
     let root = Principal::Local { uid: 0 };
-    let (worker, admin) = gate(Role::Worker);
+    let (worker, admin) = authorizer(Role::Worker);
     let passes_nothing_on = Err("MU2034".to_owned());
     for principal in [&root, &admin] {
-        assert_eq!(judged(&worker, principal, Door::Any, STATUS), Ok(()));
-        let apply = judged(&worker, principal, Door::Any, "/muster.v1.Cluster/Apply");
+        assert_eq!(judged(&worker, principal, ListenerKind::Any, STATUS), Ok(()));
+        let apply = judged(&worker, principal, ListenerKind::Any, "/muster.v1.Cluster/Apply");
         assert_eq!(apply, passes_nothing_on);
     }
-    assert_eq!(judged(&worker, &root, Door::Any, "/muster.v1.Cluster/Drain"), Ok(()));
-    assert_eq!(judged(&worker, &root, Door::Any, "/muster.v1.NodeLink/Leave"), Ok(()));
-    let (member, _) = gate(Role::Auto);
-    assert_eq!(judged(&member, &root, Door::Any, "/muster.v1.Cluster/Apply"), Ok(()));
+    assert_eq!(judged(&worker, &root, ListenerKind::Any, "/muster.v1.Cluster/Drain"), Ok(()));
+    assert_eq!(judged(&worker, &root, ListenerKind::Any, "/muster.v1.NodeLink/Leave"), Ok(()));
+    let (member, _) = authorizer(Role::Auto);
+    assert_eq!(judged(&member, &root, ListenerKind::Any, "/muster.v1.Cluster/Apply"), Ok(()));
     // Not even root speaks as an agent.
-    assert!(judged(&member, &root, Door::Any, "/muster.v1.NodeLink/Forward").is_err());
+    assert!(judged(&member, &root, ListenerKind::Any, "/muster.v1.NodeLink/Forward").is_err());
 }
 
 #[test]
 fn calls_at_once_are_limited_for_each_user_and_for_all_strangers() {
-    let (gate, admin) = gate(Role::Auto);
-    let held: Vec<_> = (0..CALLS_OF_STRANGERS).map(|_| gate.place(&Principal::Stranger).unwrap()).collect();
-    assert!(matches!(gate.place(&Principal::Stranger), Err(ApiError::TooManyCalls { .. })));
-    assert!(gate.place(&admin).is_ok() && gate.place(&node(ME)).unwrap().is_none());
+    let (authorizer, admin) = authorizer(Role::Auto);
+    let held: Vec<_> =
+        (0..CALLS_OF_STRANGERS).map(|_| authorizer.place(&Principal::Stranger).unwrap()).collect();
+    assert!(matches!(authorizer.place(&Principal::Stranger), Err(ApiError::TooManyCalls { .. })));
+    assert!(authorizer.place(&admin).is_ok() && authorizer.place(&node(ME)).unwrap().is_none());
     drop(held);
-    assert!(gate.place(&Principal::Stranger).is_ok());
-    drop(gate.place(&admin));
-    assert_eq!(gate.places.lock().unwrap().len(), 1, "who calls no more is forgotten");
+    assert!(authorizer.place(&Principal::Stranger).is_ok());
+    drop(authorizer.place(&admin));
+    assert_eq!(authorizer.places.lock().unwrap().len(), 1, "who calls no more is forgotten");
 }
 
 #[test]
 fn on_the_local_socket_only_root_and_the_agent_s_own_user_are_somebody() {
-    let (gate, _) = gate(Role::Auto);
-    let gate = Gate { own_uid: 7, ..gate };
+    let (authorizer, _) = authorizer(Role::Auto);
+    let authorizer = Authorizer { own_uid: 7, ..authorizer };
     let cases = [
         (Some(0), Principal::Local { uid: 0 }),
         (Some(7), Principal::Local { uid: 7 }),
@@ -161,7 +167,7 @@ fn on_the_local_socket_only_root_and_the_agent_s_own_user_are_somebody() {
         (None, Principal::Stranger),
     ];
     for (uid, principal) in cases {
-        assert_eq!(gate.process_of(uid), principal);
+        assert_eq!(authorizer.process_of(uid), principal);
     }
 }
 
@@ -182,7 +188,7 @@ impl Submit for Trail {
 
 /// One call after the other, each with its answer; what the trail has of them in the end.
 async fn trail_of(
-    gate: &Gate,
+    authorizer: &Authorizer,
     calls: Vec<(&Principal, bool, &'static str, Result<(), Status>)>,
 ) -> Vec<Told> {
     for (principal, is_passed_on, path, answer) in calls {
@@ -190,7 +196,12 @@ async fn trail_of(
         if is_passed_on {
             request = request.header(FORWARDED_KEY, "1");
         }
-        let caller = Caller { principal: principal.clone(), remote: None, uid: None, door: Door::Any };
+        let caller = Caller {
+            principal: principal.clone(),
+            remote: None,
+            uid: None,
+            listener_kind: ListenerKind::Any,
+        };
         let request = request.extension(caller).body(()).unwrap();
         let answer = answer.map_or_else(Status::into_http, |()| Response::new(Body::empty()));
         let mut answer = Some(answer);
@@ -198,10 +209,10 @@ async fn trail_of(
             let answer = answer.take().expect("it is called once");
             std::future::ready(Ok::<_, std::convert::Infallible>(answer))
         };
-        gate.layer(tower::service_fn(handler)).call(request).await.unwrap();
+        authorizer.layer(tower::service_fn(handler)).call(request).await.unwrap();
     }
     let (trail, stop) = (Trail::default(), CancellationToken::new());
-    let telling = gate.recorder.clone().run(ME, Arc::new(trail.clone()), stop);
+    let telling = authorizer.recorder.clone().run(ME, Arc::new(trail.clone()), stop);
     assert!(tokio::time::timeout(Duration::from_secs(60), telling).await.is_err());
     let mut told = trail.0.lock().unwrap().clone();
     told.sort();
@@ -212,7 +223,7 @@ async fn trail_of(
 async fn the_audit_trail_is_told_what_is_not_in_the_log_already_and_once() {
     const APPLY: &str = "/muster.v1.Cluster/Apply";
     const SIGNAL: &str = "/muster.v1.Cluster/Signal";
-    let (gate, user) = gate_for(Role::Auto, UserRole::Operator);
+    let (authorizer, user) = gate_for(Role::Auto, UserRole::Operator);
     let member = node(ME);
     let refused = || Err(ApiError::Invalid("no".to_owned()).into());
     let calls = vec![
@@ -237,5 +248,5 @@ async fn the_audit_trail_is_told_what_is_not_in_the_log_already_and_once() {
         told("user root", "service apply", Some("MU2003")),
         told("user root", "service signal", None),
     ];
-    assert_eq!(trail_of(&gate, calls).await, expected);
+    assert_eq!(trail_of(&authorizer, calls).await, expected);
 }

@@ -21,14 +21,14 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 const HANDED_ON: [&str; 2] = ["PATH", "LANG"];
 const MUSTERS: &str = "MUSTER_";
 
-pub(crate) struct Surroundings {
+pub(crate) struct ProcessEnvironment {
     of_program: TaskSpec,
     unset: Vec<String>,
     nice: i32,
     oom_score_adj: i32,
 }
 
-impl Surroundings {
+impl ProcessEnvironment {
     /// Makes what has to be there before the first command: directories, and the limits, which all inherit from this process.
     /// `socket`: where they say how they are.
     pub fn make(work: &Work, socket: &str) -> Result<Self, String> {

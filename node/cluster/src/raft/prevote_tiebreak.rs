@@ -33,7 +33,7 @@ impl Rank {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stance {
+enum TiebreakDecision {
     /// It has asked for pre-votes.
     Asks(Rank),
     /// It has got one, which among more than three voters is not enough.
@@ -44,20 +44,20 @@ enum Stance {
 
 #[derive(Default)]
 struct Memory {
-    stance: Option<(Stance, Instant)>,
+    stance: Option<(TiebreakDecision, Instant)>,
     /// The last term for which a pre-vote was held back, and when that began.
     held_back: Option<(u64, Instant)>,
 }
 
 /// What this node has done about pre-votes just now; cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Rivals {
+pub(crate) struct PrevoteTiebreak {
     /// So long a stance holds: half of the shortest election timeout, so that it is over before the next round.
     holds: Duration,
     memory: Arc<Mutex<Memory>>,
 }
 
-impl Rivals {
+impl PrevoteTiebreak {
     pub(super) fn new(timing: &Timing) -> Self {
         Self { holds: Duration::from_millis(timing.raft_election_min_ms.into()) / 2, memory: Arc::default() }
     }
@@ -74,29 +74,39 @@ impl Rivals {
 
     fn may_ask(&self, own: Rank) -> bool {
         self.change(own.term, |stance| match stance {
-            Some(Stance::GaveWay) => None,
-            Some(Stance::Stands(_)) => stance,
-            Some(Stance::Asks(_)) | None => Some(Stance::Asks(own)),
+            Some(TiebreakDecision::GaveWay) => None,
+            Some(TiebreakDecision::Stands(_)) => stance,
+            Some(TiebreakDecision::Asks(_)) | None => Some(TiebreakDecision::Asks(own)),
         })
     }
 
     fn may_stand(&self, own: Rank) -> bool {
-        self.change(own.term, |stance| (stance != Some(Stance::GaveWay)).then_some(Stance::Stands(own)))
+        self.change(own.term, |stance| {
+            (stance != Some(TiebreakDecision::GaveWay)).then_some(TiebreakDecision::Stands(own))
+        })
     }
 
     /// Whether a pre-vote may be given that Raft would give.
     pub(super) fn may_grant(&self, rival: Rank) -> bool {
         self.change(rival.term, |stance| match stance {
             // The rival gives way when this node's question arrives. It may never: then the rival has to win.
-            Some(Stance::Asks(own)) if own > rival => stance,
+            Some(TiebreakDecision::Asks(own)) if own > rival => stance,
             // A higher id is no reason to step back any more. A longer log is: its holder would refuse this node.
-            Some(Stance::Stands(own)) if (own.term, own.last_log) >= (rival.term, rival.last_log) => None,
-            Some(_) | None => Some(Stance::GaveWay),
+            Some(TiebreakDecision::Stands(own))
+                if (own.term, own.last_log) >= (rival.term, rival.last_log) =>
+            {
+                None
+            }
+            Some(_) | None => Some(TiebreakDecision::GaveWay),
         })
     }
 
     /// Takes the stance that follows from the one that holds. False: none does, and the pre-vote is held back.
-    fn change(&self, term: u64, next: impl FnOnce(Option<Stance>) -> Option<Stance>) -> bool {
+    fn change(
+        &self,
+        term: u64,
+        next: impl FnOnce(Option<TiebreakDecision>) -> Option<TiebreakDecision>,
+    ) -> bool {
         let (mut memory, now) =
             (self.memory.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
         let is_recent = |since: Instant| now.saturating_duration_since(since) < self.holds;
@@ -126,7 +136,7 @@ mod tests {
 
     /// Each takes three steps: it asks, is answered, and hears the answer. A bit of `order` says whose turn it is.
     fn who_stands(ranks: [Rank; 2], order: u8) -> [bool; 2] {
-        let nodes = [(); 2].map(|()| Rivals::new(&Timing::LAN));
+        let nodes = [(); 2].map(|()| PrevoteTiebreak::new(&Timing::LAN));
         let (mut steps, mut goes_on) = ([0; 2], [true; 2]);
         for who in (0..6).map(|turn| usize::from(order >> turn & 1)) {
             goes_on[who] = goes_on[who]
@@ -157,16 +167,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_has_a_pre_vote_gives_way_only_to_one_that_it_cannot_beat() {
-        let (node, own) = (Rivals::new(&Timing::LAN), rank(2, 5, 1));
+        let (node, own) = (PrevoteTiebreak::new(&Timing::LAN), rank(2, 5, 1));
         assert!(node.may_ask(own) && node.may_stand(own) && node.may_ask(own));
         assert_eq!([rank(2, 5, 2), rank(2, 6, 2)].map(|rival| node.may_grant(rival)), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_gives_way_neither_counts_an_answer_nor_asks_on() {
-        let (node, own) = (Rivals::new(&Timing::LAN), rank(2, 5, 1));
+        let (node, own) = (PrevoteTiebreak::new(&Timing::LAN), rank(2, 5, 1));
         let granted = || Ok(VoteResponse::new(Vote::new(1, 3), None, true));
-        assert!(Rivals::new(&Timing::LAN).ask(own, async { granted() }).await.unwrap().vote_granted);
+        assert!(PrevoteTiebreak::new(&Timing::LAN).ask(own, async { granted() }).await.unwrap().vote_granted);
         let crossed = async {
             assert!(node.may_grant(rank(2, 5, 2)));
             granted()
@@ -178,7 +188,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stance_is_over_before_the_next_round() {
         for (ms, may) in [(99, false), (100, true)] {
-            let node = Rivals::new(&Timing::LAN);
+            let node = PrevoteTiebreak::new(&Timing::LAN);
             assert!(node.may_grant(rank(2, 5, 2)));
             advance(Duration::from_millis(ms)).await;
             assert_eq!(node.may_ask(rank(2, 5, 3)), may);
@@ -187,7 +197,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_question_that_never_arrives_holds_up_nobody() {
-        let [better, other] = [(); 2].map(|()| Rivals::new(&Timing::LAN));
+        let [better, other] = [(); 2].map(|()| PrevoteTiebreak::new(&Timing::LAN));
         let own = rank(2, 5, 1);
         assert!(better.may_ask(rank(2, 5, 2)));
         assert!(other.may_ask(own) && better.may_grant(own) && other.may_stand(own));
@@ -195,7 +205,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_rival_that_cannot_win_holds_up_one_round_of_a_term() {
-        let node = Rivals::new(&Timing::LAN);
+        let node = PrevoteTiebreak::new(&Timing::LAN);
         for (term, may) in [(2, false), (2, true), (2, true), (3, false)] {
             assert!(node.may_grant(rank(term, 5, 2)));
             assert_eq!(node.may_ask(rank(term, 5, 3)), may);

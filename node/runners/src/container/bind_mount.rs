@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is lent for one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loan {
+pub struct TemporaryBindMount {
     /// Leads to the host's mount namespace, by way of the instance's first holder.
     pub host: PathBuf,
     /// Where the host has them, each by its number.
@@ -29,12 +29,12 @@ pub struct Loan {
 }
 
 /// The parts, cut loose from where this process sees them.
-pub(super) struct Taken(Loan, Vec<OwnedFd>);
+pub(super) struct Taken(TemporaryBindMount, Vec<OwnedFd>);
 
 /// The host has them until this is dropped.
 pub(super) struct Lent(PathBuf);
 
-impl Loan {
+impl TemporaryBindMount {
     /// Adds a part; where an engine will find it.
     pub fn add(&mut self, mount: &str, below: &str) -> String {
         self.parts.push((mount.to_owned(), below.to_owned()));
@@ -71,7 +71,7 @@ fn directory(mount: &Path, below: &str) -> io::Result<OwnedFd> {
 impl Taken {
     /// Needs the host's `/proc`, and a process with one thread. After an error it may be left among the host's mounts.
     pub(super) fn lend(self) -> io::Result<Lent> {
-        let Self(Loan { host, folder, .. }, trees) = self;
+        let Self(TemporaryBindMount { host, folder, .. }, trees) = self;
         let own = File::open("/proc/self/ns/mnt")?;
         setns(File::open(host)?, CloneFlags::CLONE_NEWNS)?;
         take_back(&folder)?;

@@ -20,7 +20,7 @@ use tower::{Layer, Service};
 use super::access::{self, Needs};
 use super::admission::{admit, may_be_member};
 use super::note::CallNote;
-use super::principal::{Caller, Door, FORWARDED_KEY, Principal};
+use super::principal::{Caller, FORWARDED_KEY, ListenerKind, Principal};
 use super::recorder::{AnsweredCall, Recorder};
 use super::rejections::Rejections;
 use crate::api_error::{ApiError, CODE_KEY, JUDGED_KEY};
@@ -39,7 +39,7 @@ const GRPC_STATUS: &str = "grpc-status";
 
 /// The table, the state, and this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Gate {
+pub struct Authorizer {
     me: NodeId,
     state: watch::Receiver<Arc<State>>,
     rejections: Rejections,
@@ -49,7 +49,7 @@ pub struct Gate {
     places: Arc<Mutex<HashMap<Principal, Arc<Semaphore>>>>,
 }
 
-impl Gate {
+impl Authorizer {
     /// The gate of this node.
     #[must_use]
     pub fn new(
@@ -69,7 +69,7 @@ impl Gate {
         }
         let uid =
             request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|c| c.uid());
-        Caller { principal: self.process_of(uid), remote: None, uid, door: Door::Any }
+        Caller { principal: self.process_of(uid), remote: None, uid, listener_kind: ListenerKind::Any }
     }
 
     /// A process of this host, by its user.
@@ -118,7 +118,7 @@ impl Gate {
         }
     }
 
-    fn judge(&self, caller: &Caller, path: &str) -> Result<(), ApiError> {
+    fn authorize(&self, caller: &Caller, path: &str) -> Result<(), ApiError> {
         let principal = &caller.principal;
         let needs =
             access::needs(path).ok_or_else(|| ApiError::Invalid(format!("there is no method {path}")))?;
@@ -126,8 +126,8 @@ impl Gate {
         admit(&state, principal, clock::wall_now())?;
         let not_allowed = || ApiError::NotAllowed { who: principal.to_string(), needs: needs.in_words() };
         let wrong_door = match principal {
-            Principal::User { .. } => caller.door == Door::Agents,
-            Principal::Node { .. } | Principal::Stranger => caller.door == Door::Users,
+            Principal::User { .. } => caller.listener_kind == ListenerKind::Agents,
+            Principal::Node { .. } | Principal::Stranger => caller.listener_kind == ListenerKind::Users,
             Principal::Local { .. } => false,
         };
         if wrong_door {
@@ -197,18 +197,18 @@ fn is_worker(state: &State, id: NodeId) -> bool {
     state.nodes.get(&id).is_some_and(|node| node.role == Role::Worker)
 }
 
-impl<S> Layer<S> for Gate {
+impl<S> Layer<S> for Authorizer {
     type Service = Gated<S>;
 
     fn layer(&self, inner: S) -> Gated<S> {
-        Gated { gate: self.clone(), inner }
+        Gated { authorizer: self.clone(), inner }
     }
 }
 
 /// A service behind the gate.
 #[derive(Clone)]
 pub struct Gated<S> {
-    gate: Gate,
+    authorizer: Authorizer,
     inner: S,
 }
 
@@ -227,10 +227,11 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let caller = self.gate.caller(&request);
+        let caller = self.authorizer.caller(&request);
         let path = request.uri().path().to_owned();
         let is_passed_on = is_for_callers(&path) && request.headers().contains_key(FORWARDED_KEY);
-        let judged = self.gate.judge(&caller, &path).and_then(|()| self.gate.place(&caller.principal));
+        let judged =
+            self.authorizer.authorize(&caller, &path).and_then(|()| self.authorizer.place(&caller.principal));
         match judged {
             // Raft calls all the time, as itself: there is nothing to note.
             Ok(_) if path.starts_with(RAFT) => {
@@ -238,28 +239,28 @@ where
                 Box::pin(self.inner.call(request))
             }
             Ok(place) => {
-                let note = self.gate.note(&caller, is_passed_on);
+                let note = self.authorizer.note(&caller, is_passed_on);
                 let is_watched = access::is_recorded(&path) && !note.is_vouched_for;
                 request.extensions_mut().insert(caller);
                 request.extensions_mut().insert(note.clone());
                 let answer = self.inner.call(request);
-                let gate = self.gate.clone();
+                let authorizer = self.authorizer.clone();
                 Box::pin(async move {
                     let _place = place;
                     let answer = answer.await;
                     if is_watched && let Ok(response) = &answer {
-                        gate.answered(&note, &path, response);
+                        authorizer.answered(&note, &path, response);
                     }
                     answer
                 })
             }
             Err(error) => {
-                let note = self.gate.note(&caller, is_passed_on);
-                self.gate.rejections.call(&caller.principal, &note.actor.from, &path, &error);
+                let note = self.authorizer.note(&caller, is_passed_on);
+                self.authorizer.rejections.call(&caller.principal, &note.actor.from, &path, &error);
                 let status = Status::from(error.clone());
                 if is_refusal(status.code()) {
                     let refused = (error.code().to_owned(), error.to_string());
-                    self.gate.record(&note, &path, Some(refused));
+                    self.authorizer.record(&note, &path, Some(refused));
                 }
                 Box::pin(std::future::ready(Ok(status.into_http())))
             }

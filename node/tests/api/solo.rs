@@ -117,7 +117,7 @@ fn raft_options(
         storage_key: Arc::new(keys::storage_key(directory).unwrap()),
         dialer: Arc::new(SecureDial(live.clone())),
         locate: Arc::new(|_| Vec::new()),
-        authorizer: Arc::new(lease_voter.clone()),
+        gate: Arc::new(lease_voter.clone()),
         replica: Box::new(replica),
         snapshot_every: raft::SNAPSHOT_EVERY,
         snapshot_bytes: raft::SNAPSHOT_BYTES,

@@ -38,20 +38,34 @@ pub fn processor_time(pid: i32) -> Result<u32, Failed> {
     Ok(user.parse::<u32>()? + system.parse::<u32>()?)
 }
 
-/// Process ids below `parent` whose name is `name`.
+/// Process IDs below `parent` whose name is `name`.
+///
+/// A forked process has its parent's name until it sets its own or executes a program. Such a process is not counted as
+/// a shim or an init, and a search for an init's helper waits until the helpers have their names.
 pub fn descendants(parent: i32, name: &str) -> Vec<i32> {
+    let all = if matches!(name, "muster-log" | "muster-check") {
+        let named = || Some(below(parent)).filter(|all| all.iter().all(|(_, name)| name.is_some()));
+        super::eventually("the helpers have their names", named).expect("no fork keeps the name of its init")
+    } else {
+        below(parent)
+    };
+    all.into_iter().filter(|(_, own)| own.as_deref() == Some(name)).map(|(pid, _)| pid).collect()
+}
+
+/// `root` and all processes below it, with their names; `None` for a fork of a shim or init that has no name of its own yet.
+fn below(root: i32) -> Vec<(i32, Option<String>)> {
     let mut found = Vec::new();
-    let mut waiting = vec![parent];
-    while let Some(pid) = waiting.pop() {
+    let mut waiting = vec![(root, String::new())];
+    while let Some((pid, parent_name)) = waiting.pop() {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned();
         let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         for task in tasks {
             let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
-            waiting.extend(children.split_ascii_whitespace().filter_map(|pid| pid.parse::<i32>().ok()));
+            let children = children.split_ascii_whitespace().filter_map(|pid| pid.parse::<i32>().ok());
+            waiting.extend(children.map(|child| (child, name.clone())));
         }
-        let comm = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        if comm.trim() == name {
-            found.push(pid);
-        }
+        let is_inherited = name == parent_name && matches!(name.as_str(), "muster-shim" | "muster-init");
+        found.push((pid, (!is_inherited).then_some(name)));
     }
     found
 }

@@ -15,12 +15,12 @@ test-long:
     MUSTER_LONG=1 cargo test --workspace --test real members::upgrade
     cargo test --workspace --all-features --lib --bins
 
-# Formats, and applies what clippy can mend by itself.
+# Formats, and applies clippy's automatic fixes.
 fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
-# The main job on this machine, measured.
+# Demonstrates and measures failovers on this machine.
 tour:
     cargo run --release -p muster -- dev --tour
 
@@ -37,7 +37,7 @@ bench *ARGS:
 bench-peers *ARGS:
     tests/peers/bench.py {{ARGS}}
 
-# Faults that no test would notice, in the rooms where one hurts (docs/internals/soak.md): all, which takes hours, or some; needs root.
+# Mutation testing of all areas, which takes hours, or of those named (docs/internals/soak.md); needs root.
 mutants *ARGS:
     .ci/mutants {{ARGS}}
 

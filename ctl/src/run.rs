@@ -44,8 +44,9 @@ impl Run {
         let Some(own) = &self.own else { return };
         let (now, ends) = (crate::clock::wall_ms(), own.identity.ends.0);
         if own.identity.half_life().0 + (ends - own.identity.half_life().0) / 2 <= now {
+            let verb = if ends <= now { "expired" } else { "expires" };
             let ends = crate::time_format::relative(ends, now);
-            self.out.warn(&format!("your certificate expires {ends}; renew it with 'musterctl cert renew'"));
+            self.out.warn(&format!("your certificate {verb} {ends}; renew it with 'musterctl cert renew'"));
         }
     }
 

@@ -1,23 +1,90 @@
-//! `/v1/status`: the same JSON as `musterctl status -o json`, from this node's copy of the state.
+//! `/v1/status`: a subset of `musterctl status -o json`, from this node's copy of the state.
+//!
+//! Clients are not authenticated, so only the fields in [`PUBLISHED`] are returned. A field that is added to [`Status`] stays
+//! private until it is listed there.
 
 use axum::Json;
 use axum::extract::State;
-use muster_core::calendar::UtcTime;
 use muster_proto::v1;
+use muster_view::status::Status;
 use serde_json::{Value, json};
 
 use crate::handles::Handles;
 
+/// The published fields of a JSON object, or of each object in a list.
+struct Fields {
+    /// Fields that are published with their whole value.
+    whole: &'static [&'static str],
+    /// Fields of whose value only a part is published.
+    nested: &'static [(&'static str, Fields)],
+}
+
+const PUBLISHED: Fields =
+    Fields { whole: &[], nested: &[("cluster", CLUSTER), ("nodes", NODE), ("services", SERVICE)] };
+const CLUSTER: Fields = Fields {
+    whole: &["id", "name", "revision", "term", "leader", "answered_by", "stale", "warnings"],
+    nested: &[("quorum", Fields::only(&["voters", "alive", "margin"]))],
+};
+const NODE: Fields = Fields {
+    whole: &[
+        "name",
+        "id",
+        "role",
+        "state",
+        "session",
+        "cordoned",
+        "maintenance",
+        "agent",
+        "labels",
+        "addresses",
+        "version",
+        "instances",
+    ],
+    nested: &[("drain", DRAIN), ("lease", Fields::only(&["ttl_ms", "headroom_ms"]))],
+};
+const DRAIN: Fields = Fields {
+    whole: &["since", "deadline", "remaining"],
+    nested: &[("blocked", Fields::only(&["instance", "reason"]))],
+};
+const SERVICE: Fields = Fields {
+    whole: &["name", "mode", "wanted", "running", "healthy", "state", "reason", "revision"],
+    nested: &[
+        ("rollout_status", Fields::only(&["state", "message", "updated", "outdated"])),
+        ("instances", Fields::only(&["id", "node", "state", "generation", "since", "restarts", "message"])),
+    ],
+};
+
+impl Fields {
+    const fn only(whole: &'static [&'static str]) -> Self {
+        Self { whole, nested: &[] }
+    }
+
+    /// Removes all other fields from `value`.
+    fn retain(&self, value: &mut Value) {
+        if let Some(items) = value.as_array_mut() {
+            items.iter_mut().for_each(|item| self.retain(item));
+        } else if let Some(object) = value.as_object_mut() {
+            object.retain(|key, value| match self.nested.iter().find(|(name, _)| name == key) {
+                Some((_, fields)) => {
+                    fields.retain(value);
+                    true
+                }
+                None => self.whole.contains(&key.as_str()),
+            });
+        }
+    }
+}
+
 pub(super) async fn status(State(handles): State<Handles>, details: bool) -> Json<Value> {
     let mut status = crate::local_status(&handles).await;
     if !details {
-        forget_details(&mut status);
+        clear_details(&mut status);
     }
-    Json(cluster(&status))
+    Json(to_json(status))
 }
 
-/// Takes out what helps an attacker, and all text of users and tasks: nobody here has shown who they are.
-fn forget_details(status: &mut v1::ClusterStatus) {
+/// Clears addresses and all text that comes from users or tasks, for agents without `http.details`.
+fn clear_details(status: &mut v1::ClusterStatus) {
     status.warnings.clear();
     for node in &mut status.nodes {
         node.addresses.clear();
@@ -33,94 +100,28 @@ fn forget_details(status: &mut v1::ClusterStatus) {
     }
 }
 
-fn cluster(status: &v1::ClusterStatus) -> Value {
-    json!({
-        "cluster": {
-            "id": status.id,
-            "name": status.name,
-            "revision": status.revision,
-            "term": status.term,
-            "leader": or_null(&status.leader),
-            "quorum": {"voters": status.voters, "alive": status.voters_alive, "margin": status.margin},
-            "answered_by": status.answered_by,
-            "stale": status.stale,
-            "warnings": status.warnings,
-        },
-        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
-        "services": status.services.iter().map(service).collect::<Vec<_>>(),
-    })
+fn to_json(status: v1::ClusterStatus) -> Value {
+    let mut status = Status::from(status);
+    keep_v1_formats(&mut status);
+    let mut value = json!(status);
+    PUBLISHED.retain(&mut value);
+    value
 }
 
-fn node(node: &v1::NodeStatus) -> Value {
-    let drain = node.drain.as_ref().map(|drain| {
-        json!({
-            "since": rfc3339(drain.since_ms),
-            "deadline": drain.deadline_ms.map(rfc3339),
-            "remaining": drain.remaining,
-            "blocked": drain.blocked.iter().map(|b| json!({"instance": b.instance, "reason": b.reason})).collect::<Vec<_>>(),
-        })
-    });
-    json!({
-        "name": node.name,
-        "id": node.id,
-        "role": node.role,
-        "state": node.state,
-        "session": node.session,
-        "cordoned": node.cordoned,
-        "maintenance": node.maintenance,
-        "drain": drain,
-        "agent": node.agent,
-        "labels": node.labels,
-        "addresses": node.addresses,
-        "version": node.version,
-        "lease": {"ttl_ms": node.lease_ttl_ms, "headroom_ms": node.lease_headroom_ms},
-        "instances": node.instances,
-    })
-}
-
-fn service(service: &v1::ServiceStatus) -> Value {
-    json!({
-        "name": service.name,
-        "mode": service.mode,
-        "wanted": service.wanted,
-        "running": service.running,
-        "healthy": service.healthy,
-        "state": service.state,
-        "reason": or_null(&service.reason),
-        "revision": service.revision,
-        "rollout_status": service.rollout_status.as_ref().map(rollout),
-        "instances": service.instances.iter().map(instance).collect::<Vec<_>>(),
-    })
-}
-
-fn rollout(rollout: &v1::RolloutStatus) -> Value {
-    json!({
-        "state": rollout.state,
-        "message": or_null(&rollout.message),
-        "updated": rollout.updated,
-        "outdated": rollout.outdated,
-    })
-}
-
-fn instance(instance: &v1::InstanceStatus) -> Value {
-    json!({
-        "id": instance.id,
-        "node": or_null(&instance.node),
-        "state": instance.state,
-        "generation": instance.generation,
-        "since": rfc3339(instance.since_ms),
-        "restarts": instance.restarts,
-        "message": or_null(&instance.message),
-    })
-}
-
-/// Whole seconds without a fraction.
-fn rfc3339(ms: u64) -> String {
-    UtcTime(ms).to_string().replace(".000Z", "Z")
-}
-
-fn or_null(text: &str) -> Value {
-    if text.is_empty() { Value::Null } else { Value::from(text) }
+/// Compatibility: the formats in which this route differs from `musterctl`. A time on a whole second has no fraction, and
+/// `since` and `answered_by` are never null.
+fn keep_v1_formats(status: &mut Status) {
+    const EPOCH: &str = "1970-01-01T00:00:00Z";
+    let shorten = |time: &mut String| *time = time.replace(".000Z", "Z");
+    let never_null = |time: &mut Option<String>| shorten(time.get_or_insert_with(|| EPOCH.to_owned()));
+    status.cluster.answered_by.get_or_insert_default();
+    for drain in status.nodes.iter_mut().filter_map(|node| node.drain.as_mut()) {
+        never_null(&mut drain.since);
+        drain.deadline.iter_mut().for_each(shorten);
+    }
+    for instance in status.services.iter_mut().flat_map(|service| &mut service.instances) {
+        never_null(&mut instance.since);
+    }
 }
 
 #[cfg(test)]
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_are_told_no_address_no_label_and_no_message() {
+    fn addresses_labels_and_messages_are_cleared() {
         let secret = || "token=secret".to_owned();
         let blocked = vec![v1::BlockedInstance { instance: "db/0".into(), reason: secret() }];
         let drain = Some(v1::DrainStatus { blocked, ..Default::default() });
@@ -140,7 +141,7 @@ mod tests {
             drain,
             ..Default::default()
         };
-        let instance = v1::InstanceStatus { message: secret(), ..Default::default() };
+        let instance = v1::InstanceStatus { message: secret(), reason: secret(), ..Default::default() };
         let service = v1::ServiceStatus {
             name: "db".into(),
             reason: secret(),
@@ -152,43 +153,98 @@ mod tests {
             nodes: vec![node],
             services: vec![service],
             warnings: vec![secret()],
+            problems: vec![v1::Problem { message: secret(), ..Default::default() }],
             ..Default::default()
         };
-        assert_eq!(cluster(&status).to_string().matches("secret").count(), 7);
-        forget_details(&mut status);
-        let told = cluster(&status).to_string();
+        assert_eq!(to_json(status.clone()).to_string().matches("secret").count(), 7);
+        clear_details(&mut status);
+        let told = to_json(status).to_string();
         assert!(told.contains("n1") && told.contains("db") && !told.contains("secret"), "{told}");
     }
 
-    #[test]
-    fn whole_seconds_have_no_fraction() {
-        assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00Z");
-        assert_eq!(rfc3339(1_767_225_599_999), "2025-12-31T23:59:59.999Z");
+    /// A status with every optional object, and `time_ms` for every time.
+    fn example(time_ms: u64) -> v1::ClusterStatus {
+        let blocked = vec![v1::BlockedInstance { instance: "db/0".into(), reason: "full".into() }];
+        let node = v1::NodeStatus {
+            name: "n1".into(),
+            labels: [("zone".to_owned(), "a".to_owned())].into(),
+            drain: Some(v1::DrainStatus {
+                since_ms: time_ms,
+                deadline_ms: Some(time_ms),
+                remaining: 1,
+                blocked,
+            }),
+            lease_ttl_ms: 1000,
+            lease_headroom_ms: Some(900),
+            ..Default::default()
+        };
+        let service = v1::ServiceStatus {
+            name: "db".into(),
+            rollout_status: Some(v1::RolloutStatus::default()),
+            instances: vec![v1::InstanceStatus {
+                id: "db/0".into(),
+                since_ms: time_ms,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        v1::ClusterStatus {
+            answered_by: "n1".into(),
+            nodes: vec![node],
+            services: vec![service],
+            ..Default::default()
+        }
     }
 
     #[test]
-    fn the_shape_is_the_published_one() {
-        let status = v1::ClusterStatus {
-            nodes: vec![v1::NodeStatus { name: "n1".into(), ..Default::default() }],
-            services: vec![v1::ServiceStatus { instances: vec![Default::default()], ..Default::default() }],
-            ..Default::default()
-        };
-        let value = cluster(&status);
-        let keys = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-        for key in ["id", "name", "revision", "term", "leader", "quorum"] {
-            assert!(keys(&value["cluster"]).contains(&key.to_owned()), "cluster.{key}");
+    fn the_fields_and_formats_are_the_published_ones() {
+        let time = "2000-02-29T00:00:00Z";
+        let expected = json!({
+            "cluster": {
+                "id": "", "name": "", "revision": 0, "term": 0, "leader": null, "answered_by": "n1", "stale": false,
+                "quorum": { "voters": 0, "alive": 0, "margin": 0 }, "warnings": [],
+            },
+            "nodes": [{
+                "name": "n1", "id": "", "role": "", "state": "", "session": null, "cordoned": false, "maintenance": false,
+                "agent": "", "labels": { "zone": "a" }, "addresses": [], "version": "", "instances": 0,
+                "lease": { "ttl_ms": 1000, "headroom_ms": 900 },
+                "drain": {
+                    "since": time, "deadline": time, "remaining": 1, "blocked": [{ "instance": "db/0", "reason": "full" }],
+                },
+            }],
+            "services": [{
+                "name": "db", "mode": "", "wanted": 0, "running": 0, "healthy": 0, "state": "", "reason": null, "revision": 0,
+                "rollout_status": { "state": "", "message": null, "updated": 0, "outdated": 0 },
+                "instances": [{
+                    "id": "db/0", "node": null, "state": "", "generation": 0, "since": time, "restarts": 0, "message": null,
+                }],
+            }],
+        });
+        assert_eq!(to_json(example(951_782_400_000)), expected);
+    }
+
+    #[test]
+    fn since_and_answered_by_are_never_null() {
+        let value = to_json(v1::ClusterStatus { answered_by: String::new(), ..example(0) });
+        assert_eq!(value["cluster"]["answered_by"], "");
+        assert_eq!(value["nodes"][0]["drain"]["since"], "1970-01-01T00:00:00Z");
+        assert_eq!(value["services"][0]["instances"][0]["since"], "1970-01-01T00:00:00Z");
+    }
+
+    #[test]
+    fn every_value_is_the_one_that_musterctl_prints() {
+        fn assert_subset(part: &Value, whole: &Value) {
+            match (part, whole) {
+                (Value::Object(part), Value::Object(whole)) => {
+                    part.iter().for_each(|(key, value)| assert_subset(value, &whole[key]));
+                }
+                (Value::Array(part), Value::Array(whole)) if part.len() == whole.len() => {
+                    part.iter().zip(whole).for_each(|(part, whole)| assert_subset(part, whole));
+                }
+                _ => assert_eq!(part, whole),
+            }
         }
-        let node =
-            ["name", "id", "role", "state", "session", "cordoned", "maintenance", "drain", "agent", "labels"];
-        for key in node.into_iter().chain(["addresses", "version", "lease", "instances"]) {
-            assert!(keys(&value["nodes"][0]).contains(&key.to_owned()), "node.{key}");
-        }
-        for key in
-            ["name", "mode", "wanted", "running", "healthy", "state", "reason", "revision", "instances"]
-        {
-            assert!(keys(&value["services"][0]).contains(&key.to_owned()), "service.{key}");
-        }
-        assert_eq!(value["cluster"]["leader"], Value::Null);
-        assert_eq!(value["services"][0]["instances"][0]["node"], Value::Null);
+        let status = example(1_767_225_599_999);
+        assert_subset(&to_json(status.clone()), &json!(Status::from(status)));
     }
 }

@@ -73,7 +73,7 @@ if [ -e "$config" ]; then
     echo "kept $config"
 else
     put 644 "$here/agent.toml" /etc/muster/agent.toml
-    echo "wrote $config: name this host's addresses there"
+    echo "wrote $config: set this host's addresses in it"
 fi
 
 if [ -z "$dest" ] && [ -d /run/systemd/system ]; then

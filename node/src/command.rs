@@ -68,10 +68,10 @@ pub enum Command {
                       sudo muster dev --tour --netns"
     )]
     Dev(Dev),
-    /// The guard (internal; started by systemd or by the agent)
+    /// Run the guard (internal; started by systemd or by the agent)
     #[command(hide = true, disable_help_flag = true)]
     Guard {
-        /// Read by the guard itself.
+        /// Arguments for the guard
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
@@ -85,68 +85,68 @@ pub enum Command {
     /// Write the man pages into a directory (for packages)
     #[command(hide = true)]
     Man {
-        /// Where they go
+        /// Output directory
         directory: PathBuf,
     },
-    /// Hold an address of the LAN and answer for it (what the driver vip runs)
+    /// Hold a virtual IP and answer ARP and NDP requests for it (internal; used by the vip driver)
     #[command(hide = true)]
     HoldAddress(muster_runners::vip::VipArgs),
-    /// Have a resource agent do its verbs (what the driver ocf runs)
+    /// Start, monitor and stop an OCF resource agent (internal; used by the ocf driver)
     #[command(hide = true)]
     RunResourceAgent {
         /// PROVIDER:AGENT
         agent: String,
-        /// How often it looks [default: as it advises]
+        /// Monitor interval in milliseconds [default: the resource agent's recommendation]
         #[arg(long)]
         interval_ms: Option<u64>,
-        /// How long its stop may take, if that is longer than it advises
+        /// Stop timeout in milliseconds, if longer than the resource agent's recommendation
         #[arg(long, default_value_t = 0)]
         stop_ms: u64,
     },
-    /// Run a unit of systemd's without systemd (what the driver unit runs)
+    /// Run a systemd unit without systemd (internal; used by the unit driver)
     #[command(hide = true)]
     RunUnit {
-        /// Its name, or the path of its file
+        /// Unit name, or path of the unit file
         unit: String,
     },
-    /// Run a container in the namespace of its task (what the driver container runs)
+    /// Run a container in the namespace of its task (internal; used by the container driver)
     #[command(hide = true)]
     HoldContainer,
     /// Run a command in the container of a task
     #[command(hide = true)]
     InContainer {
-        /// How long it may take, in milliseconds
+        /// Timeout in milliseconds
         limit_ms: u64,
         /// The command and its arguments
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Start a container for Docker where its task is (the runtime muster)
+    /// Start a Docker container in the namespace of its task (internal; the Docker runtime 'muster')
     #[command(hide = true, disable_help_flag = true)]
     ContainerRuntime {
-        /// Those of runc
+        /// Arguments for runc
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Mount a file system for the other tasks of an instance (what 'mounts' runs)
+    /// Mount a file system for the other tasks of an instance (internal; used for 'mounts')
     #[command(hide = true)]
     HoldMount(mount::Order),
-    /// Wait until nobody on this host uses a block device (what cleans up after it)
+    /// Wait until a block device is no longer in use on this host (internal; cleanup after hold-mount)
     #[command(hide = true)]
     AwaitDevice {
-        /// The device
+        /// Block device
         device: PathBuf,
     },
-    /// Take away what a container's task has lent to the host (what cleans up after it)
+    /// Remove a container task's temporary bind mounts from the host (internal; cleanup after hold-container)
     #[command(hide = true)]
     TakeBackMounts {
-        /// Where the host has it
+        /// Host directory that contains the bind mounts
         folder: PathBuf,
     },
-    /// Stamp the clock into a file every millisecond (the example service of `dev`)
+    /// Write a timestamp to a file every millisecond (the example service of `dev`)
     #[command(hide = true)]
     Stamp {
-        /// Where the file goes.
+        /// Output directory
         directory: PathBuf,
     },
 }
@@ -244,7 +244,7 @@ pub enum CommandError {
     Node(#[from] NodeError),
     /// Nobody could be reached.
     #[error(
-        "no agent answered ({tried}); check the addresses, and that the agents there run and listen on them"
+        "no agent responded ({tried}); check the addresses, and that the agents are running and listening on them"
     )]
     NobodyAnswers {
         /// Who was asked and what happened.
@@ -263,19 +263,19 @@ pub enum CommandError {
         exit: u8,
     },
     /// No token was given.
-    #[error("there is no token: type it when asked, or hand it over on standard input or in MUSTER_TOKEN")]
+    #[error("no token was given: enter it at the prompt, or pass it on standard input or in MUSTER_TOKEN")]
     NoToken,
     /// The token isn't one.
     #[error(
-        "this is not a join token: it must read muster1.ID.SECRET.PIN, as 'musterctl token create' printed it"
+        "this is not a join token: expected muster1.ID.SECRET.PIN, as printed by 'musterctl token create'"
     )]
     MalformedToken,
     /// An answer could not be understood.
-    #[error("the agent's answer could not be understood: {0}")]
+    #[error("cannot decode the agent's response: {0}")]
     Answer(#[from] muster_wire::DecodeError),
     /// `--now` without systemd.
     #[error(
-        "--now needs systemd, which does not run this host; leave it out and start 'muster agent' yourself"
+        "--now requires systemd, which is not running on this host; omit it and start 'muster agent' yourself"
     )]
     NoSystemd,
     /// The configuration can't be written.

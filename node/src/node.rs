@@ -70,8 +70,8 @@ pub enum NodeError {
     Directory(#[from] DirectoryError),
     /// Neither `init` nor `join` ran here.
     #[error(
-        "{} belongs to no cluster yet: run 'muster init' for a new cluster, or 'muster join' with a token from \
-         'musterctl token create'",
+        "{} does not belong to a cluster yet: run 'muster init' for a new cluster, or 'muster join' with \
+         a token from 'musterctl token create'",
         .0.display()
     )]
     NoCluster(PathBuf),
@@ -115,19 +115,20 @@ pub enum NodeError {
     #[error(transparent)]
     Keyring(#[from] KeyringError),
     /// Randomness.
-    #[error("the system gave no randomness: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(#[from] getrandom::Error),
     /// Somebody else answers as this voter.
     #[error(
-        "another agent has started as node {0}: this data directory was cloned, or restored from a copy that is older than \
-         the cluster. Two agents must never be one voter. On the host that is to stay nothing else is to be done; on the \
-         other one stop Muster, move its data directory away, remove the node if it is not the same, and run 'muster join'"
+        "another agent has started as node {0}: this data directory was cloned, or restored from a copy \
+         that is older than the cluster. Two agents must never act as the same voter. No action is \
+         needed on the host that you keep. On the other host, stop Muster, move its data directory away, \
+         remove its node if that is a different node, and run 'muster join'"
     )]
     Twin(NodeName),
     /// Raft ended underneath.
     #[error(
-        "the agent ends because its log does: {0}. Free space on, or mend, the disk of its data directory and start it \
-         again: what was acknowledged is kept"
+        "the agent is stopping because its Raft log failed: {0}. Free space on the disk of its data \
+         directory, or repair the disk, and start the agent again: all acknowledged writes are kept"
     )]
     RaftStopped(String),
 }
@@ -242,7 +243,7 @@ where
     running.cancel();
     tasks.close();
     if tokio::time::timeout(STOP_TIMEOUT, tasks.wait()).await.is_err() {
-        tracing::warn!("some parts of the agent did not end in time");
+        tracing::warn!("some components of the agent did not stop in time");
     }
     parts.raft.shutdown().await;
     ended
@@ -387,7 +388,7 @@ impl Parts {
         tasks.spawn(follower.run(running.clone()));
         self.start_duties(&proposer, peers, running, tasks)?;
         notify::ready();
-        tracing::info!(node = name, id = %me, "the agent listens");
+        tracing::info!(node = name, id = %me, "the agent is listening");
         Ok(Started { agent, _heartbeats: heartbeats })
     }
 
@@ -561,7 +562,8 @@ impl Parts {
         let torn = self.raft.status().torn_tail_bytes;
         if torn > 0 {
             warnings.push(format!(
-                "{torn} bytes at the end of the log were half-written and cut off at start; nothing acknowledged was lost"
+                "{torn} bytes at the end of the log were partially written and were truncated at \
+                 startup; no acknowledged write was lost"
             ));
         }
         warnings

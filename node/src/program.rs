@@ -115,7 +115,7 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
     telemetry::end_on_panic();
     // Keys and values of secrets are in memory. This is before anything else could have been read.
     if let Err(error) = nix::sys::prctl::set_dumpable(false) {
-        tracing::warn!(%error, "core dumps of the agent can't be ruled out");
+        tracing::warn!(%error, "cannot disable core dumps of the agent");
     }
     let under_systemd = std::env::var_os("NOTIFY_SOCKET").is_some();
     let autostart_guard = match args.start_guard {
@@ -124,7 +124,7 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
         StartGuard::Never => false,
     };
     let guard_exe: PathBuf = std::env::current_exe()
-        .map_err(|source| CommandError::Io { what: "the path of this program".to_owned(), source })?;
+        .map_err(|source| CommandError::Io { what: "finding the path of this program".to_owned(), source })?;
     let options = RunOptions { config, guard_exe, autostart_guard };
     runtime()?.block_on(async {
         let stop = CancellationToken::new();
@@ -138,11 +138,11 @@ fn stop_on_signal(stop: &CancellationToken) -> Result<(), CommandError> {
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut stream = signal(kind)
-            .map_err(|source| CommandError::Io { what: "catching signals".to_owned(), source })?;
+            .map_err(|source| CommandError::Io { what: "installing signal handlers".to_owned(), source })?;
         let stop = stop.clone();
         tokio::spawn(async move {
             stream.recv().await;
-            tracing::info!("the agent stops; the guard keeps the tasks running");
+            tracing::info!("the agent is stopping; the guard keeps the tasks running");
             stop.cancel();
         });
     }

@@ -11,7 +11,7 @@ pub fn start(level: &str, as_json: bool) {
     // Only the first call in a process counts; tests may have set a subscriber of their own.
     let started = if as_json { builder.json().try_init() } else { builder.with_ansi(false).try_init() };
     if started.is_err() {
-        tracing::debug!("logging was set up before");
+        tracing::debug!("logging is already initialized");
     }
 }
 

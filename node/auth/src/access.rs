@@ -171,7 +171,7 @@ impl Needs {
             Operator | OwnNode => "the role operator",
             Admin => "the role admin",
             Node => "the certificate of a node",
-            Member => "the certificate of a node that may be a member of Raft",
+            Member => "the certificate of a node that is not a worker",
             Voter => "the certificate of a voter",
             Local => "the local socket",
         }

@@ -32,7 +32,7 @@ pub fn admit(state: &State, principal: &Principal, now: Stamp) -> Result<(), Api
                 return Err(ApiError::NotHeardYet(principal.to_string()));
             }
             match state.users.get(name) {
-                None => refused("there is no such user any more"),
+                None => refused("the user no longer exists"),
                 Some(user) if user.certificates.is_revoked(*certificate) || user.role != *role => {
                     refused("its certificate was revoked")
                 }
@@ -166,6 +166,6 @@ mod tests {
         let operator = log.write(issue(UserRole::Operator));
         assert!(log.refusal(&alice(UserRole::Viewer, viewer), NOW).contains("revoked"));
         log.write(Command::RemoveUser { name });
-        assert!(log.refusal(&alice(UserRole::Operator, operator), NOW).contains("no such user"));
+        assert!(log.refusal(&alice(UserRole::Operator, operator), NOW).contains("the user no longer exists"));
     }
 }

@@ -48,7 +48,7 @@ pub enum ApiError {
     #[error("{0}")]
     Invalid(String),
     /// The declaration needs what every agent knows by now, and the cluster is about to go by.
-    #[error("service {0} needs rules that hold in a moment: the last agent has just been upgraded")]
+    #[error("service {0} needs a feature that is not active yet: the last agent has just been upgraded")]
     NotInForce(String),
     /// A declaration that can't be one of a service.
     #[error("{0}")]
@@ -68,7 +68,7 @@ pub enum ApiError {
         leader: Option<u64>,
     },
     /// A service has several instances and the call names none.
-    #[error("service {service} has {instances} instances: name one of them")]
+    #[error("service {service} has {instances} instances: specify one of them")]
     WhichInstance {
         /// The service.
         service: String,
@@ -76,7 +76,7 @@ pub enum ApiError {
         instances: usize,
     },
     /// A voter can't be taken out of the control plane safely now.
-    #[error("node {node} can't be taken out of the control plane now: {why}")]
+    #[error("node {node} cannot be removed from the control plane now: {why}")]
     UnsafeRemoval {
         /// The voter.
         node: String,
@@ -84,13 +84,13 @@ pub enum ApiError {
         why: String,
     },
     /// Nobody can take the leadership over.
-    #[error("the leadership can't be handed over: {0}")]
+    #[error("cannot transfer the leadership: {0}")]
     NoSuccessor(String),
     /// A host asks to be let in under the name of a node that is lost: most likely the same host, installed anew.
-    #[error("a node named {0} is in the cluster already, and it is lost")]
+    #[error("a node named {0} is in the cluster already and is lost")]
     NameOfLostNode(String),
     /// A move needs an instance that runs.
-    #[error("instance {0} runs nowhere that could hand it over")]
+    #[error("instance {0} is not running on a live node")]
     NothingToMove(String),
     /// An instance is to go anywhere else, and no other node can take it.
     #[error("no other node can take instance {0}")]
@@ -102,13 +102,13 @@ pub enum ApiError {
     #[error("{0} is accepted on the local socket only")]
     LocalOnly(&'static str),
     /// Too many streams are open.
-    #[error("{limit} streams are open on this agent, more are not accepted")]
+    #[error("this agent has reached its limit of {limit} open streams")]
     TooManyStreams {
         /// The limit.
         limit: usize,
     },
     /// One such question after the other.
-    #[error("this agent is still thinking about another question")]
+    #[error("this agent is busy with another dry run")]
     Busy,
     /// This agent's copy of the state is old, and may stay so for a while.
     #[error("{0} has not caught up with the cluster yet")]
@@ -125,7 +125,7 @@ pub enum ApiError {
         why: String,
     },
     /// The caller may not do this.
-    #[error("{who} may not do this: it needs {needs}")]
+    #[error("permission denied for {who}: this operation requires {needs}")]
     NotAllowed {
         /// The caller.
         who: String,
@@ -133,7 +133,7 @@ pub enum ApiError {
         needs: &'static str,
     },
     /// The caller's certificate does not count any more.
-    #[error("{who} is not let in: {why}")]
+    #[error("access denied for {who}: {why}")]
     NotAdmitted {
         /// The caller.
         who: String,
@@ -141,10 +141,10 @@ pub enum ApiError {
         why: String,
     },
     /// The caller's certificate is younger than this agent's state.
-    #[error("this agent has not heard of the certificate of {0} yet, try again")]
+    #[error("the certificate of {0} has not been replicated to this agent yet, try again")]
     NotHeardYet(String),
     /// A node says something that only another one may say.
-    #[error("node {who} speaks for itself only, not for {whom}")]
+    #[error("node {who} cannot act on behalf of {whom}")]
     SpeaksForAnother {
         /// Who speaks.
         who: String,
@@ -152,16 +152,16 @@ pub enum ApiError {
         whom: String,
     },
     /// A worker is not trusted with its callers' wishes.
-    #[error("node {0} is a worker, which passes no changes on: ask an agent that is not a worker")]
+    #[error("node {0} is a worker and does not forward changes: use an agent that is not a worker")]
     WorkerPassesNothingOn(String),
     /// Users and agents have listeners of their own.
     #[error("{0} is not served on this address")]
     WrongDoor(String),
     /// Too many hosts ask to be let in.
-    #[error("too many hosts ask to join at once, try again")]
+    #[error("too many concurrent join requests, try again")]
     TooManyJoins,
     /// A caller has too many calls under way.
-    #[error("{who} has {limit} calls under way on this agent, more are not accepted")]
+    #[error("{who} has reached the limit of {limit} concurrent requests on this agent")]
     TooManyCalls {
         /// The caller.
         who: String,
@@ -169,7 +169,7 @@ pub enum ApiError {
         limit: usize,
     },
     /// A host can't come back as the node that it says it was.
-    #[error("this host can't come back as node {name}: {why}")]
+    #[error("this host cannot rejoin as node {name}: {why}")]
     NotReturned {
         /// The name.
         name: String,
@@ -277,7 +277,8 @@ impl ApiError {
         let hint = match self {
             Self::Refused(refusal) | Self::Judged(refusal) => remedy::of_refusal(refusal),
             Self::NameOfLostNode(name) => format!(
-                "if this is that host, installed anew, run 'musterctl node remove {name}' first; else set another [node] name"
+                "if this is the same host, reinstalled, run 'musterctl node remove {name}' first; \
+                 otherwise set a different [node] name"
             ),
             other => remedy::of_code(other.code()).to_owned(),
         };

@@ -13,10 +13,10 @@ use muster_base::clock;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
     /// This node is not a member of Raft, or has not heard of a CA yet.
-    #[error("this node has no key of the cluster's CA")]
+    #[error("this node does not have the key of the cluster's CA")]
     NoKey,
     /// The request or the CA.
-    #[error("the certificate request: {0}")]
+    #[error("invalid certificate request: {0}")]
     Certificate(#[from] CertificateError),
 }
 

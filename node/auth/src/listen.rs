@@ -117,13 +117,13 @@ impl Acceptor {
             let (tcp, remote) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be taken");
+                    tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             let Some(place) = UnauthenticatedPermit::take(&self.strangers, remote.ip()) else {
-                self.rejections.connection(remote, "too_many", &"too many that are not known yet");
+                self.rejections.connection(remote, "too_many", &"too many unauthenticated connections");
                 continue;
             };
             let (acceptor, ready) = (self.clone(), ready.clone());
@@ -204,7 +204,7 @@ impl Acceptor {
             let now = clock::wall_now();
             for open in lock(&self.open).values() {
                 if let Err(error @ ApiError::NotAdmitted { .. }) = admit(&state, &open.principal, now) {
-                    tracing::warn!(who = %open.principal, %error, "a connection is ended");
+                    tracing::warn!(who = %open.principal, %error, "closing a connection whose certificate is no longer valid");
                     open.end.cancel();
                 }
             }

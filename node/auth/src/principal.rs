@@ -87,7 +87,7 @@ impl fmt::Display for Principal {
             Self::Local { uid } => write!(f, "operator uid {uid}"),
             Self::Node { id, .. } => write!(f, "node #{id}"),
             Self::User { name, .. } => write!(f, "user {name}"),
-            Self::Stranger => f.write_str("somebody without a certificate"),
+            Self::Stranger => f.write_str("an unauthenticated client"),
         }
     }
 }

@@ -82,11 +82,11 @@ impl Recorder {
                 match proposer.submit(told).await {
                     Ok(_) => {}
                     Err(SubmitError::Unavailable(why)) => {
-                        tracing::debug!(why, "the audit trail could not be told yet");
+                        tracing::debug!(why, "cannot write to the audit trail yet");
                         self.lock().put_back(due);
                     }
                     Err(SubmitError::Refused(refusal)) => {
-                        tracing::warn!(%refusal, calls = due.len(), "the audit trail does not take calls");
+                        tracing::warn!(%refusal, calls = due.len(), "audit records were rejected");
                     }
                 }
             }

@@ -103,7 +103,10 @@ impl Rejections {
         *counts.by_reason.entry(reason).or_default() += 1;
         if counts.period_began.is_none_or(|began| now.duration_since(began) >= PERIOD) {
             if counts.untold > 0 {
-                tracing::warn!(more = counts.untold, "as many more connections or calls were refused");
+                tracing::warn!(
+                    more = counts.untold,
+                    "more connections or calls were refused than were logged"
+                );
             }
             (counts.period_began, counts.told, counts.untold) = (Some(now), 0, 0);
         }

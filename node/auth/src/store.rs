@@ -25,8 +25,8 @@ pub enum StoreError {
     File(#[from] FileError),
     /// There are none.
     #[error(
-        "{} is missing: this node can't show who it is. Restore this file, or move the data directory away and join \
-         as a new node",
+        "{} is missing: this node cannot authenticate. Restore this file, or move the data directory \
+         away and join as a new node",
         .0.display()
     )]
     Missing(PathBuf),

@@ -28,6 +28,6 @@ pub fn watchdog_period() -> Option<Duration> {
 fn tell(what: &str) {
     let sent = muster_guard::notify::socket().map(|socket| socket?.send(what.as_bytes()));
     if let Some(Err(error)) = sent {
-        tracing::debug!(%error, what, "systemd could not be told");
+        tracing::debug!(%error, what, "cannot notify systemd");
     }
 }

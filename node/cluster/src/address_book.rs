@@ -50,7 +50,7 @@ impl AddressBook {
         }
         let new = Found { addresses: addresses.to_vec(), instead_of };
         if found.get(&node).is_none_or(|old| old.addresses != new.addresses) {
-            tracing::info!(%node, ?addresses, "another agent is found at a new address");
+            tracing::info!(%node, ?addresses, "found another agent at a new address");
         }
         found.insert(node, new);
     }

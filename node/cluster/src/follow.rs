@@ -99,14 +99,14 @@ impl Follower {
                 let Some(view) = raft_view(&self.peers, address).await else { continue };
                 self.learn(address, &view);
                 let Some(later) = taken_out(&self.state.borrow(), self.me, &view) else { continue };
-                tracing::info!(membership = %later, "this node was taken out of Raft: it follows from now on");
+                tracing::info!(membership = %later, "this node was removed from Raft; it now follows the log without being a member");
                 taken_out_at = later;
             }
             if let Some(address) = address {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     ended = self.follow_one(address, taken_out_at) => {
-                        tracing::debug!(address, why = ended.why, "no longer following");
+                        tracing::debug!(address, why = ended.why, "stopped following the log");
                         in_vain = if ended.was_heard { 0 } else { in_vain + 1 };
                         // Who leaves one for the next has not lost touch before that one is silent as well.
                         self.is_in_touch.send_replace(ended.was_heard);
@@ -145,14 +145,14 @@ impl Follower {
             let after_revision = replica.state().revision.0;
             let request = v1::FollowRequest { sender: Some(sender.clone()), after_revision };
             let asked = tokio::time::timeout(silence(replica.state()), link.follow(request)).await;
-            let answer = asked.map_err(|_| "no answer".to_owned())?;
+            let answer = asked.map_err(|_| "no response".to_owned())?;
             let mut stream = answer.map_err(|status| status.message().to_owned())?.into_inner();
             let mut reader = StateReader::new();
             loop {
                 let said = tokio::time::timeout(silence(replica.state()), stream.message()).await;
-                let said = said.map_err(|_| "the stream fell silent".to_owned())?;
+                let said = said.map_err(|_| "the stream timed out".to_owned())?;
                 let item = said.map_err(|status| status.message().to_owned())?;
-                let item = item.ok_or_else(|| "the stream ended".to_owned())?;
+                let item = item.ok_or_else(|| "the stream was closed".to_owned())?;
                 if matches!(item.item, Some(v1::follow_item::Item::Alive(_))) && !was_heard {
                     was_heard = true;
                     is_in_touch.send_replace(true);
@@ -163,7 +163,7 @@ impl Follower {
                 }
             }
         };
-        let why = listen.await.err().unwrap_or_else(|| "this node is in Raft now".to_owned());
+        let why = listen.await.err().unwrap_or_else(|| "this node is now a Raft member".to_owned());
         Ended { why, was_heard }
     }
 }
@@ -243,7 +243,7 @@ fn apply(entry: v1::FollowEntry, replica: &mut NodeReplica) -> Result<(), String
         Some(v1::follow_entry::Content::Proposal(bytes)) => {
             if let Err(unknown) = replica.apply_encoded(entry.revision, &bytes) {
                 // The rule for Raft members holds here too: never skipped.
-                tracing::error!(revision = entry.revision, error = %unknown, "the agent stops");
+                tracing::error!(revision = entry.revision, error = %unknown, "the agent is stopping");
                 std::process::exit(1);
             }
         }

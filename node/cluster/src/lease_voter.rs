@@ -391,7 +391,7 @@ fn drain(
 /// Real-time priority where it is allowed: contention for the CPU matters more than lost datagrams.
 fn raise_priority() {
     let raised = muster_guard::priority::raise_this_thread();
-    tracing::debug!(raised, "priority of the thread that answers heartbeats");
+    tracing::debug!(raised, "priority of the heartbeat thread");
 }
 
 #[cfg(test)]

@@ -172,7 +172,7 @@ impl Proposer {
             // The one that was asked may be gone for good; its successor is asked the same again.
             () = self.leader_view.deposed(node) => {
                 self.peers.failed(node);
-                return Try::Again(format!("node #{node} leads no longer"));
+                return Try::Again(format!("node #{node} is no longer the leader"));
             }
         };
         match answer {
@@ -186,7 +186,7 @@ impl Proposer {
             }
             Err(_) => {
                 self.peers.failed(node);
-                Try::Again(format!("node #{node} did not answer within {} s", limit.as_secs()))
+                Try::Again(format!("node #{node} did not respond within {} s", limit.as_secs()))
             }
         }
     }

@@ -122,7 +122,7 @@ pub enum StartError {
     #[error("the log cannot be read")]
     Read(#[source] std::io::Error),
     /// The timing is not one that Raft can work with.
-    #[error("the timing is not usable: {detail}")]
+    #[error("invalid timing: {detail}")]
     Timing {
         /// What is wrong.
         detail: String,

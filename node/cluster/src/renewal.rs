@@ -59,11 +59,11 @@ enum RenewError {
     Certificate(#[from] CertificateError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("no member of Raft could be asked: {0}")]
+    #[error("no Raft member could be reached: {0}")]
     NobodyAsked(String),
     #[error("this agent is far behind the leader")]
     Behind,
-    #[error("the agent stops")]
+    #[error("the agent is stopping")]
     Stopping,
 }
 
@@ -89,7 +89,7 @@ impl Renewal {
     async fn look_after(&mut self) -> Duration {
         let state = self.state.borrow_and_update().clone();
         if let Err(error) = self.follow_trust(&state) {
-            tracing::error!(%error, "the trusted CAs could not be taken over");
+            tracing::error!(%error, "cannot load the trusted CAs");
             return RETRY;
         }
         let now = self.proposer.clock().agreed();
@@ -102,18 +102,19 @@ impl Renewal {
             Err(error) => error,
         };
         if !is_urgent(&identity, now) {
-            tracing::debug!(%why, "the certificate is not renewed yet");
+            tracing::debug!(%why, "the certificate has not been renewed yet");
             return RETRY;
         }
         let alone = sign_alone(&state, self.me, identity.certificate, now);
         match alone.and_then(|(key, issued)| self.take(key, issued)) {
-            Ok(()) => tracing::info!("this member of Raft has signed its own certificate for now"),
+            Ok(()) => tracing::info!("this Raft member has temporarily signed its own certificate"),
             Err(_) if identity.ends <= now => tracing::error!(
                 %why,
-                "this node's certificate has expired: stop the agent, run 'muster join' here with a token, start it"
+                "this node's certificate has expired: stop the agent, run 'muster join' on this host \
+                 with a token, then start the agent"
             ),
             Err(_) => {
-                tracing::warn!(%why, ends_ms = identity.ends.0, "the certificate is not renewed, and ends soon")
+                tracing::warn!(%why, ends_ms = identity.ends.0, "the certificate has not been renewed and expires soon")
             }
         }
         LOOK_EVERY
@@ -153,7 +154,7 @@ impl Renewal {
     }
 
     async fn ask_a_member(&self, state: &State, request: &[u8]) -> Result<Issued, RenewError> {
-        let mut why = String::from("there is none");
+        let mut why = String::from("there is no other member");
         for member in state.members_besides(self.me) {
             let mut link = match self.peers.link(member) {
                 Ok(link) => link,
@@ -169,7 +170,7 @@ impl Renewal {
             match tokio::time::timeout(ASK_TIMEOUT, link.renew(message)).await {
                 Ok(Ok(answer)) => return Ok(issue::issued_from_proto(&answer.into_inner())?),
                 Ok(Err(status)) => status.message().clone_into(&mut why),
-                Err(_) => "no answer".clone_into(&mut why),
+                Err(_) => "no response".clone_into(&mut why),
             }
         }
         Err(RenewError::NobodyAsked(why))

@@ -299,7 +299,9 @@ impl Config {
             Some(wildcard) => Err(ConfigError::Value {
                 key: "node.advertise",
                 value: wildcard.to_string(),
-                problem: "nobody can reach a wildcard address; name this host's own addresses".to_owned(),
+                problem:
+                    "other hosts cannot connect to a wildcard address; specify this host's own addresses"
+                        .to_owned(),
             }),
             None => Ok(chosen),
         }
@@ -319,7 +321,7 @@ impl Config {
         let key = if self.node.advertise.is_empty() { "node.listen" } else { "node.advertise" };
         let value = self.advertised().unwrap_or_default();
         let value = value.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let problem = format!("only this host itself reaches that; {remedy}");
+        let problem = format!("this address is reachable only from this host; {remedy}");
         self.placed(ConfigError::Value { key, value, problem })
     }
 
@@ -360,8 +362,8 @@ impl Config {
             self.timing().ok().filter(|own| self.timing != TimingSection::default() && own != cluster)?;
         let place = self.origin.of("timing").map(|place| format!("{place}: ")).unwrap_or_default();
         Some(format!(
-            "{place}this timing is not used: {own}. The cluster's is {cluster}; 'musterctl cluster set timing...' \
-             changes it for all nodes"
+            "{place}this timing is ignored: {own}. The cluster's timing is {cluster}; 'musterctl cluster \
+             set timing...' changes it for all nodes"
         ))
     }
 
@@ -389,7 +391,7 @@ impl Config {
                 return Err(ConfigError::Value {
                     key,
                     value: path.display().to_string(),
-                    problem: "write an absolute path; nothing replaces '~' or a variable here".to_owned(),
+                    problem: "use an absolute path; '~' and variables are not expanded here".to_owned(),
                 });
             }
         }
@@ -412,7 +414,7 @@ impl Config {
             return Err(ConfigError::Value {
                 key: "guard.watchdog",
                 value: self.guard.watchdog.clone(),
-                problem: "hardware watchdogs are not part of this version; use \"off\"".to_owned(),
+                problem: "hardware watchdogs are not supported in this version; use \"off\"".to_owned(),
             });
         }
         Ok(())

@@ -57,8 +57,8 @@ impl OwnAddresses {
         let usable = self.usable(resolved.collect());
         match usable.first() {
             Some(here) if is_loopback_ip(here.ip()) && !is_loopback(name.as_str()) => Err(unusable(format!(
-                "this host takes its name for {}, which leads nowhere from others: correct /etc/hosts, or write the host's \
-                 IP address as node.listen",
+                "this host resolves its name to {}, which other hosts cannot reach: correct /etc/hosts, \
+                 or set node.listen to the host's IP address",
                 here.ip()
             ))),
             _ => Ok(usable),
@@ -90,7 +90,7 @@ impl OwnAddresses {
             match self.now().await {
                 Ok(addresses) => return addresses,
                 Err(error) if !is_told => {
-                    tracing::warn!(%error, "the others are not told yet where this node is");
+                    tracing::warn!(%error, "cannot advertise this node's addresses yet");
                     is_told = true;
                 }
                 Err(_) => {}

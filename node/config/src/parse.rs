@@ -44,7 +44,11 @@ pub fn read(path: &Path, text: &str, variables: &[(String, String)]) -> Result<C
     let mut origin = Origin::new(path, document.root.clone());
     for (name, value) in variables {
         if let Some(meant) = misspelt(name) {
-            return Err(refused(name.clone(), "sets nothing".to_owned(), format!("; did you mean {meant}?")));
+            return Err(refused(
+                name.clone(),
+                "is not a known setting".to_owned(),
+                format!("; did you mean {meant}?"),
+            ));
         }
         if let Some(keys) = keys_of(name) {
             document.root.set(&keys, value_of(&keys, value));
@@ -122,7 +126,7 @@ fn file_error(path: &Path, wrong: &Wrong) -> ConfigError {
 
 /// The library's words for a wrong address don't say what a right one is.
 fn said(wrong: &Wrong) -> String {
-    wrong.to_string().replace(": invalid socket address syntax", " is no address: write IP:PORT")
+    wrong.to_string().replace(": invalid socket address syntax", " is not an address: write IP:PORT")
 }
 
 /// serde names the unknown key first and then the known ones, each in backquotes.
@@ -234,7 +238,7 @@ mod tests {
             ("MUSTER_NODE_LABELS_ZONE", "MUSTER_NODE__LABELS__ZONE"),
         ] {
             let error = load_text("", &[(name, "a")]).unwrap_err().to_string();
-            assert_eq!(error, format!("{name}: sets nothing; did you mean {meant}?"));
+            assert_eq!(error, format!("{name}: is not a known setting; did you mean {meant}?"));
         }
         for name in ["MUSTER_NODE", "MUSTER_SESSION", "MUSTER_AGENT_OPTIONS", "NODE_NAME"] {
             load_text("", &[(name, "a")]).unwrap();
@@ -257,9 +261,9 @@ mod tests {
         for (text, expected) in [
             (
                 "[node]\ndata_dir = \"~/muster\"",
-                "agent.toml:2: node.data_dir = \"~/muster\": write an absolute path",
+                "agent.toml:2: node.data_dir = \"~/muster\": use an absolute path",
             ),
-            ("[node]\nrun_dir = \"run\"", "agent.toml:2: node.run_dir = \"run\": write an absolute path"),
+            ("[node]\nrun_dir = \"run\"", "agent.toml:2: node.run_dir = \"run\": use an absolute path"),
             (
                 "[log]\nlevel = \"warning\"",
                 "agent.toml:2: log.level = \"warning\": use error, warn, info, debug or trace",
@@ -274,7 +278,7 @@ mod tests {
         }
         let error = load_text("[node]\nlisten = [\"web:7420\"]", &[]).unwrap_err().to_string();
         assert!(
-            error.ends_with("agent.toml:2: node.listen.#1: \"web:7420\" is no address: write IP:PORT"),
+            error.ends_with("agent.toml:2: node.listen.#1: \"web:7420\" is not an address: write IP:PORT"),
             "{error}"
         );
     }

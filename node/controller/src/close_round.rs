@@ -142,7 +142,7 @@ impl Controller {
         let request = v1::RelayFencedRequest { sender: Some(sender(&state, self.me)), session: session.0 };
         tokio::spawn(async move {
             if let Ok(Err(status)) = tokio::time::timeout(ASK_TIMEOUT, link.relay_fenced(request)).await {
-                tracing::debug!(%session, status = status.message(), "a guard's proof could not be passed on");
+                tracing::debug!(%session, status = status.message(), "cannot forward a guard's proof");
             }
         });
     }

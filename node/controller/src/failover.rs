@@ -50,7 +50,7 @@ impl Controller {
         let silent = leading.detector.sessions().filter(|session| leading.detector.overdue(now, *session));
         let round = Round { losses, silent: silent.collect() };
         if leading.failovers.rounds.try_send(round).is_err() {
-            tracing::warn!("too many hosts wait for a plan; they are given up again");
+            tracing::warn!("too many lost hosts are waiting for a plan; their failover will be retried");
         }
     }
 

@@ -179,7 +179,7 @@ pub async fn run(options: Options, stop: CancellationToken) {
     };
     loop {
         if leadership.now().role == Role::Leader {
-            tracing::info!(term = leadership.now().term, "this node leads");
+            tracing::info!(term = leadership.now().term, "this node is now the leader");
             while heard.try_recv().is_ok() {}
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -187,7 +187,7 @@ pub async fn run(options: Options, stop: CancellationToken) {
             }
             controller.healths.send_replace(Healths::default());
             controller.stalled.send_replace(BTreeSet::new());
-            tracing::info!("this node no longer leads");
+            tracing::info!("this node is no longer the leader");
         }
         tokio::select! {
             () = stop.cancelled() => return,
@@ -264,7 +264,7 @@ impl Controller {
                     Ok(_) => tracing::debug!(?what, "applied"),
                     // Another leader's or an earlier try's entry came first, or the state moved on.
                     Err(refusal) => {
-                        tracing::debug!(?what, code = refusal.code(), %refusal, "refused at apply");
+                        tracing::debug!(?what, code = refusal.code(), %refusal, "proposal rejected by the state machine");
                         if matches!(refusal, Refusal::StalePlan { .. }) {
                             // Nobody has judged its steps: they may be the same in the next one.
                             leading.last_plan = None;
@@ -275,19 +275,16 @@ impl Controller {
             News::NotProposed { what, why } => {
                 leading.finished(&what);
                 if leading.obstacle.as_ref() == Some(&why) {
-                    tracing::debug!(?what, why, "could not be proposed again");
+                    tracing::debug!(?what, why, "proposal failed again");
                 } else {
-                    tracing::warn!(?what, why, "could not be proposed; it will be tried until it can");
+                    tracing::warn!(?what, why, "proposal failed; retrying until it succeeds");
                     leading.obstacle = Some(why);
                 }
             }
             News::Members(result) => {
                 leading.members_in_flight = false;
                 if let Err(why) = result {
-                    tracing::warn!(
-                        why,
-                        "a change of the control plane's members failed; it will be tried again"
-                    );
+                    tracing::warn!(why, "a control plane membership change failed; it will be retried");
                 }
             }
         }

@@ -28,7 +28,7 @@ impl Controller {
         leading.members_checked = Some(at);
         let facts = self.facts(leading, state);
         let Some(change) = next_change(state, &facts) else { return };
-        tracing::info!(?change, "changing the control plane's members");
+        tracing::info!(?change, "changing the control plane membership");
         leading.members_in_flight = true;
         let (raft, news, state) = (self.raft.clone(), self.news.clone(), Arc::clone(state));
         tokio::spawn(async move {
@@ -68,11 +68,11 @@ impl Controller {
         }
         let Some(to) = successor(state, &self.raft.successors()) else { return false };
         leading.handed_over.begin(at, ());
-        tracing::info!(%to, "this node is being drained: handing the leadership over");
+        tracing::info!(%to, "this node is being drained: transferring the leadership");
         let raft = self.raft.clone();
         tokio::spawn(async move {
             if let Err(error) = raft.transfer_leader(to.0).await {
-                tracing::warn!(%error, "the leadership could not be handed over");
+                tracing::warn!(%error, "the leadership transfer failed");
             }
         });
         true

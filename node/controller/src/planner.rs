@@ -72,7 +72,7 @@ pub(super) async fn until_it_ends<T>(thinking: impl Future<Output = T>) -> T {
     if let Some(thought) = patiently(thinking).await {
         return thought;
     }
-    tracing::error!(seconds = LONGEST_SECONDS, "a plan does not come to its end: the agent stops");
+    tracing::error!(seconds = LONGEST_SECONDS, "the scheduler did not finish a plan: stopping the agent");
     std::process::abort();
 }
 
@@ -84,7 +84,10 @@ async fn patiently<T>(thinking: impl Future<Output = T>) -> Option<T> {
             return Some(thought);
         }
         if second == SLOW_SECONDS {
-            tracing::warn!(seconds = second, "a plan takes long; nothing new is placed meanwhile");
+            tracing::warn!(
+                seconds = second,
+                "the scheduler is slow to finish a plan; no new instances are placed until it does"
+            );
         }
     }
     None

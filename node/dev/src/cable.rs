@@ -17,7 +17,9 @@ pub(super) fn run(act: &CableAct) -> Result<(), DevError> {
         CableAct::Heal(cable) => (cable, false),
     };
     if !nix::unistd::geteuid().is_root() {
-        return Err(DevError::NeedsRoot { what: "pulling a cable of a development cluster" });
+        return Err(DevError::NeedsRoot {
+            what: "disconnecting or reconnecting a node of a development cluster",
+        });
     }
     let cluster = registry::find(cable.dir.as_deref())?;
     let network = network_of(&cluster, cable)?;
@@ -40,27 +42,28 @@ fn network_of(cluster: &Entry, cable: &Cable) -> Result<Network, DevError> {
 }
 
 fn tell(cluster: &Entry, node: &str, is_cut: bool, was_cut: bool) -> Result<(), DevError> {
-    let exe = std::env::current_exe().map_err(DevError::io("the path of this program"))?;
+    let exe = std::env::current_exe().map_err(DevError::io("finding the path of this program"))?;
     let ctl = paths::musterctl(&exe);
     let context = paths::context(&cluster.dir);
     let ctl = format!("{ctl} --context {}", context.display());
     let dir = &cluster.dir;
     say(&match (is_cut, was_cut) {
-        (true, false) => format!("{node} is cut off: nothing reaches it, and it reaches nobody"),
-        (true, true) => format!("{node} is cut off already; nothing was changed"),
+        (true, false) => format!("{node} is cut off: all its network traffic is blocked in both directions"),
+        (true, true) => format!("{node} is already cut off; nothing was changed"),
         (false, true) => format!("{node} is connected again"),
         (false, false) => format!("{node} is not cut off; nothing was changed"),
     });
     if is_cut {
         say(&format!(
-            "\nwatch (what {node} ran exclusively ends there within its lease, then starts elsewhere):\n  \
-             {ctl} status\n  {ctl} events --since 1m\n  {}      # as {node} sees it\n\nback:\n  {} dev heal {node}{}",
+            "\nwatch the failover (exclusive services stop on {node} before its lease expires, then \
+             start on another node):\n  {ctl} status\n  {ctl} events --since 1m\n  {}      # as {node} \
+             sees it\n\nreconnect it:\n  {} dev heal {node}{}",
             stale_line(&exe, dir, node),
             exe.display(),
             dir_option(dir)
         ));
     } else {
-        say(&format!("\nwatch it come back, while what moved away stays where it is:\n  {ctl} status"));
+        say(&format!("\nwatch it rejoin (services that failed over do not move back):\n  {ctl} status"));
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ impl Client {
             match tokio::time::timeout(CALL_TIMEOUT, call(agent.clone())).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
                 Ok(Err(status)) => status.message().clone_into(&mut last),
-                Err(_) => "no answer".clone_into(&mut last),
+                Err(_) => "no response".clone_into(&mut last),
             }
         }
         Err(DevError::Refused { what, message: last })

@@ -43,9 +43,9 @@ impl DevCluster {
     /// A cluster of which nothing is there yet but its directory.
     pub(super) fn create(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<Self, DevError> {
         if args.netns && !nix::unistd::geteuid().is_root() {
-            return Err(DevError::NeedsRoot { what: "making network namespaces" });
+            return Err(DevError::NeedsRoot { what: "creating network namespaces" });
         }
-        let exe = std::env::current_exe().map_err(DevError::io("the path of this program"))?;
+        let exe = std::env::current_exe().map_err(DevError::io("finding the path of this program"))?;
         let own_dir = args.dir.is_none();
         let dir = match &args.dir {
             Some(dir) => dir.clone(),
@@ -105,7 +105,9 @@ impl DevCluster {
             Ok(place) => self.place = Some(place),
             Err(error) if self.network.is_some() => return Err(error),
             // On loopback it only serves the words of 'muster dev cut'.
-            Err(error) => say(&format!("not entered among the running clusters: {error}")),
+            Err(error) => {
+                say(&format!("cannot register this cluster in the list of running clusters: {error}"))
+            }
         }
         Ok(())
     }
@@ -299,5 +301,5 @@ fn new_directory(parent: &Path) -> Result<PathBuf, DevError> {
             Err(error) => return Err(DevError::io(format!("{}", dir.display()))(error)),
         }
     }
-    Err(DevError::io(format!("a new directory in {}", parent.display()))(last))
+    Err(DevError::io(format!("creating a directory in {}", parent.display()))(last))
 }

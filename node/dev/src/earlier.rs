@@ -37,7 +37,7 @@ pub(super) fn addresses(node: &Path) -> Option<(SocketAddr, SocketAddr)> {
 
 /// Whether it can listen there again.
 pub(super) fn check_free(address: SocketAddr) -> Result<(), DevError> {
-    let what = format!("the cluster in the directory needs {address} again");
+    let what = format!("the existing cluster in this directory needs {address}");
     TcpListener::bind(address).map(drop).map_err(DevError::io(what))
 }
 
@@ -50,7 +50,7 @@ pub(super) fn end_processes(node: &Path) -> Result<(), DevError> {
             return Ok(());
         }
         if clock::monotonic() > until {
-            let what = format!("the processes of an earlier run in {} to end", node.display());
+            let what = format!("the processes of an earlier run in {} to exit", node.display());
             return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
         }
         left.into_iter().for_each(|pid| end(pid, Signal::SIGKILL));

@@ -60,7 +60,7 @@ pub enum DevError {
         source: std::io::Error,
     },
     /// An agent ended by itself.
-    #[error("agent {node} ended ({status}); the end of its log {}:\n{tail}", log.display())]
+    #[error("agent {node} exited ({status}); last lines of its log {}:\n{tail}", log.display())]
     AgentEnded {
         /// Which.
         node: String,
@@ -72,7 +72,7 @@ pub enum DevError {
         tail: String,
     },
     /// Something did not happen in time.
-    #[error("waited {waited_s} s in vain for {what}")]
+    #[error("timed out after {waited_s} s waiting for {what}")]
     TimedOut {
         /// For what.
         what: String,
@@ -88,14 +88,14 @@ pub enum DevError {
         message: String,
     },
     /// Not root.
-    #[error("{what} needs root: use sudo")]
+    #[error("{what} requires root: use sudo")]
     NeedsRoot {
         /// What was asked.
         what: &'static str,
     },
     /// No iproute2.
     #[error(
-        "network namespaces are made with the command 'ip', which is not here: install the package iproute2"
+        "creating network namespaces requires the command 'ip', which was not found: install the package iproute2"
     )]
     NoIpTool,
     /// `ip` failed.
@@ -107,15 +107,15 @@ pub enum DevError {
         detail: String,
     },
     /// Nothing to act on.
-    #[error("no development cluster of root runs {}: start one with 'muster dev --netns'", place(.dir.as_deref()))]
+    #[error("no development cluster started by root is running {}: start one with 'muster dev --netns'", place(.dir.as_deref()))]
     NoCluster {
         /// The directory that was named.
         dir: Option<PathBuf>,
     },
     /// Its nodes have no cables.
     #[error(
-        "the development cluster in {} runs on loopback, where no cable can be pulled: end it and start it with \
-         'muster dev --netns'",
+        "the development cluster in {} runs on loopback, so its nodes cannot be disconnected: stop it \
+         and start it with 'muster dev --netns'",
         dir.display()
     )]
     NotNamespaces {
@@ -123,7 +123,7 @@ pub enum DevError {
         dir: PathBuf,
     },
     /// No node of that name.
-    #[error("there is no node {name} in the development cluster; there are {nodes}")]
+    #[error("there is no node {name} in the development cluster; its nodes are {nodes}")]
     NoNode {
         /// What was asked for.
         name: String,
@@ -131,20 +131,20 @@ pub enum DevError {
         nodes: String,
     },
     /// Another one uses the directory.
-    #[error("another 'muster dev' runs in {}", dir.display())]
+    #[error("another 'muster dev' is running in {}", dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
     /// The tour measures by what it finds in the directory.
-    #[error("an earlier run left its cluster in {}: the tour needs a directory of its own", dir.display())]
+    #[error("{} contains the cluster of an earlier run: the tour needs its own directory", dir.display())]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
     },
     /// The cluster's nodes know each other by addresses that they would not have.
     #[error(
-        "the cluster in {} was made {}: start it the same way, or name another directory",
+        "the cluster in {} was created {}: start it the same way, or use another directory",
         dir.display(),
         if *in_namespaces { "with --netns" } else { "without --netns" }
     )]
@@ -200,7 +200,7 @@ pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), 
     };
     let stopped = cluster.stop().await;
     if args.keep || cluster.is_earlier() || (outcome.is_err() && !args.tour) {
-        say(&format!("the files stay in {}", cluster.dir().display()));
+        say(&format!("the files are kept in {}", cluster.dir().display()));
     } else if let Err(error) = cluster.remove_files() {
         say(&error.to_string());
     }
@@ -224,7 +224,7 @@ fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
 async fn play(cluster: &mut DevCluster, args: &Dev) -> Result<(), DevError> {
     let dir = cluster.dir().display().to_string();
     if cluster.is_earlier() {
-        say(&format!("going on with the cluster that an earlier run left in {dir}"));
+        say(&format!("resuming the cluster of an earlier run in {dir}"));
     } else {
         say(&format!("starting {} agents under {dir}", args.nodes));
     }
@@ -247,19 +247,19 @@ async fn form(cluster: &mut DevCluster) -> Result<Client, DevError> {
     if cluster.is_earlier() {
         // One alone has no majority.
         cluster.start_members()?;
-        until(cluster, &client, "the agents to have a leader again", |s| !s.leader.is_empty()).await?;
+        until(cluster, &client, "the agents to elect a leader", |s| !s.leader.is_empty()).await?;
         if cluster.lacks_members() {
             cluster.invite(client.create_token().await?);
         }
     } else {
         cluster.start_first()?;
-        until(cluster, &client, "the first agent to lead", |s| !s.leader.is_empty()).await?;
+        until(cluster, &client, "the first agent to become the leader", |s| !s.leader.is_empty()).await?;
         client.until_there_is_a_token(FORM_TIMEOUT).await?;
     }
     cluster.start_others().await?;
     let nodes = cluster.size();
     let voters = if nodes >= 3 { 3 } else { 1 };
-    until(cluster, &client, "all agents to be in", |s| {
+    until(cluster, &client, "all agents to join", |s| {
         let alive = s.nodes.iter().filter(|n| n.state == "alive").count();
         alive == nodes && s.voters == voters && s.voters_alive == voters
     })
@@ -294,7 +294,7 @@ fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
     let example = cluster.write_example()?;
     let ctl = paths::musterctl(cluster.exe());
     say(&format!(
-        "\ntalk to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}\n\ntry next:",
+        "\nconnect to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}\n\ntry next:",
         context.display(),
         metrics(&cluster.nodes()[0])
     ));
@@ -305,7 +305,7 @@ fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
     if cluster.network().is_some() {
         let dev = format!("{} dev", cluster.exe().display());
         let dir = cluster.dir().display();
-        say(&format!("  {dev} cut n1 --dir {dir}      # pull the cable of n1"));
+        say(&format!("  {dev} cut n1 --dir {dir}      # disconnect n1 from the network"));
         say(&format!("  {dev} heal n1 --dir {dir}"));
     }
     say(&format!("  {ctl} drain n1"));
@@ -318,9 +318,9 @@ fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
     }
     if let Some(network) = cluster.network() {
         let middle = network.middle();
-        say(&format!("  ip netns exec {middle} bash      # a shell where the cluster's clients are"));
+        say(&format!("  ip netns exec {middle} bash      # a shell on the cluster's client network"));
     }
-    say("\nCtrl-C ends all of it.");
+    say("\nPress Ctrl-C to stop the cluster.");
     Ok(())
 }
 

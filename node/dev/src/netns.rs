@@ -107,7 +107,7 @@ impl Network {
                 return Ok(());
             }
             if clock::monotonic() > until {
-                let what = format!("the processes in {}-* to end", self.prefix);
+                let what = format!("the processes in {}-* to exit", self.prefix);
                 return Err(DevError::TimedOut { what, waited_s: KILL_TIMEOUT.as_secs() });
             }
             for pid in left {

@@ -166,7 +166,7 @@ impl DevNode {
 
     pub(super) fn check(&mut self) -> Result<(), DevError> {
         let Some(agent) = self.agent.as_mut() else { return Ok(()) };
-        let ended = agent.try_wait().map_err(DevError::io("looking at an agent"))?;
+        let ended = agent.try_wait().map_err(DevError::io("checking an agent's process"))?;
         let Some(status) = ended else { return Ok(()) };
         let log = self.dir.join("agent.log");
         let text = std::fs::read_to_string(&log).unwrap_or_default();
@@ -197,7 +197,7 @@ fn free_address(port: u16) -> Result<SocketAddr, DevError> {
     let wished = SocketAddr::from(([127, 0, 0, 1], port));
     let listener = TcpListener::bind(wished).or_else(|_| TcpListener::bind(("127.0.0.1", 0)));
     let listener = listener.map_err(DevError::io("no free port on 127.0.0.1"))?;
-    listener.local_addr().map_err(DevError::io("a port of 127.0.0.1"))
+    listener.local_addr().map_err(DevError::io("binding a port on 127.0.0.1"))
 }
 
 /// Sends a signal.

@@ -30,7 +30,7 @@ pub(super) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<()
     client.apply(example(cluster)?).await?;
     let mut host = wait_running(client).await?;
     wait_stamped(cluster, &host).await?;
-    say(&format!("\nservice {SERVICE} (exclusive: never two) runs on {host}"));
+    say(&format!("\nservice {SERVICE} (exclusive: at most one instance) runs on {host}"));
     let mut gaps = Vec::new();
     for leads in [true, false] {
         host = crash_round(cluster, client, &host, leads, &mut gaps).await?;
@@ -73,7 +73,7 @@ async fn crash_round(
 ) -> Result<String, DevError> {
     make_leader(cluster, client, host, leads).await?;
     let role = if leads { "the Raft leader" } else { "a follower" };
-    say(&format!("killing agent and guard of {host}, {role} ..."));
+    say(&format!("killing the agent and the guard of {host}, {role} ..."));
     let before = runs(cluster)?.len();
     cluster.node_mut(host)?.crash()?;
     let (old, new) = next_run(cluster, before).await?;
@@ -87,7 +87,7 @@ async fn crash_round(
 async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<String, DevError> {
     let nodes = cluster.size();
     client
-        .until(STEP_TIMEOUT, "the host to be back", |s| {
+        .until(STEP_TIMEOUT, "the host to rejoin", |s| {
             s.nodes.iter().filter(|n| n.state == "alive").count() == nodes && s.voters_alive == s.voters
         })
         .await?;
@@ -106,7 +106,7 @@ async fn cut_round(
     gaps: &mut Vec<Gap>,
 ) -> Result<String, DevError> {
     let Some(network) = cluster.network() else { return Ok(host.to_owned()) };
-    say(&format!("cutting {host} off from all others ..."));
+    say(&format!("disconnecting {host} from all other nodes ..."));
     let before = runs(cluster)?.len();
     let cut_ns = demo_service::monotonic_ns();
     network.cut(host)?;
@@ -114,10 +114,10 @@ async fn cut_round(
     let outage = Duration::from_nanos(new.first_ns.saturating_sub(cut_ns));
     gaps.push(Gap { what: format!("{host} cut off (from the cut)"), gap: outage });
     say(&format!("  {SERVICE} runs on {} {} ms after the cut", new.node, outage.as_millis()));
-    let margin = report("  its copy was dead before the new one by", &old, &new, gaps)?;
+    let margin = report("  margin between old and new instance", &old, &new, gaps)?;
     let alive = Duration::from_nanos(old.last_ns.saturating_sub(cut_ns));
     say(&format!(
-        "  the copy on {host} was ended {} ms after the cut, {:.1} ms before the new one began",
+        "  the instance on {host} was killed {} ms after the cut, {:.1} ms before the new one started",
         alive.as_millis(),
         millis(margin)
     ));
@@ -130,7 +130,7 @@ async fn wait_stamped(cluster: &DevCluster, host: &str) -> Result<(), DevError> 
     let until = clock::monotonic() + STEP_TIMEOUT;
     while runs(cluster)?.last().is_none_or(|run| run.node != host) {
         if clock::monotonic() > until {
-            let what = format!("the first stamp of {SERVICE} on {host}");
+            let what = format!("the first timestamp of {SERVICE} on {host}");
             return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -160,12 +160,12 @@ async fn drain_round(
     client.drain(host).await?;
     let (old, new) = next_run(cluster, before).await?;
     let gap = report(&format!("{host} drained"), &old, &new, gaps)?;
-    say(&format!("  {SERVICE} moved to {}; it was away for {:.1} ms", new.node, millis(gap)));
+    say(&format!("  {SERVICE} moved to {}; it was down for {:.1} ms", new.node, millis(gap)));
     Ok(())
 }
 
 fn runs(cluster: &DevCluster) -> Result<Vec<Run>, DevError> {
-    demo_service::runs(&cluster.stamps(), SERVICE).map_err(DevError::io("reading the stamps"))
+    demo_service::runs(&cluster.stamps(), SERVICE).map_err(DevError::io("reading the timestamps"))
 }
 
 /// Waits for one more run than `before`; the run before it, and it.
@@ -179,7 +179,7 @@ async fn next_run(cluster: &DevCluster, before: usize) -> Result<(Run, Run), Dev
             return Ok((old, new));
         }
         if clock::monotonic() > until {
-            let what = format!("{SERVICE} to run elsewhere");
+            let what = format!("{SERVICE} to run on another node");
             return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -188,7 +188,7 @@ async fn next_run(cluster: &DevCluster, before: usize) -> Result<(Run, Run), Dev
 
 fn report(what: &str, old: &Run, new: &Run, gaps: &mut Vec<Gap>) -> Result<Duration, DevError> {
     if new.first_ns <= old.last_ns {
-        return Err(DevError::Broken(format!("{SERVICE} ran twice: {what}")));
+        return Err(DevError::Broken(format!("two instances of {SERVICE} overlapped: {what}")));
     }
     let gap = Duration::from_nanos(new.first_ns - old.last_ns);
     gaps.push(Gap { what: what.to_owned(), gap });
@@ -198,15 +198,18 @@ fn report(what: &str, old: &Run, new: &Run, gaps: &mut Vec<Gap>) -> Result<Durat
 fn conclude(cluster: &DevCluster, gaps: &[Gap]) -> Result<(), DevError> {
     let all = runs(cluster)?;
     let overlap = demo_service::longest_overlap(&all);
-    say("\n  what happened                            gap by the service's own stamps");
+    say("\n  event                                    downtime, from the service's timestamps");
     for gap in gaps {
         say(&format!("  {:<40} {:>8.1} ms", gap.what, millis(gap.gap)));
     }
-    say(&format!("  {:<40} {:>8.1} ms", "two copies at once", millis(overlap)));
+    say(&format!("  {:<40} {:>8.1} ms", "overlap of two instances (split brain)", millis(overlap)));
     if overlap.is_zero() {
         Ok(())
     } else {
-        Err(DevError::Broken(format!("two copies of {SERVICE} ran at once for {:.1} ms", millis(overlap))))
+        Err(DevError::Broken(format!(
+            "two instances of {SERVICE} ran at the same time for {:.1} ms",
+            millis(overlap)
+        )))
     }
 }
 

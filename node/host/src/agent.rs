@@ -85,7 +85,7 @@ pub struct AgentStatus {
 pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<dyn Submit>) -> AgentHandle {
     tracing::info!(
         node = %options.node_name, id = %options.node, cluster = %options.cluster,
-        incarnation = %options.incarnation, "the agent takes over this host's instances"
+        incarnation = %options.incarnation, "the agent is adopting this host's instances"
     );
     let stop = CancellationToken::new();
     let run_dir = options.guard.run_dir().map(PathBuf::from);

@@ -57,16 +57,16 @@ pub enum DriverError {
     #[error("this host has no valid lease for it")]
     NoLease,
     /// This or a higher generation was ended here for good.
-    #[error("generation {0} was ended here for good")]
+    #[error("generation {0} was permanently revoked on this host")]
     Revoked(Generation),
     /// Something of the slot still runs.
-    #[error("generation {0} still runs")]
+    #[error("generation {0} is still running")]
     Busy(Generation),
     /// The task does not run.
-    #[error("the task does not run")]
+    #[error("the task is not running")]
     NotRunning,
     /// The secrets that it names can't be had now.
-    #[error("its secrets are not to be had yet: {0}")]
+    #[error("its secrets are not available yet: {0}")]
     NoSecrets(NoSecrets),
     /// A path that it needs is missing, or nobody can look for it.
     #[error(transparent)]
@@ -84,7 +84,7 @@ pub enum LookError {
     Missing(HostPath),
     /// It can't look yet.
     #[error(
-        "the guard is of an older version, which can't look; upgrade it in place: systemctl reload muster-guard"
+        "the guard is an older version that cannot probe paths; upgrade it in place: systemctl reload muster-guard"
     )]
     GuardTooOld,
     /// It did not answer, or can't look now.
@@ -134,7 +134,7 @@ pub enum Cause {
     #[error("directory {0} does not exist or can't be entered")]
     NoSuchDirectory(String),
     /// The guard has no privileges.
-    #[error("the guard on {node} runs without the privilege to become user {user}")]
+    #[error("the guard on {node} lacks the privilege to switch to user {user}")]
     MayNotBecome {
         /// The user.
         user: String,
@@ -143,15 +143,15 @@ pub enum Cause {
     },
     /// The guard does not know all that the task declares.
     #[error(
-        "the guard on {node} is of an older version, which does not know all that this task declares; upgrade it \
-         in place there: systemctl reload muster-guard"
+        "the guard on {node} is an older version that does not support all settings of this task; \
+         upgrade it in place on that host: systemctl reload muster-guard"
     )]
     GuardTooOld {
         /// The host.
         node: NodeName,
     },
     /// The stop signal is not a signal.
-    #[error("{0} is no signal")]
+    #[error("{0} is not a signal")]
     NoSuchSignal(String),
     /// A step of the start failed in the system.
     #[error("{step}: {error}")]

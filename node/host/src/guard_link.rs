@@ -60,10 +60,10 @@ pub enum GuardError {
     #[error("the guard can't be reached")]
     Unreachable,
     /// No answer within the caller's limit.
-    #[error("the guard did not answer in time")]
+    #[error("the guard did not respond in time")]
     TimedOut,
     /// The guard answered with something else.
-    #[error("the guard's answer does not fit the request")]
+    #[error("the guard's response does not match the request")]
     Unexpected,
 }
 
@@ -145,11 +145,11 @@ enum Broken {
     Frame(#[from] FrameError),
     #[error("{0}")]
     Refused(Refusal),
-    #[error("its first answer is no welcome")]
+    #[error("its first response is not a welcome message")]
     NoWelcome,
-    #[error("it did not answer in time")]
+    #[error("it did not respond in time")]
     Silent,
-    #[error("a new connection was asked for")]
+    #[error("a reconnect was requested")]
     Asked,
     #[error("the agent is stopping")]
     Stopping,
@@ -177,12 +177,12 @@ impl Link {
                     (backoff, complained) = (BACKOFF_MIN, false);
                     self.version.store(welcome.version, Ordering::Relaxed);
                     let why = self.serve(connection, welcome).await;
-                    tracing::warn!("the connection to the guard ended: {why}");
+                    tracing::warn!("the connection to the guard was closed: {why}");
                     self.events.send(LinkEvent::Down).await.ok();
                 }
                 Err(why) => {
                     if !complained {
-                        tracing::warn!("the guard does not answer: {why}");
+                        tracing::warn!("the guard does not respond: {why}");
                         complained = true;
                     }
                     self.ensure_guard(&why);
@@ -287,7 +287,7 @@ impl Link {
         match self.door.start_guard() {
             Ok(true) => tracing::info!("started a guard"),
             Ok(false) => {}
-            Err(error) => tracing::error!("a guard can't be started from {error}"),
+            Err(error) => tracing::error!("cannot start a guard from {error}"),
         }
     }
 }

@@ -70,7 +70,7 @@ pub enum HoldError {
         source: io::Error,
     },
     /// The engine started it elsewhere, where nothing would end it in time.
-    #[error("{} did not start it in the namespace of its task, so it was removed", .0.name())]
+    #[error("{} did not start the container in the namespace of its task, so the container was removed", .0.name())]
     Astray(Kind),
     /// A volume of the image would cover a part of the service's mounts with local storage.
     #[error(
@@ -130,7 +130,7 @@ fn failed<E: Into<io::Error>>(step: &'static str) -> impl Fn(E) -> HoldError {
 /// # Errors
 /// [`HoldError`].
 pub fn run() -> Result<i32, HoldError> {
-    let order = Order::of_environment().map_err(failed("read what to run"))?;
+    let order = Order::of_environment().map_err(failed("read the container's specification"))?;
     // First: the name of the namespace covers a directory.
     let taken = order
         .loan
@@ -139,7 +139,7 @@ pub fn run() -> Result<i32, HoldError> {
         .transpose()
         .map_err(failed("use a directory of its mounts"))?;
     let namespace = Namespace::find().map_err(failed("find the task's namespace"))?;
-    let lent = taken.map(Taken::lend).transpose().map_err(failed("show its mounts to the engine"))?;
+    let lent = taken.map(Taken::lend).transpose().map_err(failed("expose its mounts to the engine"))?;
     in_runtime(hold(order, &namespace, lent))
 }
 
@@ -154,7 +154,7 @@ fn in_runtime(work: impl Future<Output = Result<i32, HoldError>>) -> Result<i32,
 
 async fn hold(order: Order, namespace: &Namespace, lent: Option<Lent>) -> Result<i32, HoldError> {
     // Heard from here on, so that one that comes while secrets lie on the host does not leave them there.
-    let mut signals = Signals::listen().map_err(failed("hear signals"))?;
+    let mut signals = Signals::listen().map_err(failed("install signal handlers"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
     let secrets: Vec<String> = order.secrets.values().cloned().collect();
     let begun = tokio::select! {
@@ -235,7 +235,7 @@ impl Begun {
     async fn until_its_end(self, signals: &mut Signals) -> Result<i32, HoldError> {
         let Self { engine, id, told, output, status } = self;
         let path = format!("/containers/{id}/json");
-        let known = match ask(&engine, "looking at the container", Method::GET, &path, None).await {
+        let known = match ask(&engine, "inspecting the container", Method::GET, &path, None).await {
             // It has ended already, and is removed.
             Err(error) if error.is_not_found() => Value::Null,
             known => known?,
@@ -286,8 +286,8 @@ fn tidy_up(engine: Engine, told: &Value) {
         tokio::task::spawn_blocking(move || {
             if let Err(error) = udp_flows::forget(&ports) {
                 eprintln!(
-                    "muster: cannot reset the tracked UDP flows: {error}; a client that kept its socket may get no \
-                     answers until it opens a new one"
+                    "muster: cannot reset the tracked UDP flows: {error}; a client that kept its socket \
+                     may get no responses until it opens a new one"
                 );
             }
         });
@@ -313,8 +313,13 @@ async fn status(engine: Engine, id: String) -> Option<i32> {
     let mut condition = "next-exit";
     loop {
         let path = format!("/containers/{id}/wait?condition={condition}");
-        let question =
-            EngineRequest { step: "its end", method: Method::POST, path: &path, body: None, limit: FOR_EVER };
+        let question = EngineRequest {
+            step: "waiting for the container to exit",
+            method: Method::POST,
+            path: &path,
+            body: None,
+            limit: FOR_EVER,
+        };
         match engine.ask(question).await {
             Ok(answer) => {
                 return answer["StatusCode"].as_i64().and_then(|status| i32::try_from(status).ok());

@@ -54,10 +54,10 @@ impl Sockets {
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// There is none.
-    #[error("no container engine listens on this host")]
+    #[error("no container engine is listening on this host")]
     Absent,
     /// It takes too long.
-    #[error("{} does not answer: {step} took longer than {} s", engine.name(), limit.as_secs())]
+    #[error("{} does not respond: {step} took longer than {} s", engine.name(), limit.as_secs())]
     Silent {
         /// Which.
         engine: Kind,
@@ -77,7 +77,7 @@ pub enum EngineError {
         message: String,
     },
     /// The connection broke, or what came was no answer.
-    #[error("the connection to {} broke: {problem}", engine.name())]
+    #[error("the connection to {} was lost: {problem}", engine.name())]
     Broken {
         /// Which.
         engine: Kind,
@@ -140,7 +140,7 @@ impl Engine {
         };
         for &engine in engines {
             let ping = EngineRequest {
-                step: "a sign of life",
+                step: "a ping",
                 method: Method::GET,
                 path: "/_ping",
                 body: None,

@@ -37,7 +37,7 @@ pub enum ForegroundError {
         source: Unfit,
     },
     /// The unit only asks others to do its work.
-    #[error("{unit}: '{call}' has {to} do the work, which goes on there when this host loses its lease")]
+    #[error("{unit}: '{call}' delegates its work to {to}, where it continues when this host loses its lease")]
     HandsOver {
         /// Which.
         unit: String,
@@ -47,7 +47,7 @@ pub enum ForegroundError {
         to: &'static str,
     },
     /// The agent can't do what is declared.
-    #[error("{agent} can't be used so: {why}")]
+    #[error("{agent} cannot be used with these settings: {why}")]
     Misused {
         /// Which.
         agent: String,
@@ -58,7 +58,7 @@ pub enum ForegroundError {
     #[error("it did not come up: {0}")]
     NotUp(String),
     /// It ended by itself; what there was to say has been said.
-    #[error("it ended with status {0}")]
+    #[error("it exited with status {0}")]
     Ended(u8),
     /// A step failed in the system.
     #[error("cannot {step}: {source}")]
@@ -105,7 +105,7 @@ pub(crate) fn after(time: Option<Duration>) -> Option<Instant> {
 
 pub(crate) fn told(how: ExitHow) -> String {
     match how {
-        ExitHow::Code(status) => format!("ended with status {status}"),
-        ExitHow::Signal(signal) => format!("was ended by signal {signal}"),
+        ExitHow::Code(status) => format!("exited with status {status}"),
+        ExitHow::Signal(signal) => format!("was killed by signal {signal}"),
     }
 }

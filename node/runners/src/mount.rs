@@ -37,23 +37,23 @@ const SAID_AFTER: Duration = Duration::from_secs(1);
 /// What to mount.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Order {
-    /// The device, the directory, or what the type understands
+    /// Device, directory, or other source that the file system type accepts
     device: String,
-    /// Where
+    /// Mount point
     path: String,
-    /// The type of the file system, or bind
+    /// File system type, or bind
     #[arg(long = "type")]
     kind: String,
-    /// Mount options, with commas in between
+    /// Comma-separated mount options
     #[arg(long, default_value = "")]
     options: String,
     /// Other hosts can mount the device as well
     #[arg(long)]
     shared: bool,
-    /// The storage shuts out hosts that lost it
+    /// The storage fences hosts that no longer own the device
     #[arg(long)]
     fenced: bool,
-    /// Where to leave a link to the host's mount namespace, for containers
+    /// Path at which to create a link to the host's mount namespace, for containers
     #[arg(long)]
     way_to_host: Option<PathBuf>,
 }
@@ -81,7 +81,10 @@ impl MountError {
 pub fn run(order: &Order, said: impl Fn(&str)) -> Result<(), MountError> {
     let _way = order.way_to_host.as_deref().map(WayToHost::open).transpose().map_err(|error| MountError {
         obstacle: Obstacle::NotAllowed,
-        what: format!("containers can't get {}: no link can be made in /run: {error}", order.path),
+        what: format!(
+            "cannot make {} available to containers: cannot create a link in /run: {error}",
+            order.path
+        ),
     })?;
     order.mount().map_err(|(obstacle, errno)| {
         let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();

@@ -49,8 +49,9 @@ pub fn run(
     stop_time: Duration,
     said: fn(&str),
 ) -> Result<(), ForegroundError> {
-    let children = Children::begin().map_err(failed("hear of processes"))?;
-    let environment = ProcessEnvironment::make(name).map_err(failed("make a folder for the agent"))?;
+    let children = Children::begin().map_err(failed("monitor child processes"))?;
+    let environment =
+        ProcessEnvironment::make(name).map_err(failed("create a directory for the resource agent"))?;
     let mut agent = Agent {
         path: path_of(name),
         environment,
@@ -63,7 +64,7 @@ pub fn run(
         stops: false,
     };
     let outcome = agent.learn(interval).and_then(|()| agent.live());
-    agent.children.kill_all().map_err(failed("end what is left"))?;
+    agent.children.kill_all().map_err(failed("kill the remaining processes"))?;
     match outcome {
         Ok(()) | Err(Halt::Stop) => Ok(()),
         Err(Halt::Unfit(why)) => Err(ForegroundError::Misused { agent: name.to_owned(), why }),
@@ -72,7 +73,7 @@ pub fn run(
             said(&why);
             Err(ForegroundError::Ended(1))
         }
-        Err(Halt::System(source)) => Err(failed("hear of processes")(source)),
+        Err(Halt::System(source)) => Err(failed("monitor child processes")(source)),
     }
 }
 
@@ -126,11 +127,11 @@ impl Agent {
         match self.act("monitor")? {
             Some(ExitHow::Code(NOT_RUNNING)) => {}
             Some(ExitHow::Code(SUCCESS | RUNNING_PROMOTED | DEGRADED | DEGRADED_PROMOTED)) => {
-                let why = "it runs on this host already, and no process of this task does that: end it first";
+                let why = "the resource is already running on this host, outside this task: stop it first";
                 return Err(Halt::NotUp(why.to_owned()));
             }
             how @ Some(ExitHow::Code(status)) if UNFIT.contains(&status) => {
-                return Err(Halt::Unfit(failure("its monitor", how)));
+                return Err(Halt::Unfit(failure("its monitor action", how)));
             }
             // An earlier life left something half done.
             Some(_) | None => {
@@ -155,7 +156,7 @@ impl Agent {
         }
         self.environment.look_every(self.interval);
         notify::ready();
-        (self.said)(&format!("started; it is looked at every {:?}", self.interval));
+        (self.said)(&format!("started; monitoring it every {:?}", self.interval));
         Ok(())
     }
 
@@ -178,7 +179,7 @@ impl Agent {
                             }
                         }
                         Some(ExitHow::Code(NOT_RUNNING)) => {
-                            return Err(Halt::Ended("it does not run any more".to_owned()));
+                            return Err(Halt::Ended("the resource is no longer running".to_owned()));
                         }
                         how => return Err(Halt::Ended(failure("monitor", how))),
                     }
@@ -255,5 +256,5 @@ impl Agent {
 
 /// Describes how an action ended.
 fn failure(action: &str, how: Option<ExitHow>) -> String {
-    format!("{action} {}", how.map_or("took too long".to_owned(), told))
+    format!("{action} {}", how.map_or("timed out".to_owned(), told))
 }

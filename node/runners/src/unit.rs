@@ -40,9 +40,9 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
     if !work.left_out.is_empty() {
-        said(&format!("{} runs here without its {}", work.name, work.left_out_in_short()));
+        said(&format!("{} runs without these settings: {}", work.name, work.left_out_in_short()));
     }
-    let children = Children::begin().map_err(failed("hear of processes"))?;
+    let children = Children::begin().map_err(failed("monitor child processes"))?;
     let reloads = Reloads::listen(said);
     let environment = ProcessEnvironment::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
     let mut life = Life {
@@ -56,7 +56,7 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         stops: false,
         more_time: None,
     };
-    let outcome = life.live().map_err(failed("hear of processes"))?;
+    let outcome = life.live().map_err(failed("monitor child processes"))?;
     match outcome {
         Outcome::Stopped => Ok(()),
         Outcome::Ended(how) if life.is_clean(how) => Ok(()),
@@ -211,7 +211,7 @@ impl Life {
             Ok(pid) => match self.until_ended(pid, after(time))? {
                 Some(ExitHow::Code(0)) => return Ok(()),
                 Some(how) => format!("{}: {} {}", line.key, line.program, told(how)),
-                None => format!("{}: {} took too long, and was killed", line.key, line.program),
+                None => format!("{}: {} timed out and was killed", line.key, line.program),
             },
             Err(Halt::Failed(why)) => why,
             Err(halt) => return Err(halt),
@@ -268,7 +268,7 @@ impl Life {
             let news = self.next(deadline)?;
             let is_ready = matches!(&news, News::Said(text) if text.lines().any(|line| line == "READY=1"));
             if news == News::Nothing {
-                return Err(Halt::Failed("it did not say in time that it is ready".to_owned()));
+                return Err(Halt::Failed("it did not report readiness in time".to_owned()));
             }
             self.take(news)?;
             match self.end {
@@ -291,7 +291,7 @@ impl Life {
                 return Ok(());
             }
             if !self.children.are_left() {
-                return Err(Halt::Failed(format!("it ended before it had written {path}")));
+                return Err(Halt::Failed(format!("it exited before writing {path}")));
             }
             if self.extended(deadline).is_some_and(|deadline| clock::monotonic() >= deadline) {
                 return Err(Halt::Failed(format!("it did not write its process id to {path} in time")));

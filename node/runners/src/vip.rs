@@ -36,15 +36,15 @@ const LOOKED_EVERY: Duration = Duration::from_millis(20);
 /// The address to hold.
 #[derive(Clone, Debug, clap::Args)]
 pub struct VipArgs {
-    /// The address
+    /// Virtual IP address
     address: IpAddr,
-    /// The interface of its network [default: the one that has an address there]
+    /// Network interface [default: the one with an address in the virtual IP's subnet]
     #[arg(long)]
     interface: Option<String>,
     /// Add a route to the address's subnet of this prefix length
     #[arg(long)]
     prefix_length: Option<u32>,
-    /// Exit when this neighbour stops answering
+    /// Exit when this neighbour stops responding
     #[arg(long)]
     gateway: Option<IpAddr>,
     /// Take the address even if another machine answers for it
@@ -62,7 +62,7 @@ impl From<VipArgs> for VipSpec {
 #[derive(Debug, thiserror::Error)]
 pub enum HoldError {
     /// Somebody else has it.
-    #[error("{address} is taken: {} has it", frame::text(*by))]
+    #[error("{address} is already in use by {}", frame::text(*by))]
     Taken {
         /// The address.
         address: IpAddr,
@@ -70,7 +70,7 @@ pub enum HoldError {
         by: Mac,
     },
     /// This host has it already.
-    #[error("this host itself has {address} on {interface}; use a free one")]
+    #[error("{address} is already configured on {interface} of this host; use a free address")]
     Own {
         /// The address.
         address: IpAddr,
@@ -105,7 +105,7 @@ pub enum HoldError {
     #[error("IPv6 is disabled on {0}")]
     NoIpv6(String),
     /// The gateway is silent.
-    #[error("the gateway {gateway} does not answer on {interface}")]
+    #[error("the gateway {gateway} does not respond on {interface}")]
     NoGateway {
         /// Its address.
         gateway: IpAddr,
@@ -175,7 +175,7 @@ pub fn run(vip: &VipSpec, said: impl Fn(&str)) -> Result<(), HoldError> {
     let mut holder = Holder::take(vip, link, &said)?;
     notify::ready();
     let stop = SigSet::from(STOP);
-    stop.thread_block().map_err(failed("hear signals"))?;
+    stop.thread_block().map_err(failed("install signal handlers"))?;
     let ended = holder.serve();
     if matches!(ended, Err(HoldError::Stopped)) {
         // The kernel takes 10 ms and more to close the socket: clients are served meanwhile. Then the signal ends this process.

@@ -112,7 +112,7 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
     let variables: Vec<_> = std::env::vars().collect();
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     let made = prepare(&config, &args.name)?;
-    super::say(&format!("cluster '{}' is prepared in {}", args.name, made.data_dir.display()));
+    super::say(&format!("cluster '{}' is initialized in {}", args.name, made.data_dir.display()));
     super::say(&format!("this host is its first node, {}", made.node));
     if args.now {
         systemd::start(&config).await?;
@@ -125,17 +125,18 @@ pub async fn run(args: &Init) -> Result<(), super::CommandError> {
         let own = only_address_of_host().map_or_else(|| "ADDRESS".to_owned(), |ip| ip.to_string());
         let file = args.config.config.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display();
         format!(
-            "\nonly this host can reach it yet. For others to join, name this host's own address in {file}:\n  [node]\n  \
-             listen = [\"{own}:{DEFAULT_PORT}\"]\nrestart its agent, and then on every other host, which asks for the \
-             token:\n  muster join {now}{own}:{DEFAULT_PORT}"
+            "\nthe cluster is reachable only from this host. To let other hosts join, set this host's \
+             address in {file}:\n  [node]\n  listen = [\"{own}:{DEFAULT_PORT}\"]\nrestart the agent, \
+             then run on every other host (it prompts for the token):\n  muster join \
+             {now}{own}:{DEFAULT_PORT}"
         )
     } else {
         format!(
-            "\non every other host, which asks for the token:\n  muster join {now}{}",
+            "\nrun on every other host (it prompts for the token):\n  muster join {now}{}",
             made.addresses.join(" ")
         )
     };
     super::say(&format!("{how}\n\ntoken: {}", made.token));
-    super::say("(good for a day and 16 hosts; 'musterctl token create' makes another one)");
+    super::say("(valid for one day and 16 hosts; 'musterctl token create' creates another)");
     Ok(())
 }

@@ -87,7 +87,7 @@ async fn own_addresses(config: &Config, agents: &[String]) -> Result<Vec<String>
     }
     let remedy = match address_towards(agents).await {
         Some(address) => format!("write listen = [\"{address}\"]"),
-        None => "name an address of this host that the others reach".to_owned(),
+        None => "specify an address of this host that other hosts can reach".to_owned(),
     };
     Err(config.nobody_reaches(&remedy).into())
 }
@@ -193,7 +193,7 @@ async fn ask_one(pinned: &Pinned, agent: &str, request: v1::JoinRequest) -> Resu
             Err(AskError::Refused(Box::new(status)))
         }
         Ok(Err(status)) => Err(AskError::Unreachable(why_unreachable(&status))),
-        Err(_) => Err(AskError::Unreachable(format!("no answer within {} s", ASK_TIMEOUT.as_secs()))),
+        Err(_) => Err(AskError::Unreachable(format!("no response within {} s", ASK_TIMEOUT.as_secs()))),
     }
 }
 
@@ -218,7 +218,7 @@ fn why_unreachable(status: &tonic::Status) -> String {
 fn ask_for_token() -> Result<String, CommandError> {
     let mut input = std::io::stdin().lock();
     if input.is_terminal() {
-        super::note("the token, as 'muster init' or 'musterctl token create' printed it:");
+        super::note("join token (from 'muster init' or 'musterctl token create'):");
     }
     let mut line = String::new();
     let read = input.by_ref().take(MAX_TOKEN_LINE).read_line(&mut line);

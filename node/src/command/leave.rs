@@ -46,7 +46,7 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
     wait_empty(&mut cluster, &name, until).await?;
 
-    super::say("ending the session of this host's guard");
+    super::say("closing the session of this host's guard");
     let mut link = NodeLinkClient::new(channel);
     link.leave(v1::LeaveRequest {}).await.map_err(|s| CommandError::from_status(&s))?;
     wait_closed(&mut cluster, &name, until).await?;
@@ -55,9 +55,9 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     act(&mut cluster, &name, true).await?;
 
     let old = directory::retire(&config.node.data_dir)
-        .map_err(|source| CommandError::Io { what: "setting the identity aside".to_owned(), source })?;
+        .map_err(|source| CommandError::Io { what: "archiving the node's identity".to_owned(), source })?;
     super::say(&format!("node {name} has left; its identity is kept as {}", old.display()));
-    super::say("stop its agent and guard now; 'muster join' brings this host back as a new node");
+    super::say("stop its agent and guard now; 'muster join' adds this host again as a new node");
     Ok(())
 }
 
@@ -93,7 +93,8 @@ async fn wait_empty(
             let since = *missed_since.get_or_insert_with(clock::monotonic);
             if clock::monotonic() - since >= UNHEARD_AFTER {
                 super::say(
-                    "the leader can't reach this agent: what runs here is stopped, and starts elsewhere",
+                    "the leader cannot reach this agent: the instances on this host will be stopped and \
+                     started on other nodes",
                 );
                 return Ok(());
             }
@@ -101,7 +102,7 @@ async fn wait_empty(
             missed_since = None;
         }
         let blocked: Vec<_> = drain.blocked.iter().map(|b| format!("{}: {}", b.instance, b.reason)).collect();
-        Err(format!("{} instances are left on it ({})", drain.remaining, blocked.join("; ")))
+        Err(format!("{} instances remain on the node ({})", drain.remaining, blocked.join("; ")))
     })
     .await
 }
@@ -124,7 +125,7 @@ async fn wait(
     until: tokio::time::Instant,
     mut is_done: impl FnMut(&v1::NodeStatus) -> Result<(), String>,
 ) -> Result<(), CommandError> {
-    let mut last = String::from("no agent answered");
+    let mut last = String::from("no agent responded");
     loop {
         if let Ok(status) =
             cluster.get_status(v1::GetStatusRequest { stale: false, ..Default::default() }).await

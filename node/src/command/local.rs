@@ -39,7 +39,7 @@ pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> 
         };
         if clock::monotonic() > until {
             return Err(CommandError::TimedOut(format!(
-                "{missing}; look at: journalctl -u muster -u muster-guard"
+                "{missing}; check the logs: journalctl -u muster -u muster-guard"
             )));
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -58,7 +58,7 @@ pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
     enable()?;
     let name = config.node_name().map_err(NodeError::from)?.to_string();
     super::local::wait_alive(config, &name, START_TIMEOUT).await?;
-    super::say(&format!("node {name} is in; see it with: musterctl status"));
+    super::say(&format!("node {name} is up; check it with: musterctl status"));
     Ok(())
 }
 

@@ -61,7 +61,7 @@ impl Boots {
             match self.write(&record) {
                 Ok(()) => self.is_written.store(true, Ordering::Release),
                 Err(error) => {
-                    tracing::warn!(%error, why = %error.source, "this start can't be noted; until then this node does not vote")
+                    tracing::warn!(%error, why = %error.source, "cannot record this start; this node does not vote until it is recorded")
                 }
             }
         }

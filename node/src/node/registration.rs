@@ -84,7 +84,7 @@ impl Host {
             if are_loopback(&addresses) && !is_warned && has_others_elsewhere(&state.borrow(), me) {
                 tracing::warn!(
                     ?addresses,
-                    "others can't reach this agent there: correct [node] listen and restart it"
+                    "other hosts cannot reach this agent at these addresses: correct [node] listen and restart the agent"
                 );
                 is_warned = true;
             }
@@ -92,7 +92,7 @@ impl Host {
                 tell(|state| news(state, me, &description), state.clone(), proposer.clone(), stop.clone());
             tokio::select! {
                 () = telling => return,
-                () = self.addresses.changed(&addresses) => tracing::info!("this host has other addresses now"),
+                () = self.addresses.changed(&addresses) => tracing::info!("this host's addresses have changed"),
             }
         }
     }
@@ -142,7 +142,7 @@ async fn tell(
             let Some(wish) = &command else { return state.changed().await.is_err() };
             let outcome = submit.submit(wish.clone()).await;
             if let Err(error) = &outcome {
-                tracing::debug!(%error, "could not be told yet");
+                tracing::debug!(%error, "cannot update this node's registration yet");
             }
             answered = command.clone().filter(|_| !matches!(outcome, Err(SubmitError::Unavailable(_))));
             // The answer may be here before the entry is applied on this node.
@@ -164,12 +164,12 @@ pub(super) async fn hand_over(raft: &RaftHandle, state: &State) {
     let Some(to) = best.or(ready.first().copied()) else { return };
     let mut leadership = raft.leadership();
     if let Err(error) = raft.transfer_leader(to).await {
-        tracing::debug!(%error, "the leadership could not be handed over");
+        tracing::debug!(%error, "the leadership transfer failed");
         return;
     }
     let handed = async { while leadership.changed().await.is_some_and(|now| now.role == Role::Leader) {} };
     if tokio::time::timeout(HAND_OVER_LIMIT, handed).await.is_err() {
-        tracing::debug!("nobody took the leadership in time");
+        tracing::debug!("no other voter took over the leadership in time");
     }
 }
 
@@ -207,12 +207,12 @@ async fn make_cluster(
     if raft.status().peers.is_empty() {
         let peer = Peer { name: wish.identity.node_name.clone(), addresses: description.addresses.clone() };
         if let Err(error) = raft.initialize_single(peer).await {
-            tracing::error!(%error, "the cluster could not be made");
+            tracing::error!(%error, "cannot initialize the cluster");
             return;
         }
     }
     let Ok(node_name) = NodeName::new(&wish.identity.node_name) else {
-        tracing::error!(name = wish.identity.node_name, "identity.json holds a name that is not valid");
+        tracing::error!(name = wish.identity.node_name, "identity.json contains an invalid name");
         return;
     };
     let bootstrap = Command::Bootstrap(Bootstrap {
@@ -230,7 +230,7 @@ async fn make_cluster(
         return;
     }
     let Some(hash) = hash_from_hex(&wish.token.hash) else {
-        tracing::error!("seed.json holds a token hash that is not valid: create another token");
+        tracing::error!("seed.json contains an invalid token hash: create another token");
         return;
     };
     let grant = TokenGrant {
@@ -282,7 +282,7 @@ pub(super) async fn hand_over_authority(
         }
     }
     if let Err(error) = store.forget_authority() {
-        tracing::warn!(%error, "the file with the CA's key could not be removed");
+        tracing::warn!(%error, "cannot remove the file with the CA's key");
     }
     true
 }
@@ -295,7 +295,7 @@ async fn done(proposer: &Proposer, command: Command) -> bool {
                 return true;
             }
             Err(SubmitError::Refused(refusal)) => {
-                tracing::error!(%refusal, "the cluster could not be made");
+                tracing::error!(%refusal, "cannot initialize the cluster");
                 return false;
             }
             Err(SubmitError::Unavailable(_)) => tokio::time::sleep(PAUSE).await,

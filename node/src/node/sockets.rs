@@ -47,7 +47,7 @@ async fn bind_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, NodeErro
 fn listen_error(address: SocketAddr, source: std::io::Error) -> NodeError {
     let hint = match source.kind() {
         std::io::ErrorKind::AddrInUse => {
-            "; another program, perhaps another agent, has it: stop that one or change the address"
+            "; another program, perhaps another agent, is using it: stop that program or change the address"
         }
         std::io::ErrorKind::AddrNotAvailable => "; it is not an address of this host",
         std::io::ErrorKind::PermissionDenied => "; ports below 1024 need privileges",
@@ -63,10 +63,10 @@ fn bind_udp(address: &SocketAddr) -> Result<UdpSocket, NodeError> {
             %address,
             granted,
             wished = UDP_BUFFER_BYTES,
-            "the kernel grants a small receive buffer for heartbeats: raise net.core.rmem_max where there are many nodes"
+            "the kernel limits the receive buffer for heartbeats: raise net.core.rmem_max in large clusters"
         ),
         Ok(_) => {}
-        Err(error) => tracing::info!(%address, %error, "the receive buffer for heartbeats keeps its size"),
+        Err(error) => tracing::info!(%address, %error, "cannot resize the receive buffer for heartbeats"),
     }
     Ok(socket)
 }

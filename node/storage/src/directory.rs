@@ -57,7 +57,7 @@ pub enum DirectoryError {
     #[error(transparent)]
     File(#[from] FileError),
     /// Another agent runs on it.
-    #[error("another agent is using {}: stop it first, or give this one a data_dir of its own", path.display())]
+    #[error("another agent is using {}: stop it first, or give this agent its own data_dir", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -84,10 +84,10 @@ pub enum DirectoryError {
     },
     /// The directory was made on another host.
     #[error(
-        "{} belongs to node '{node}' on the host with machine-id {recorded}, but this host has {actual}: it looks like \
-         a copy of a disk image. Two hosts with one identity could both run what must run once. If this is a copy, \
-         move the directory away and join as a new node; if it is the same host with a new machine-id, set \
-         machine_id in its identity.json",
+        "{} belongs to node '{node}' on the host with machine-id {recorded}, but this host has {actual}: \
+         it looks like a copy of a disk image. Two hosts with the same identity could both run an \
+         exclusive service. If this is a copy, move the directory away and join as a new node; if it is \
+         the same host with a new machine-id, set machine_id in its identity.json",
         path.display()
     )]
     ForeignHost {
@@ -102,7 +102,7 @@ pub enum DirectoryError {
     },
     /// It holds an identity already.
     #[error(
-        "{} already belongs to node '{node}' of cluster '{cluster}': to begin anew, move it away first",
+        "{} already belongs to node '{node}' of cluster '{cluster}': to start over, move it away first",
         path.display()
     )]
     Taken {
@@ -250,17 +250,17 @@ pub fn machine_id() -> String {
 /// The directory holds keys: who made it with other permissions, as a package or a careless copy does, gets them taken
 /// back. What is in it can be reached by nobody else then, whatever its own permissions are.
 fn keep_others_out(path: &Path) -> Result<(), FileError> {
-    let metadata = fs::metadata(path).map_err(FileError::of("look at", path))?;
+    let metadata = fs::metadata(path).map_err(FileError::of("read the metadata of", path))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))
-        .map_err(FileError::of("take the permissions of other users from", path))?;
+        .map_err(FileError::of("restrict the permissions of", path))?;
     tracing::warn!(
         path = %path.display(),
         mode = format!("{mode:o}"),
-        "other users could look into the data directory, which holds keys; now it is 700"
+        "the data directory contains keys and was accessible to other users; changed its mode to 700"
     );
     Ok(())
 }

@@ -163,7 +163,7 @@ impl History {
         let writer = match thread.spawn(move || writer.run(&queue)) {
             Ok(writer) => Some(writer),
             Err(error) => {
-                tracing::error!(%error, "the history has no thread: events are not kept");
+                tracing::error!(%error, "cannot start the history thread: events are not stored");
                 None
             }
         };
@@ -239,7 +239,7 @@ impl Drop for Inner {
             let (gone, _) = sync_channel(1);
             self.requests = gone;
             if writer.join().is_err() {
-                tracing::warn!("the history's thread had panicked");
+                tracing::warn!("the history thread panicked");
             }
         }
     }
@@ -323,7 +323,7 @@ impl Writer {
                 Some(done)
             }
             Err(error) => {
-                tracing::warn!(%error, "the history failed and is opened anew");
+                tracing::warn!(%error, "the history store failed; reopening it");
                 store.abandon();
                 if !error.is_no_space() {
                     store::set_aside(&self.directory);

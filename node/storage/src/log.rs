@@ -96,7 +96,7 @@ impl Completion {
 impl Drop for Completion {
     fn drop(&mut self) {
         if let Some(call) = self.0.take() {
-            call(Err(io::Error::other("the log's writer ended after a write error")));
+            call(Err(io::Error::other("the log writer stopped after a write error")));
         }
     }
 }
@@ -217,7 +217,7 @@ impl Log {
 
     fn write_guard(&self) -> io::Result<RwLockWriteGuard<'_, Option<RaftLog>>> {
         if self.has_failed() {
-            return Err(io::Error::other("the log takes no more writes after a write error"));
+            return Err(io::Error::other("the log accepts no more writes after a write error"));
         }
         // A panic inside the library leaves the log in an unknown state.
         self.inner.write().map_err(|_| io::Error::other("a write to the log panicked"))

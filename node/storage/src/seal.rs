@@ -24,13 +24,13 @@ const FINGERPRINT_CONTEXT: &str = "muster 2026-11 fingerprint of a key";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// The system has no randomness.
-    #[error("the system gave no randomness: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(getrandom::Error),
     /// The content is too large for one message.
     #[error("it is too large to be encrypted")]
     TooLarge,
     /// Another key, another place, or changed bytes: which of them can't be told.
-    #[error("it can't be decrypted: it was changed, or encrypted with another key or for another place")]
+    #[error("it can't be decrypted: it was modified, or encrypted with another key or for another context")]
     NotGenuine,
 }
 

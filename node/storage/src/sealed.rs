@@ -116,7 +116,7 @@ impl SealedReader {
         let tags = chunks * TAG_BYTES as u64;
         let last = body.checked_sub(chunks.saturating_sub(1) * CHUNK_ON_DISK);
         if chunks == 0 || last.is_none_or(|last| last < TAG_BYTES as u64) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it ends within a chunk"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is truncated within a chunk"));
         }
         let cipher = Some(key.cipher(&salt));
         Ok(Arc::new(Self { file, cipher, chunks, content_bytes: body - tags }))

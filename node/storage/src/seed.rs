@@ -94,7 +94,7 @@ pub async fn keep(
         let seed = Seed::renewed(&state.borrow_and_update(), me, &mut undone);
         if let Some(seed) = seed.filter(|s| written.as_ref() != Some(s)) {
             if let Err(error) = seed.write(&data_dir) {
-                tracing::warn!(%error, why = %error.source, "the list of peers could not be saved; it will be tried again");
+                tracing::warn!(%error, why = %error.source, "cannot save the list of peers; will retry");
             } else {
                 written = Some(seed);
             }

@@ -57,9 +57,9 @@ pub enum SnapshotError {
     },
     /// The newest snapshot is damaged or missing, and the log does not reach back to an older one.
     #[error(
-        "this node cannot rebuild its state: {damage}, and the log holds only the entries after {log_begins_after}. \
-         Nothing was changed. Remove the node from the cluster, move its data directory away and join it again; \
-         the other nodes have everything"
+        "this node cannot rebuild its state: {damage}, and the log holds only the entries after \
+         {log_begins_after}. Nothing was changed. Remove the node from the cluster, move its data \
+         directory away and join it again; the other nodes have the complete state"
     )]
     Lost {
         /// What is wrong with the newest snapshot.
@@ -68,7 +68,7 @@ pub enum SnapshotError {
         log_begins_after: Position,
     },
     /// The part of the program that owns a record could not encode or decode it.
-    #[error("a record of the snapshot is not usable: {detail}")]
+    #[error("a record of the snapshot is invalid: {detail}")]
     Record {
         /// What is wrong.
         detail: String,
@@ -134,7 +134,7 @@ impl Snapshots {
             tracing::error!(
                 path = %path.display(),
                 detail,
-                "a snapshot is damaged and was set aside; the log holds what it held. Check this disk"
+                "a damaged snapshot was moved aside; the log still contains all of its data. Check this disk"
             );
             durable::rename(&path, &path.with_extension("damaged"))?;
         }
@@ -235,7 +235,7 @@ impl Incoming {
 impl Drop for Incoming {
     fn drop(&mut self) {
         if self.file.take().is_some() && durable::remove_if_present(&self.path).is_err() {
-            tracing::debug!(path = %self.path.display(), "left for the next start to remove");
+            tracing::debug!(path = %self.path.display(), "cannot remove the file; it will be removed at the next start");
         }
     }
 }

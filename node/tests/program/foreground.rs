@@ -127,7 +127,7 @@ fn a_unit_reports_the_result_of_each_reload() {
         "ExecStartPre=/bin/sleep 0.3\nExecStart=/bin/sleep 1000\n\
          ExecReload=/bin/sh -c 'test -e @FILE@.good || { echo line 3 is wrong >&2; exit 2; }'",
     );
-    let failed = "reload failed: ExecReload: /bin/sh ended with status 2: line 3 is wrong";
+    let failed = "reload failed: ExecReload: /bin/sh exited with status 2: line 3 is wrong";
     assert_eq!(unit.reload(), Err(failed.to_owned()));
     unit.says("line 3 is wrong\n");
     std::fs::write(unit.folder.path().join("it.service.good"), "").unwrap();
@@ -144,7 +144,7 @@ fn a_reload_that_ends_the_main_process_fails() {
         "ExecStart=/bin/sleep 1000\n\
          ExecReload=/bin/sh -c 'kill $$MAINPID; while kill -0 $$MAINPID; do sleep 0.01; done'",
     );
-    assert_eq!(unit.reload(), Err("reload failed: the main process was ended by signal 15".to_owned()));
+    assert_eq!(unit.reload(), Err("reload failed: the main process was killed by signal 15".to_owned()));
 }
 
 #[test]
@@ -169,7 +169,7 @@ while True:
     let unit = Task::unit(&format!("Type=notify-reload\nExecStart=/usr/bin/python3 {}", path.display()));
     assert_eq!(unit.reload(), Ok(()));
     std::fs::write(path.with_extension("broken"), "").unwrap();
-    assert_eq!(unit.reload(), Err("reload failed: it ended with status 3 before it was ready".to_owned()));
+    assert_eq!(unit.reload(), Err("reload failed: it exited with status 3 before it was ready".to_owned()));
 }
 
 #[test]
@@ -190,10 +190,10 @@ fn a_degraded_resource_keeps_running_and_a_failed_reload_gives_the_reason() {
         start) touch up; (while kill -0 $$; do sleep 0.01; done) 2>/dev/null & ;;\n\
         reload) echo ocf-exit-reason:bad configuration >&2; exit 1 ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
-    agent.says("running, but degraded: monitor ended with status 190");
+    agent.says("running, but degraded: monitor exited with status 190");
     assert_eq!(
         agent.reload(),
-        Err("reload failed: reload ended with status 1: bad configuration".to_owned())
+        Err("reload failed: reload exited with status 1: bad configuration".to_owned())
     );
     agent.signal(Signal::SIGTERM);
     assert_eq!(agent.end(), 0);
@@ -210,7 +210,7 @@ fn a_real_time_signal_ends_only_the_process_of_a_unit_that_gets_it() {
 fn a_unit_that_has_a_daemon_do_its_work_is_not_started() {
     let mut unit = Task::unit("ExecStart=/usr/bin/docker run --no-such-flag");
     assert_eq!(unit.end(), UNFIT);
-    unit.says("goes on there when this host loses its lease");
+    unit.says("continues when this host loses its lease");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_resource_agent_has_the_services_time_to_stop() {
 fn a_resource_that_somebody_else_runs_is_left_alone() {
     let Some(mut agent) = Task::agent("start | stop) echo touched ;;") else { return };
     assert_eq!((agent.end(), agent.log().contains("touched")), (NOT_UP, false));
-    agent.says("it runs on this host already");
+    agent.says("is already running on this host");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_resource_agent_learns_nothing_from_pacemaker_and_looks_when_a_process_ends(
         (while kill -0 $$; do sleep 0.01; done) & ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
     assert_eq!(agent.end(), 1);
-    ["asked 6", "it does not run any more"].into_iter().for_each(|words| agent.says(words));
+    ["asked 6", "the resource is no longer running"].into_iter().for_each(|words| agent.says(words));
 }
 
 #[test]
@@ -248,5 +248,5 @@ fn an_address_of_the_host_itself_is_not_held() {
         return;
     };
     assert_ne!(holder.end(), 0);
-    holder.says("this host itself has 192.0.2.1 on one");
+    holder.says("192.0.2.1 is already configured on one");
 }

@@ -6,140 +6,156 @@ use muster_core::refusal::Refusal;
 pub const REMEDIES: &[(&str, &str)] = &[
     (
         "MU1001",
-        "this host is part of a cluster already; to begin anew, stop the agent and use an empty data_dir",
+        "this host already belongs to a cluster; to start over, stop the agent and use an empty data_dir",
     ),
-    ("MU1002", "repeat the command in a moment"),
+    ("MU1002", "retry the command in a moment"),
     ("MU1003", "'musterctl node list' shows the nodes; use the name in its first column"),
     ("MU1004", "'musterctl service list' shows the services"),
     ("MU1005", "'musterctl service show NAME' lists the instances of a service as NAME/INDEX"),
-    ("MU1006", "'musterctl token list' shows the tokens; an expired one is dropped by itself"),
+    ("MU1006", "'musterctl token list' shows the tokens; expired tokens are removed automatically"),
     (
         "MU1007",
-        "set another [node] name on the joining host, or, if the old host is gone for good, remove it first with \
-                'musterctl node remove NAME'",
+        "set a different [node] name on the joining host, or, if the old host is permanently gone, \
+         remove it first with 'musterctl node remove NAME'",
     ),
-    ("MU1008", "make a new token on this cluster with 'musterctl token create' and join with it"),
-    ("MU1009", "make a new token with 'musterctl token create --ttl 1h' and join with it"),
-    ("MU1010", "make a new token with 'musterctl token create --uses N' and join with it"),
-    ("MU1011", "repeat the command: token ids are random"),
+    ("MU1008", "create a new token on this cluster with 'musterctl token create' and join with it"),
+    ("MU1009", "create a new token with 'musterctl token create --ttl 1h' and join with it"),
+    ("MU1010", "create a new token with 'musterctl token create --uses N' and join with it"),
+    ("MU1011", "retry the command: token ids are random"),
     (
         "MU1012",
-        "drain the node, then run 'muster leave' on it; or stop its agent and guard there and repeat this once it is lost",
+        "drain the node, then run 'muster leave' on it; or stop its agent and guard and retry once the node is lost",
     ),
-    ("MU1013", "repeat the command in a moment: the node is being taken out of the control plane first"),
+    ("MU1013", "retry the command in a moment: the node is being removed from the control plane first"),
     (
         "MU1014",
-        "join another host first ('musterctl token create'), wait until it votes, then repeat the command",
+        "join another host first ('musterctl token create'), wait until it is a voter, then retry the command",
     ),
     (
         "MU1015",
-        "nothing to do: a late duplicate of a voter's start was ignored; if it repeats, look at that agent's log",
+        "no action needed: a late duplicate of a voter's start was ignored; if this recurs, check that agent's log",
     ),
     (
         "MU1016",
-        "nothing to do: the new session opens as soon as the old one is closed, about one lease later",
+        "no action needed: the new session opens as soon as the old one is closed, about one lease period later",
     ),
-    ("MU1017", "nothing to do: the session was closed already"),
+    ("MU1017", "no action needed: the session is already closed"),
     (
         "MU1018",
-        "nothing to do: the close is tried again; if it repeats, look at 'musterctl events' and the leader's log",
+        "no action needed: closing the session is retried; if this recurs, check 'musterctl events' and the leader's log",
     ),
-    ("MU1019", "repeat the command: the cluster changed meanwhile"),
-    ("MU1020", "nothing to do: the report was about an instance that has been placed anew meanwhile"),
+    ("MU1019", "retry the command: the cluster changed in the meantime"),
+    ("MU1020", "no action needed: the report was for an instance that has since been rescheduled"),
     (
         "MU1021",
-        "run 'musterctl service plan -f FILE' again, look at what changed, and apply with the new revision",
+        "run 'musterctl service plan -f FILE' again, review the changes, and apply with the new revision",
     ),
-    ("MU1022", "declare each service once; look for the name in all files given with -f"),
+    ("MU1022", "define each service once; search for the name in all files given with -f"),
     ("MU1023", "set mode = \"replicated\" and count in the service's file and apply it"),
     (
         "MU1024",
-        "'musterctl service history NAME' shows what was declared, and --to REVISION goes there; apply anything else from its file",
+        "'musterctl service history NAME' lists the previous versions, and --to REVISION restores one; \
+         apply any other version from its file",
     ),
-    ("MU1025", "wait until it is gone ('musterctl service list'), then apply it again"),
-    ("MU1026", "shorten the annotation or remove others: 4096 bytes each, 64 a service"),
+    ("MU1025", "wait until the service is removed ('musterctl service list'), then apply it again"),
+    ("MU1026", "shorten the annotation or remove others: the limits are 4096 bytes each and 64 per service"),
     (
         "MU1027",
-        "'musterctl service explain NAME' says for each node why or why not; choose an eligible one or change what stands against it",
+        "'musterctl service explain NAME' shows why each node is or is not eligible; choose an eligible \
+         node or change the constraint",
     ),
     (
         "MU1028",
         "use a profile (fastest, fast, lan, cloud, wan) or values that satisfy 2 x election_max + 60 ms <= lease_ttl - kill_budget - heartbeat",
     ),
-    ("MU1029", "remove what is not needed any more, or spread the work over several clusters"),
-    ("MU1030", "nothing to do: a later write of the same client has been applied"),
-    ("MU1031", "'musterctl service validate -f FILE' shows file, line and key"),
-    ("MU1032", "nothing to do: the node's session moved on meanwhile"),
-    ("MU1033", "stop the service and wait until nothing of it is left, then apply the new mode and start it"),
-    ("MU1034", "switch its host off, then remove the node with --host-is-off"),
-    ("MU1035", "install the newer version on that node, or remove the node if it is gone for good"),
+    ("MU1029", "remove objects that are no longer needed, or split the workload across several clusters"),
+    ("MU1030", "no action needed: a later write from the same client has been applied"),
+    ("MU1031", "'musterctl service validate -f FILE' shows the file, line and key"),
+    ("MU1032", "no action needed: the node's session changed in the meantime"),
+    (
+        "MU1033",
+        "stop the service and wait until all its instances have stopped, then apply the new mode and start it",
+    ),
+    ("MU1034", "power off its host, then remove the node with --host-is-off"),
+    ("MU1035", "install the newer version on that node, or remove the node if it is permanently gone"),
     ("MU1040", "'musterctl user list' shows the users"),
     (
         "MU1041",
-        "'musterctl cert show' lists who has not renewed; end it with 'musterctl cert rotate-ca --finish' first",
+        "'musterctl cert show' lists the certificates that are not renewed yet; finish the rotation with \
+         'musterctl cert rotate-ca --finish' first",
     ),
-    ("MU1042", "'musterctl cert rotate-ca' begins a replacement"),
-    ("MU1043", "bring the nodes back, let users run 'musterctl cert renew'; --force shuts out who is left"),
+    ("MU1042", "'musterctl cert rotate-ca' starts a CA rotation"),
+    (
+        "MU1043",
+        "bring the nodes back and have users run 'musterctl cert renew'; --force locks out the remaining nodes and users",
+    ),
     ("MU1060", "'musterctl secret list' shows the secrets"),
-    ("MU1061", "make it first with 'musterctl secret create NAME', or correct its name in the service file"),
-    ("MU1062", "give it another value with 'musterctl secret set NAME'"),
+    (
+        "MU1061",
+        "create it first with 'musterctl secret create NAME', or correct its name in the service file",
+    ),
+    ("MU1062", "change its value with 'musterctl secret set NAME'"),
     (
         "MU1063",
-        "take it out of these services first; --force removes it all the same, and they can't start anew then",
+        "remove it from these services first; --force removes it anyway, after which they cannot restart",
     ),
-    ("MU1064", "repeat the command"),
-    ("MU1065", "wait until 'musterctl secret list' shows one key, then repeat the command"),
-    ("MU1066", "nothing to do for an operator: the node asks again when it is to run the instance"),
-    ("MU2001", "try again in a second; 'musterctl raft status --stale' shows what this agent knows"),
-    ("MU2002", "bring the other voters back; this agent answers from the local copy with --stale"),
+    ("MU1064", "retry the command"),
+    ("MU1065", "wait until 'musterctl secret list' shows one key, then retry the command"),
+    ("MU1066", "no action needed: the node requests the secrets again when the instance is assigned to it"),
+    ("MU2001", "try again in a second; 'musterctl raft status --stale' shows this agent's local view"),
+    ("MU2002", "bring the other voters back; with --stale, this agent responds from its local state"),
     ("MU2003", "check the names and values in the request"),
     (
         "MU2004",
-        "the data directory or the address belongs to another cluster, or to it before a recovery; join that host anew with an empty data_dir",
+        "the data directory or the address belongs to another cluster; join that host again with an empty data_dir",
     ),
-    ("MU2005", "ask the leader, or any agent without --stale"),
-    ("MU2006", "write SERVICE/INDEX; 'musterctl service show NAME' lists the instances"),
-    ("MU2007", "bring more voters back or join another host first; 'musterctl raft status' shows who is up"),
-    ("MU2008", "'musterctl raft status' shows the voters; another one must be up and not drained"),
-    ("MU2009", "end some 'events --follow' or 'logs -f', or ask another agent"),
-    ("MU2010", "try again with a longer --timeout; the act itself may still go on"),
-    ("MU2011", "check that the agent on that host runs and can be reached"),
+    ("MU2005", "send the request to the leader, or to any agent without --stale"),
+    ("MU2006", "specify SERVICE/INDEX; 'musterctl service show NAME' lists the instances"),
     (
-        "MU2012",
-        "look at the agent's log on that host; it ends itself and is started again when it can't go on",
+        "MU2007",
+        "bring more voters back or join another host first; 'musterctl raft status' shows which voters are up",
     ),
+    ("MU2008", "'musterctl raft status' shows the voters; another one must be up and not drained"),
+    ("MU2009", "stop some 'events --follow' or 'logs -f' commands, or use another agent"),
+    ("MU2010", "try again with a longer --timeout; the operation may still be in progress"),
+    ("MU2011", "check that the agent on that host is running and reachable"),
+    ("MU2012", "check the agent's log on that host; after a fatal error the agent exits and is restarted"),
     (
         "MU2013",
-        "use 'musterctl failover SERVICE', which also works when the source is gone; a stopped service is started with 'musterctl service start'",
+        "use 'musterctl failover SERVICE', which also works when the source node is down; start a \
+         stopped service with 'musterctl service start'",
     ),
     ("MU2014", "run the command on that host itself"),
     (
         "MU2015",
-        "'musterctl service explain SERVICE' says for each node why not; free a node or change the service's placement",
+        "'musterctl service explain SERVICE' shows why each node is not eligible; free a node or change \
+         the service's placement",
     ),
     ("MU2016", "'musterctl node list -o wide' shows the labels of the nodes"),
-    ("MU2017", "try again in a few seconds, or ask another agent"),
+    ("MU2017", "try again in a few seconds, or use another agent"),
     ("MU2030", "use a context with that role, or run this as root on an agent's host without --endpoint"),
     (
         "MU2031",
-        "an admin makes a new one with 'musterctl user create NAME --role ROLE'; a node joins again as a new one",
+        "ask an admin for a new certificate ('musterctl user create NAME --role ROLE'); a host must join \
+         again as a new node",
     ),
-    ("MU2032", "try again in a moment, or ask another agent"),
-    ("MU2033", "look at that host; 'musterctl cert revoke node/NAME' shuts it out"),
-    ("MU2034", "ask an agent that is not a worker: --endpoint HOST:PORT, with a context"),
+    ("MU2032", "try again in a moment, or use another agent"),
+    ("MU2033", "investigate that host; 'musterctl cert revoke node/NAME' revokes its access"),
+    ("MU2034", "use an agent that is not a worker: --endpoint HOST:PORT, with a context"),
     ("MU2035", "users are served on the addresses of [admin] listen, agents on those of [node] listen"),
     ("MU2036", "try again in a few seconds"),
-    ("MU2037", "let some calls end, or ask another agent"),
+    ("MU2037", "wait for some requests to finish, or use another agent"),
     (
         "MU2038",
-        "remove the node ('musterctl node remove NAME'), move the data directory away and join as a new one",
+        "remove the node ('musterctl node remove NAME'), move the data directory away and join as a new node",
     ),
-    ("MU2039", "repeat the command in a moment"),
-    ("MU2040", "'musterctl service show NAME' says what runs, where, and since when"),
-    ("MU2041", "try again in a moment, or ask another agent"),
+    ("MU2039", "retry the command in a moment"),
+    ("MU2040", "'musterctl service show NAME' shows which instances are running, where, and since when"),
+    ("MU2041", "try again in a moment, or use another agent"),
     (
         "MU2060",
-        "try again in a moment: the agent fetches the key from another member; 'musterctl status' warns while it lacks it",
+        "try again in a moment: the agent fetches the key from another member; 'musterctl status' warns \
+         while the key is missing",
     ),
 ];
 
@@ -153,10 +169,10 @@ pub fn of_code(code: &str) -> &'static str {
 pub(super) fn of_refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::NodeAlive(name) => format!(
-            "drain it ('musterctl drain {name}'), then run 'muster leave' there; or stop agent and guard there and repeat this"
+            "drain it ('musterctl drain {name}'), then run 'muster leave' on it; or stop its agent and guard and retry"
         ),
         Refusal::NotEligible { slot, .. } => {
-            format!("'musterctl service explain {}' says for each node why or why not", slot.service)
+            format!("'musterctl service explain {}' shows why each node is or is not eligible", slot.service)
         }
         other => of_code(other.code()).to_owned(),
     }

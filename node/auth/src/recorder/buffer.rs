@@ -181,7 +181,8 @@ impl AuditBuffer {
 
 /// A line that stands for different calls of one caller.
 fn several(call: AnsweredCall) -> AnsweredCall {
-    let refused = call.refused.map(|_| (String::new(), "too many different calls to tell each".to_owned()));
+    let refused =
+        call.refused.map(|_| (String::new(), "too many different calls to record individually".to_owned()));
     let actor = Actor { from: String::new(), ..call.actor };
     AnsweredCall { actor, verb: SEVERAL.to_owned(), target: String::new(), refused, ..call }
 }
@@ -245,8 +246,7 @@ mod tests {
         let mut recorded = 0;
         for second in 0..600u64 {
             for at in 0..1000 {
-                let mut stranger =
-                    call("somebody without a certificate", ActorRole::Stranger, &format!("x{at}"));
+                let mut stranger = call("an unauthenticated client", ActorRole::Stranger, &format!("x{at}"));
                 stranger.actor.from = format!("10.{}.{}.{}", second % 250, at / 250, at % 250);
                 stranger.target = format!("t{at}");
                 stranger.refused = Some((format!("MU{at}"), String::new()));
@@ -272,7 +272,7 @@ mod tests {
     fn many_callers_cannot_pass_the_limit_of_all() {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
-        buffer.take(Stamp(0), call("somebody without a certificate", ActorRole::Stranger, "join"));
+        buffer.take(Stamp(0), call("an unauthenticated client", ActorRole::Stranger, "join"));
         for at in 0..10_000 {
             let name = format!("user u{at}");
             buffer.take(Stamp(at), call(&name, ActorRole::User(UserRole::Viewer), "token create"));

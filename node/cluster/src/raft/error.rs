@@ -30,7 +30,7 @@ pub enum ProposeError {
         reason: String,
     },
     /// No quorum within the time. The command may still be applied.
-    #[error("no quorum answered in time")]
+    #[error("no quorum responded in time")]
     TimedOut,
 }
 
@@ -44,7 +44,7 @@ pub enum ReadError {
         leader: Option<u64>,
     },
     /// No quorum confirmed this node's leadership in time.
-    #[error("no quorum answered in time")]
+    #[error("no quorum responded in time")]
     NoQuorum,
     /// Raft has stopped on this node.
     #[error("Raft has stopped: {reason}")]
@@ -61,7 +61,7 @@ pub enum ChangeError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// A change is under way already, or the leader's term has only begun: repeat it later.
-    #[error("the members cannot be changed right now: {detail}")]
+    #[error("the membership cannot be changed right now: {detail}")]
     Busy {
         /// What is under way.
         detail: String,

@@ -198,8 +198,8 @@ impl RaftHandle {
             if kept * 2 <= old.len() {
                 return Err(ChangeError::Refused {
                     detail: format!(
-                        "of the voters {old:?} a majority must stay, but {voters:?} has only {kept} of them: change \
-                         them in several steps"
+                        "a majority of the voters {old:?} must remain, but {voters:?} keeps only {kept} \
+                         of them: change the membership in several steps"
                     ),
                 });
             }
@@ -286,11 +286,11 @@ impl RaftHandle {
     /// Stops Raft, syncs the log and closes it.
     pub async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%error, "Raft did not stop in order");
+            tracing::error!(%error, "Raft did not stop cleanly");
         }
         let log = Arc::clone(&self.log);
         if let Err(error) = muster_base::blocking::run(move || log.close()).await {
-            tracing::error!(%error, "the log did not close in order");
+            tracing::error!(%error, "the log did not close cleanly");
         }
     }
 

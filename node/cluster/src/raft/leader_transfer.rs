@@ -33,7 +33,7 @@ pub enum TransferError {
         leader: Option<u64>,
     },
     /// The successor is no voter, or has not answered lately.
-    #[error("node {0} does not answer as a voter")]
+    #[error("node {0} is not a responding voter")]
     Silent(u64),
     /// Raft has stopped on this node.
     #[error("Raft has stopped: {0}")]
@@ -118,10 +118,7 @@ async fn name_in_turn(
             return;
         }
         if turns == 0 {
-            tracing::warn!(
-                ?turn,
-                "the leadership was not taken in time: it is offered to all of these in turn"
-            );
+            tracing::warn!(?turn, "the leadership transfer timed out; trying each of these voters in turn");
         }
         if raft.trigger().transfer_leader(*next).await.is_err() {
             return;

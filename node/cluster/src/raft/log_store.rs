@@ -107,7 +107,7 @@ fn awaited() -> (Completion, impl Future<Output = io::Result<()>>) {
         // The waiting call may have been dropped with its task at shutdown.
         drop(sender.send(outcome));
     });
-    let ended = || io::Error::other("the log's writer ended");
+    let ended = || io::Error::other("the log writer has stopped");
     (done, async move { receiver.await.unwrap_or_else(|_| Err(ended())) })
 }
 

@@ -180,7 +180,7 @@ impl Client {
     }
 
     fn malformed(&self, error: &WireError) -> RPCError<TypeConfig> {
-        RPCError::Unreachable(Unreachable::from_string(format!("node {} answered: {error}", self.target)))
+        RPCError::Unreachable(Unreachable::from_string(format!("node {} responded: {error}", self.target)))
     }
 
     async fn ask_for_vote(

@@ -65,7 +65,7 @@ impl PrevoteTiebreak {
     /// Asks a voter for its pre-vote by `call`. It does not count if this node gives way before or meanwhile.
     pub(super) async fn ask(&self, own: Rank, call: impl Future<Output = Answer>) -> Answer {
         if !self.may_ask(own) {
-            return Err(Unreachable::from_string("this node has just given way to another one").into());
+            return Err(Unreachable::from_string("this node has just yielded to another candidate").into());
         }
         let mut response = call.await?;
         response.vote_granted = response.vote_granted && self.may_stand(own);

@@ -73,7 +73,7 @@ impl StateMachine {
         let (reply, replica) = if is_small { apply() } else { muster_base::blocking::run(apply).await? };
         self.replica = Some(replica);
         reply.map_err(|error| {
-            tracing::error!(index = at.index, %error, "a command of the log cannot be applied");
+            tracing::error!(index = at.index, %error, "cannot apply a command from the log");
             io::Error::other(format!("log entry {}: {error}", at.index))
         })
     }
@@ -103,7 +103,7 @@ impl StateMachine {
 }
 
 fn replica_gone() -> io::Error {
-    io::Error::other("the state was lost with the thread that worked on it")
+    io::Error::other("the state was lost because the thread that held it failed")
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -139,7 +139,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !force && directory::is_short_of_space(&self.data_directory) {
             tracing::warn!(
                 directory = %self.data_directory.display(),
-                "no snapshot is written and the log is not shortened: the disk is nearly full"
+                "skipping the snapshot and log compaction: the disk is nearly full"
             );
             return None;
         }
@@ -196,7 +196,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Arc<SnapshotFile>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let frozen = self.frozen.take().ok_or_else(|| io::Error::other("a builder builds once"))?;
+        let frozen = self
+            .frozen
+            .take()
+            .ok_or_else(|| io::Error::other("this snapshot builder has already been used"))?;
         let header = v1::SnapshotHeader {
             format: SNAPSHOT_FORMAT,
             last_applied: self.applied.as_ref().map(wire::log_id_to_wire),

@@ -26,7 +26,7 @@ pub enum WireError {
     #[error("the field '{0}' is missing")]
     Missing(&'static str),
     /// A voter has no address entry, or there are no voters.
-    #[error("the membership contradicts itself: {0}")]
+    #[error("the membership is inconsistent: {0}")]
     Membership(String),
 }
 

@@ -43,7 +43,7 @@ impl SecretSource for Fetcher {
             let values = self.ask_members(&state, order, why).await?;
             match order.spec.driver.secrets().into_iter().find(|name| !values.contains_key(*name)) {
                 None => Ok(values),
-                Some(name) => Err(NoSecrets(format!("secret {name} did not come with the others"))),
+                Some(name) => Err(NoSecrets(format!("secret {name} is missing from the response"))),
             }
         }
         .boxed()
@@ -53,7 +53,7 @@ impl SecretSource for Fetcher {
 impl Fetcher {
     fn open_here(&self, state: &State, order: &StartOrder) -> Result<SecretValues, NoSecrets> {
         if !state.is_in_raft(self.me) {
-            return Err(NoSecrets("no member of the control plane could be asked".to_owned()));
+            return Err(NoSecrets("no member of the control plane could be reached".to_owned()));
         }
         let found = state.secrets_for(self.me, &order.id.slot, order.generation, &order.id.task);
         let mut values = BTreeMap::new();
@@ -85,7 +85,7 @@ impl Fetcher {
                 Ok(Ok(answer)) => return values_of(answer.into_inner()),
                 Ok(Err(status)) => (why, has_reason) = (NoSecrets(status.message().to_owned()), true),
                 Err(_) if has_reason => {}
-                Err(_) => why = NoSecrets(format!("{} did not answer", state.name_of(member))),
+                Err(_) => why = NoSecrets(format!("{} did not respond", state.name_of(member))),
             }
         }
         Err(why)
@@ -106,6 +106,6 @@ fn values_of(reply: v1::GetSecretsReply) -> Result<SecretValues, NoSecrets> {
 fn text(name: &SecretName, value: Zeroizing<Vec<u8>>) -> Result<muster_guard::protocol::EnvText, NoSecrets> {
     match std::str::from_utf8(&value) {
         Ok(text) => Ok(text.into()),
-        Err(_) => Err(NoSecrets(format!("secret {name} is no text"))),
+        Err(_) => Err(NoSecrets(format!("secret {name} is not valid text"))),
     }
 }

@@ -49,7 +49,7 @@ enum KeepError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    #[error("the key {key} is not to be had: {why}")]
+    #[error("cannot fetch the key {key}: {why}")]
     NotToBeHad { key: SecretKeyId, why: String },
 }
 
@@ -64,7 +64,7 @@ impl Keeper {
                 // A member that is down for a while is no news each time.
                 let text = error.to_string();
                 if text != told {
-                    tracing::warn!(%error, "the keys of secrets are not in order yet");
+                    tracing::warn!(%error, "the encryption keys for secrets are not up to date yet");
                     told = text;
                 }
             }
@@ -116,7 +116,7 @@ impl Keeper {
             match self.ask(state, member, key.id).await {
                 Ok(found) => {
                     self.keyring.keep(found)?;
-                    tracing::info!(key = %key.id, from = state.name_of(member), "has a key of the secrets");
+                    tracing::info!(key = %key.id, from = state.name_of(member), "fetched an encryption key for secrets");
                     return Ok(());
                 }
                 Err(error) => why = error,
@@ -132,10 +132,10 @@ impl Keeper {
             id: muster_wire::secret_key_id_to_bytes(id),
         };
         let asked = tokio::time::timeout(ASK_TIMEOUT, link.get_secret_key(message)).await;
-        let answer = asked.map_err(|_| "no answer".to_owned())?.map_err(|s| s.message().to_owned())?;
+        let answer = asked.map_err(|_| "no response".to_owned())?.map_err(|s| s.message().to_owned())?;
         let key = SealingKey::from_bytes(&answer.into_inner().key);
         let genuine = key.filter(|key| key.fingerprint() == id.0);
-        genuine.ok_or_else(|| format!("{} gave another key", state.name_of(member)))
+        genuine.ok_or_else(|| format!("{} returned a different key", state.name_of(member)))
     }
 
     /// Encrypts with the newest key what an older one still holds. Each entry does nothing if the value has changed

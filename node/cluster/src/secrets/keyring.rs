@@ -22,8 +22,8 @@ pub enum KeyringError {
     File(#[from] FileError),
     /// It holds something else.
     #[error(
-        "{} is damaged in line {line}: restore this file, or remove it if other members of the control plane run, \
-         which have the same keys",
+        "{} is damaged at line {line}: restore this file, or remove it if other members of the control \
+         plane are running, because they have the same keys",
         path.display()
     )]
     Damaged {

@@ -170,7 +170,7 @@ impl<'a> Tally<'a> {
                 return self.not_yet(why, now);
             }
             self.healthy = Some(false);
-            return Some(Verdict::Unhealthy(format!("not once healthy in {}; {why}", span(limit))));
+            return Some(Verdict::Unhealthy(format!("did not become healthy within {}; {why}", span(limit))));
         }
         self.failures = self.failures.saturating_add(1);
         let is_verdict = self.failures >= self.spec.failures && self.healthy != Some(false);
@@ -241,7 +241,7 @@ pub(super) mod tests {
             if let Some(verdict) = tally.count(Err(why), now) {
                 told.push((now - begin).as_secs());
                 if let Verdict::Unhealthy(why) = verdict {
-                    assert_eq!(why, "not once healthy in 60 s; refused 60000");
+                    assert_eq!(why, "did not become healthy within 60 s; refused 60000");
                     break;
                 }
             }

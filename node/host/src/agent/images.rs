@@ -249,18 +249,18 @@ impl Images {
     async fn fetch(self, engine: Engine, key: &str, wish: &Wish, was_there: bool) {
         let (image, mut is_fresh) = (wish.image.as_str(), false);
         if !was_there || wish.pull == Pull::Always {
-            tracing::info!(image, "{} fetches an image", engine.kind.name());
+            tracing::info!(image, "{} is pulling an image", engine.kind.name());
             let tell = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
             match pull(engine, image, tell).await {
                 Ok(()) => {
-                    tracing::info!(image, "the image is there");
+                    tracing::info!(image, "the image is present");
                     is_fresh = true;
                 }
                 Err(why) if was_there => {
-                    tracing::warn!(image, "the image is not renewed, and used as it is: {why}");
+                    tracing::warn!(image, "cannot update the image; using the local copy: {why}");
                 }
                 Err(why) => {
-                    tracing::warn!(image, "the image can't be fetched: {why}");
+                    tracing::warn!(image, "cannot pull the image: {why}");
                     self.edit(key, |known| known.fail(why, wish.declared));
                     return self.news.notify_one();
                 }

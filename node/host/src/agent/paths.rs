@@ -140,13 +140,13 @@ async fn report_needs(
                 // Where nobody can look no task that needs a path is started.
                 Err(error @ LookError::GuardTooOld) => {
                     if wanted.declared > wanted.looked {
-                        tracing::warn!("nothing that requires a path can be started here: {error}");
+                        tracing::warn!("tasks that require a path cannot start on this host: {error}");
                     }
                     let all = wanted.needs.iter().cloned().chain(others);
                     (all.take(TOLD_MAX).collect(), wanted.declared)
                 }
                 Err(error) => {
-                    tracing::debug!("what tasks need on this host is not known: {error}");
+                    tracing::debug!("cannot probe the paths that tasks require on this host: {error}");
                     (wanted.missing.clone(), wanted.looked)
                 }
             };
@@ -160,7 +160,7 @@ async fn report_needs(
                         wanted.looked = looked;
                     }
                     // When the session is over, it is told anew under the next one.
-                    Err(error) => tracing::debug!("missing paths are not noted yet: {error}"),
+                    Err(error) => tracing::debug!("missing paths are not reported yet: {error}"),
                 }
             }
             look_at = clock::monotonic() + if missing.is_empty() { LOOK_EVERY } else { LOOK_SOON };

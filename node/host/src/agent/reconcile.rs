@@ -77,7 +77,7 @@ impl Reconciler {
                         self.take_result(&slot, generation, result);
                         concerned.insert(slot);
                     }
-                    Err(error) => tracing::error!("a step ended abnormally: {error}"),
+                    Err(error) => tracing::error!("a reconciliation step failed abnormally: {error}"),
                 },
                 changed = self.state.changed() => match changed {
                     Ok(()) => concerned = self.take_state(),
@@ -175,7 +175,7 @@ impl Reconciler {
                 if changed { self.instances.keys().cloned().collect() } else { BTreeSet::new() }
             }
             Event::ReleaseRequested { session } => {
-                tracing::warn!(%session, "the cluster wants this host to end its session");
+                tracing::warn!(%session, "the cluster asked this host to release its session");
                 BTreeSet::new()
             }
         }

@@ -139,7 +139,7 @@ async fn send(submit: &dyn Submit, report: Report) -> (Key, Option<Report>) {
             (key, None)
         }
         Err(SubmitError::Unavailable(why)) => {
-            tracing::debug!(slot = %key.1, "a report has to wait: {why}");
+            tracing::debug!(slot = %key.1, "a report is delayed: {why}");
             tokio::time::sleep(RETRY_PAUSE).await;
             (key, Some(report))
         }

@@ -104,7 +104,7 @@ enum StepError {
     Guard(#[from] GuardError),
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    #[error("the guard's key is not a key")]
+    #[error("the guard's key is invalid")]
     BadKey,
 }
 
@@ -191,7 +191,7 @@ impl SessionKeeper {
         if !pause.is_zero() {
             tracing::warn!(
                 ?pause,
-                "this host's guard gets no lease: are heartbeats (UDP) let through both ways?"
+                "this host's guard cannot obtain a lease: check that heartbeats (UDP) are allowed in both directions"
             );
             let voters = |state: &State| (state.membership.id, state.addresses);
             let known = voters(&self.state.borrow());
@@ -241,7 +241,7 @@ async fn catch_up(
     revision: Revision,
 ) -> Duration {
     if let Err(Behind::Late) = state_at(state, patience, revision).await {
-        tracing::warn!("this host's copy of the state is far behind: it does not show revision {revision}");
+        tracing::warn!("this host's copy of the state is far behind: it has not reached revision {revision}");
         return doubled(patience, LONGEST_CATCH_UP_TIME);
     }
     CATCH_UP_TIME

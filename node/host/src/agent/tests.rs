@@ -152,7 +152,7 @@ async fn a_task_waits_for_its_secrets_and_fails_for_no_lack_of_them() {
     world.cluster.place(&slot("db"));
     let waits = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m == "task server waits for its secrets: the safe is locked")
+        told.is_some_and(|m| m == "task server is waiting for its secrets: the safe is locked")
     };
     until("the lack to be told", waits).await;
     assert_eq!(world.guard.starts("server"), 0);
@@ -382,7 +382,7 @@ async fn a_guard_of_an_older_version_starts_nothing_that_it_does_not_heed() {
     world.cluster.place(&slot("db"));
     let is_told = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m.contains("is of an older version"))
+        told.is_some_and(|m| m.contains("is an older version"))
     };
     until("the reason to be told", is_told).await;
     assert_eq!(world.guard.starts("server"), 0);

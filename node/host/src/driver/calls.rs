@@ -22,18 +22,18 @@ pub enum Delivered {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// It does not run, or its guard is on its way out.
-    #[error("it does not run")]
+    #[error("it is not running")]
     NotRunning,
     /// The guard doesn't know the request.
     #[error(
-        "the guard on that host is of an older version, which does not do this; upgrade it in place there: \
-         systemctl reload muster-guard"
+        "the guard on that host is an older version that does not support this operation; upgrade it in \
+         place there: systemctl reload muster-guard"
     )]
     GuardTooOld,
     /// The task's init doesn't know terminals.
     #[error(
-        "it was started by an older version, which opens no terminals; upgrade the guard on that host \
-         (systemctl reload muster-guard) and restart the service, or leave -t out"
+        "it was started by an older version that does not support terminals; upgrade the guard on that \
+         host (systemctl reload muster-guard) and restart the service, or omit -t"
     )]
     NoTerminals,
     /// The reload did not succeed.

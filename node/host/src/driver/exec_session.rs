@@ -64,7 +64,7 @@ impl ExecSession {
         let TaskId { slot, task } = id;
         let call = Call::Run { socket: door.path.display().to_string() };
         guard.order(Request::Call(TaskCall { slot, task, call }), ORDER_TIME).await?;
-        let no_answer = |_| CallError::System("the task's init does not answer".to_owned());
+        let no_answer = |_| CallError::System("the task's init process does not respond".to_owned());
         let (socket, _) =
             tokio::time::timeout(ORDER_TIME, door.listener.accept()).await.map_err(no_answer)??;
         drop(door);

@@ -27,7 +27,7 @@ pub async fn tidy(data_dir: PathBuf, states: watch::Receiver<Arc<State>>) {
             let now_ms = clock::wall_now().0;
             let round = muster_base::blocking::run(move || round(&logs, &state, now_ms));
             if let Ok(Err(error)) = round.await {
-                tracing::warn!(%error, "logs of removed services can't be removed; it is tried again");
+                tracing::warn!(%error, "cannot delete the logs of removed services; will retry");
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -30,7 +30,7 @@ pub struct Inside {
 /// # Errors
 /// [`HoldError`]: then it says nothing about the container.
 pub fn run(inside: &Inside) -> Result<i32, HoldError> {
-    let order = Order::of_environment().map_err(failed("read which container it is"))?;
+    let order = Order::of_environment().map_err(failed("read the container's identity"))?;
     reveal_host().map_err(failed("find the task's namespace"))?;
     in_runtime(execute(inside, &order))
 }
@@ -40,7 +40,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
     let wish = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
     let create = async |container: &str| {
         let path = format!("/containers/{container}/exec");
-        ask(&engine, "a command in the container", Method::POST, &path, Some(&wish)).await
+        ask(&engine, "running a command in the container", Method::POST, &path, Some(&wish)).await
     };
     let made = match create(&order.name).await {
         Err(refusal @ EngineError::Refused { .. }) => {
@@ -52,7 +52,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
     let (start, look) = (format!("/exec/{id}/start"), format!("/exec/{id}/json"));
     let how = json!({ "Detach": false, "Tty": false });
     let question = EngineRequest {
-        step: "a command in the container",
+        step: "running a command in the container",
         method: Method::POST,
         path: &start,
         body: Some(&how),
@@ -64,7 +64,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
         Ok::<(), EngineError>(())
     };
     let ended = tokio::time::timeout(*limit, running).await;
-    let known = ask(&engine, "the end of a command", Method::GET, &look, None).await?;
+    let known = ask(&engine, "reading a command's exit status", Method::GET, &look, None).await?;
     match ended {
         Ok(outcome) => outcome?,
         Err(_) => {

@@ -92,7 +92,7 @@ pub(super) async fn create(engine: &Engine, name: &str, container: &Value) -> Re
 
 async fn create_as(engine: &Engine, name: &str, container: &Value) -> Result<String, EngineError> {
     let path = format!("/containers/create?name={name}");
-    let made = ask(engine, "making the container", Method::POST, &path, Some(container)).await?;
+    let made = ask(engine, "creating the container", Method::POST, &path, Some(container)).await?;
     Ok(made["Id"].as_str().unwrap_or(name).to_owned())
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn renamed(engine: &Engine, name: &str) -> Result<Option<String
 
 async fn list(engine: &Engine, filters: &Value, with_stopped: bool) -> Result<Vec<Value>, EngineError> {
     let path = format!("/containers/json?all={with_stopped}&filters={}", escaped(&filters.to_string()));
-    match ask(engine, "a list of containers", Method::GET, &path, None).await? {
+    match ask(engine, "listing containers", Method::GET, &path, None).await? {
         Value::Array(listed) => Ok(listed),
         _ => Ok(Vec::new()),
     }

@@ -38,7 +38,7 @@ pub(super) fn relax(container: &mut Value, refusal: &str) -> Option<String> {
     if let Some(cores) = cores.and_then(|(number, _)| number.parse::<u64>().ok()) {
         let most = cores.checked_mul(NANOS_PER_CORE).filter(|most| *most < CPU.of(container))?;
         container["HostConfig"][CPU.field] = json!(most);
-        return Some(format!("{} is lowered to {cores}00%, all that this host has", CPU.key));
+        return Some(format!("{} is lowered to {cores}00%, the total of this host", CPU.key));
     }
     let is_refused =
         |limit: &Limit| limit.of(container) > 0 && limit.refusals.iter().any(|words| refusal.contains(words));
@@ -76,7 +76,7 @@ mod tests {
         let too_many = "Range of CPUs is from 0.01 to 2.00, as there are only 2 CPUs available";
         assert_eq!(
             relax(&mut container, too_many).unwrap(),
-            "cpu_max is lowered to 200%, all that this host has"
+            "cpu_max is lowered to 200%, the total of this host"
         );
         assert_eq!(CPU.of(&container), 2 * NANOS_PER_CORE);
         assert_eq!(relax(&mut container, too_many), None);

@@ -102,7 +102,7 @@ impl Order {
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> io::Result<Self> {
         let text: String = (0..).map_while(|number| variable(&name_of(number))).collect();
         if text.is_empty() {
-            return Err(io::Error::other("only a task runs this"));
+            return Err(io::Error::other("this command can only be run by a task"));
         }
         Ok(serde_json::from_str(&text)?)
     }

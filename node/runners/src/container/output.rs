@@ -57,7 +57,7 @@ impl Output {
 
 async fn attach(engine: Engine, id: &str) -> Result<Stream, EngineError> {
     let path = format!("/containers/{id}/attach?stream=1&stdout=1&stderr=1");
-    let step = "listening to the container";
+    let step = "attaching to the container";
     engine
         .open(EngineRequest { step, method: Method::POST, path: &path, body: None, limit: ATTACH_TIME })
         .await

@@ -22,7 +22,7 @@ pub fn run(arguments: &[String]) -> io::Result<std::convert::Infallible> {
         let path = bundle.join("config.json");
         let mut description = serde_json::from_slice(&std::fs::read(&path)?)?;
         lead(&mut description)
-            .ok_or_else(|| io::Error::other("only Muster starts containers with this runtime"))?;
+            .ok_or_else(|| io::Error::other("only Muster can start containers with this runtime"))?;
         std::fs::write(&path, description.to_string())?;
     }
     let words = std::iter::once(RUNC).chain(arguments.iter().map(String::as_str));

@@ -35,7 +35,7 @@ impl SecretFiles {
         let is_in_memory =
             |place: &&&str| statfs(**place).is_ok_and(|known| known.filesystem_type() == TMPFS_MAGIC);
         let Some(place) = PLACES.iter().find(is_in_memory) else {
-            let nowhere = || io::Error::other("neither /run nor /dev/shm is a file system in memory");
+            let nowhere = || io::Error::other("neither /run nor /dev/shm is an in-memory file system");
             return if secrets.is_empty() { Ok(files) } else { Err(nowhere()) };
         };
         remove_abandoned(Path::new(place))?;

@@ -96,7 +96,7 @@ fn deletion(flow: &[u8], ports: &[Published], own: &[IpAddr]) -> Option<Vec<u8>>
 /// Calls `each` with every tracked flow of every address family.
 fn dump(kernel: &OwnedFd, mut each: impl FnMut(&[u8])) -> io::Result<()> {
     request(kernel, CT_GET, NLM_F_DUMP, &[0; FAMILY_BYTES])?;
-    let malformed = || io::Error::other("the kernel's answer is malformed");
+    let malformed = || io::Error::other("the kernel's response is malformed");
     let mut part = vec![0; PART_BYTES];
     loop {
         let length = recv(kernel.as_raw_fd(), &mut part, MsgFlags::empty())?;

@@ -24,7 +24,7 @@ const HASH_CHARS: usize = 8;
 pub(super) async fn provide(engine: &Engine, order: &mut Order) -> Result<(), HoldError> {
     let image = order.container["Image"].as_str().unwrap_or_default();
     let path = format!("/images/{image}/json");
-    let known = match ask(engine, "looking at the image", Method::GET, &path, None).await {
+    let known = match ask(engine, "inspecting the image", Method::GET, &path, None).await {
         Err(error) if error.is_not_found() => return Err(HoldError::NoImage(error)),
         known => known?,
     };

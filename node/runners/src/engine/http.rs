@@ -46,7 +46,7 @@ impl Stream {
         let mut all = Vec::new();
         while let Some(part) = self.next().await? {
             if all.len() + part.len() > ANSWER_BYTES_MAX {
-                return Err(self.engine.broken(&"the answer is too long"));
+                return Err(self.engine.broken(&"the response is too long"));
             }
             all.extend_from_slice(&part);
         }

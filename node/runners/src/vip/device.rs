@@ -56,10 +56,10 @@ impl Device {
     pub fn with(address: IpAddr) -> Result<Self, HoldError> {
         let (file, name) = lan::make_device().map_err(HoldError::NoTun)?;
         let index = if_nametoindex(name.as_str()).map_err(failed("find the TUN device"))?;
-        let kernel = Kernel::open().map_err(failed("reach the kernel's network"))?;
+        let kernel = Kernel::open().map_err(failed("access the kernel's network configuration"))?;
         kernel.ask(NEW_ADDRESS, 0, &new_address(address, index)).map_err(failed("set the address"))?;
         let up = [&[0; 4][..], &index.to_ne_bytes(), &UP.to_ne_bytes(), &UP.to_ne_bytes()].concat();
-        kernel.ask(NEW_LINK, 0, &up).map_err(failed("switch the TUN device on"))?;
+        kernel.ask(NEW_LINK, 0, &up).map_err(failed("bring the TUN device up"))?;
         Ok(Self { name, _file: file })
     }
 }

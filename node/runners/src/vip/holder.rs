@@ -135,7 +135,7 @@ impl<'a> Holder<'a> {
             return Err(HoldError::Taken { address, by });
         }
         if self.defended.is_none_or(|last| last.elapsed() >= DEFENDED_EVERY) {
-            (self.log)(&format!("{} claims {address} as well", frame::text(by)));
+            (self.log)(&format!("{} also claims {address}", frame::text(by)));
             self.defended = Some(clock::monotonic());
             self.announce()?;
         }

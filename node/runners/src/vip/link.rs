@@ -49,8 +49,8 @@ impl Link {
         };
         let socket = lan::open_socket(Neighbours::of(address), interface.index)
             .map_err(failed("listen on the LAN"))?;
-        let stop =
-            SignalFd::with_flags(&STOP.into(), SfdFlags::SFD_CLOEXEC).map_err(failed("hear signals"))?;
+        let stop = SignalFd::with_flags(&STOP.into(), SfdFlags::SFD_CLOEXEC)
+            .map_err(failed("install signal handlers"))?;
         Ok(Self { interface, own, address, gateway, socket, stop, _member: member })
     }
 
@@ -80,7 +80,7 @@ impl Link {
             let received = match recv(self.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
                 Ok(length) => self.read(bytes.get(..length).unwrap_or_default()),
                 Err(Errno::EAGAIN | Errno::EINTR | Errno::ENETDOWN) => None,
-                Err(errno) => return Err(failed("hear the LAN")(errno)),
+                Err(errno) => return Err(failed("receive from the LAN")(errno)),
             };
             // Also on a busy network, where the socket is never empty.
             if received.is_some() || begin.elapsed() >= limit {
@@ -101,6 +101,6 @@ fn join(address: Ipv6Addr, interface: u32) -> Result<UdpSocket, HoldError> {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).map_err(failed("use IPv6"))?;
     socket
         .join_multicast_v6(&frame::group_of(address), interface)
-        .map_err(failed("listen to questions about the address"))?;
+        .map_err(failed("join the multicast group of the address"))?;
     Ok(socket)
 }

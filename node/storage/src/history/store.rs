@@ -29,13 +29,13 @@ const NODES_TREE: &str = "by-node";
 pub(super) enum StoreError {
     #[error(transparent)]
     Sled(#[from] sled::Error),
-    #[error("an event is not readable: {0}")]
+    #[error("cannot decode an event: {0}")]
     Event(#[from] serde_json::Error),
-    #[error("a line of the audit trail is not readable: {0}")]
+    #[error("cannot decode an audit record: {0}")]
     Audit(#[from] prost::DecodeError),
-    #[error("a line of the audit trail could not be written down: {0}")]
+    #[error("cannot encode an audit record: {0}")]
     Encode(#[from] prost::EncodeError),
-    #[error("a key has an impossible length")]
+    #[error("a key has an invalid length")]
     Key,
     #[error("it panicked: {0}")]
     Panicked(String),
@@ -67,16 +67,16 @@ impl Store {
             match survive(|| Self::try_open(directory, kept)) {
                 Ok(store) => return Some(store),
                 Err(error) if error.is_no_space() => {
-                    tracing::warn!(%error, "no history is kept until the agent is started with more space");
+                    tracing::warn!(%error, "no history is stored until the agent is restarted with more free disk space");
                     return None;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the history cannot be read and is begun anew");
+                    tracing::warn!(%error, "the history cannot be read; starting a new one");
                     set_aside(directory);
                 }
             }
         }
-        tracing::error!(directory = %directory.display(), "no history can be kept");
+        tracing::error!(directory = %directory.display(), "the history cannot be stored");
         None
     }
 
@@ -106,7 +106,7 @@ impl Store {
         let key = event_key(event.revision, event.sequence);
         let value = serde_json::to_vec(event)?;
         if value.len() > MAX_EVENT_BYTES {
-            tracing::warn!(kind = event.kind, bytes = value.len(), "an event is too large to keep");
+            tracing::warn!(kind = event.kind, bytes = value.len(), "an event is too large to store");
             return Ok(false);
         }
         if self.events.insert(key, value)?.is_none() {
@@ -175,7 +175,7 @@ impl Store {
             drop(self);
             Ok(())
         }) {
-            tracing::debug!(%error, "the failed history did not close in order");
+            tracing::debug!(%error, "the failed history store did not close cleanly");
         }
     }
 }
@@ -246,7 +246,7 @@ pub(super) fn set_aside(directory: &Path) {
     let target = free.unwrap_or_else(|| name(BROKEN_KEPT));
     let moved = remove(&target).and_then(|()| fs::rename(directory, &target));
     if let Err(error) = moved {
-        tracing::warn!(%error, directory = %directory.display(), "the broken history stays where it is");
+        tracing::warn!(%error, directory = %directory.display(), "cannot move the damaged history aside");
     }
 }
 

@@ -129,7 +129,7 @@ impl Encode for NoUserData {
 
 impl Decode for NoUserData {
     fn decode<R: io::Read>(_: R) -> io::Result<Self> {
-        Err(io::Error::new(io::ErrorKind::InvalidData, "application data where there can be none"))
+        Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected application data"))
     }
 }
 

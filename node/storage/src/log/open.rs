@@ -52,7 +52,7 @@ pub(super) fn open(directory: &Path) -> Result<(RaftLog, u64), OpenError> {
     let after = chunk_sizes(directory)?;
     let first_survives = before.keys().next().is_none_or(|name| after.contains_key(name));
     if !first_survives && before.values().next() != Some(&0) {
-        return Err(damaged("its only file has no readable beginning".into()));
+        return Err(damaged("its only file has no readable first record".into()));
     }
     check_no_hole(&log).map_err(damaged)?;
     let torn_tail_bytes =
@@ -61,7 +61,7 @@ pub(super) fn open(directory: &Path) -> Result<(RaftLog, u64), OpenError> {
         tracing::warn!(
             directory = %directory.display(),
             torn_tail_bytes,
-            "cut a half-written record off the end of the log: the agent or the host ended without a stop"
+            "truncated a partially written record at the end of the log: the agent or the host did not shut down cleanly"
         );
     }
     Ok((log, torn_tail_bytes))
@@ -135,8 +135,8 @@ fn check_no_hole(log: &RaftLog) -> Result<(), String> {
         )),
         (Some(Err(error)), _) => Err(format!("its first entry cannot be read: {error}")),
         (None, last) if last.copied() == purged => Ok(()),
-        (None, Some(last)) => Err(format!("entry {last} was its last one, and is missing")),
-        (None, None) => Err("its purged entries are beyond its last one".into()),
+        (None, Some(last)) => Err(format!("its last entry, {last}, is missing")),
+        (None, None) => Err("it is purged beyond its last entry".into()),
     }
 }
 
@@ -148,7 +148,7 @@ fn with_short_timer_slack<T>(open: impl FnOnce() -> T) -> T {
     if let (Ok(usual_ns), Ok(())) = (usual_ns, shortened) {
         // Only speed is at stake: if the value can't be put back, this thread wakes a little early.
         if nix::sys::prctl::set_timerslack(u64::from(usual_ns.unsigned_abs())).is_err() {
-            tracing::debug!("the timer slack of this thread stays short");
+            tracing::debug!("cannot restore the timer slack of this thread");
         }
     }
     opened

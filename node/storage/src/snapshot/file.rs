@@ -134,7 +134,7 @@ impl SnapshotFile {
 impl Drop for SnapshotFile {
     fn drop(&mut self) {
         if !self.named.load(Ordering::Acquire) && durable::remove_if_present(&self.path()).is_err() {
-            tracing::debug!(path = %self.path().display(), "left for the next start to remove");
+            tracing::debug!(path = %self.path().display(), "cannot remove the file; it will be removed at the next start");
         }
     }
 }
@@ -217,7 +217,7 @@ impl RecordReader {
         let reader = BufReader::with_capacity(BUFFER_BYTES, FileFrom { file, offset: 0 });
         let mut reader = Self { path: path.to_owned(), reader, count: 0, checksum: 0, ended: false };
         if reader.take::<8>()? != *MAGIC {
-            return Err(damaged(path, "it does not begin like a snapshot"));
+            return Err(damaged(path, "it is not a snapshot file"));
         }
         Ok(reader)
     }
@@ -240,7 +240,7 @@ impl RecordReader {
             return self.trailer().map(|()| None);
         }
         if length > MAX_RECORD_BYTES {
-            return Err(self.damaged_record("its length is impossible"));
+            return Err(self.damaged_record("its length is invalid"));
         }
         let checksum = self.take::<4>()?;
         let mut content = vec![0; length as usize];
@@ -259,12 +259,12 @@ impl RecordReader {
         let checksum = self.take::<4>()?;
         let computed = crc32c::crc32c_append(self.checksum, &count).to_le_bytes();
         if count != self.count.to_le_bytes() || checksum != computed {
-            return Err(damaged(&self.path, "its trailer does not fit its records"));
+            return Err(damaged(&self.path, "its trailer does not match its records"));
         }
         let mut beyond = [0];
         match self.reader.read(&mut beyond) {
             Ok(0) => {}
-            Ok(_) => return Err(damaged(&self.path, "it goes on after its end")),
+            Ok(_) => return Err(damaged(&self.path, "it has data after its trailer")),
             Err(error) => return Err(unreadable(&self.path, error)),
         }
         self.ended = true;
@@ -280,7 +280,7 @@ impl RecordReader {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), SnapshotError> {
         match self.reader.read_exact(bytes) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(damaged(&self.path, &format!("it ends within record {}", self.count)))
+                Err(damaged(&self.path, &format!("it is truncated within record {}", self.count)))
             }
             other => other.map_err(|error| unreadable(&self.path, error)),
         }

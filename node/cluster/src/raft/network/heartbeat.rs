@@ -83,7 +83,7 @@ async fn fresh(
 }
 
 async fn exchange(mut line: Line, message: v1::AppendRequest) -> Result<(Line, v1::AppendResponse), Status> {
-    let ended = || Status::unavailable("the stream has ended");
+    let ended = || Status::unavailable("the stream was closed");
     line.requests.send(message).await.map_err(|_| ended())?;
     let response = line.answers.message().await?.ok_or_else(ended)?;
     Ok((line, response))

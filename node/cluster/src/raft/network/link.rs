@@ -111,7 +111,7 @@ impl Link {
                     let channel = self.maker.dialer.dial(&settings, address, expected);
                     lines.channels.push((address.clone(), channel));
                 }
-                Err(error) => tracing::warn!(peer = self.id, %error, "an address of a peer is skipped"),
+                Err(error) => tracing::warn!(peer = self.id, %error, "skipping an address of a peer"),
             }
         }
         lines.addresses = addresses;

@@ -67,7 +67,7 @@ impl RaftService {
             return refuse(format!("the call has no {ORIGIN_KEY}: it does not come from a Raft peer"));
         };
         let Ok(origin) = v1::RaftOrigin::decode(value) else {
-            return refuse("the call's origin is not readable".into());
+            return refuse("the call's origin cannot be parsed".into());
         };
         let expected = self.group.origin(origin.from, self.id);
         if origin.cluster_id != expected.cluster_id {
@@ -85,7 +85,7 @@ impl RaftService {
         let shown = request.extensions().get::<Caller>().and_then(|caller| caller.principal.node());
         if shown != Some(NodeId(origin.from)) {
             let who = shown.map_or_else(|| "somebody".to_owned(), |id| format!("node {id}"));
-            return Err(Status::permission_denied(format!("{who} speaks as node {}", origin.from)));
+            return Err(Status::permission_denied(format!("{who} claims to be node {}", origin.from)));
         }
         Ok(origin.from)
     }
@@ -97,7 +97,7 @@ impl RaftService {
     ) -> Result<(v1::RaftVote, SnapshotFile), Status> {
         let first = parts.message().await?.and_then(|message| message.part);
         let Some(Part::Opening(opening)) = first else {
-            return Err(Status::invalid_argument("a snapshot begins with its opening"));
+            return Err(Status::invalid_argument("a snapshot stream must begin with an opening message"));
         };
         check_vote(from, opening.vote.as_ref())?;
         let vote = opening.vote.ok_or_else(|| bad(&WireError::Missing("vote")))?;
@@ -105,14 +105,14 @@ impl RaftService {
         if opening.size_bytes > free {
             let needed = opening.size_bytes;
             return Err(Status::resource_exhausted(format!(
-                "the snapshot has {needed} bytes, {free} are free"
+                "the snapshot needs {needed} bytes, but only {free} are free"
             )));
         }
         let mut incoming = self.snapshots.receive().map_err(|error| internal(&error))?;
         let mut received = 0;
         while let Some(message) = parts.message().await? {
             let Some(Part::Data(data)) = message.part else {
-                return Err(Status::invalid_argument("a snapshot has one opening"));
+                return Err(Status::invalid_argument("a snapshot stream must have only one opening message"));
             };
             received += data.len() as u64;
             if received > opening.size_bytes {
@@ -229,7 +229,7 @@ impl RaftRpc for RaftService {
 fn check_vote(from: u64, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
     match vote {
         Some(vote) if vote.node != from => {
-            Err(Status::permission_denied(format!("node {from} speaks with the vote of node {}", vote.node)))
+            Err(Status::permission_denied(format!("node {from} sent the vote of node {}", vote.node)))
         }
         // What is missing is told by name when it is decoded.
         Some(_) | None => Ok(()),

@@ -53,7 +53,7 @@ pub(super) async fn send(
                 .into_inner()
                 .vote
                 .map(|vote| SnapshotResponse::new(wire::vote_from_wire(vote)))
-                .ok_or_else(|| StreamingError::Network(NetworkError::from_string("the answer has no vote"))),
+                .ok_or_else(|| StreamingError::Network(NetworkError::from_string("the response contains no vote"))),
             Err(status) => Err(StreamingError::Unreachable(client.refused(&status))),
         },
         closed = cancel => Err(StreamingError::Closed(closed)),

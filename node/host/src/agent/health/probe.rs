@@ -31,7 +31,7 @@ pub(super) async fn probe(spec: &HealthSpec, id: &TaskId, driver: &dyn Driver) -
         Check::Exec(argv) => exec(driver, id, argv, spec.timeout).await,
         Check::Notify => match driver.is_ready(id.clone()).await {
             Ok(true) => Some(Ok(())),
-            Ok(false) => Some(Err("it has not said READY=1 to NOTIFY_SOCKET".to_owned())),
+            Ok(false) => Some(Err("it has not sent READY=1 to NOTIFY_SOCKET".to_owned())),
             Err(error) => without_answer(id, &error),
         },
     }
@@ -47,7 +47,7 @@ fn without_secrets(url: &str) -> String {
 }
 
 async fn within(limit: Duration, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    let too_slow = || Err(format!("no answer within {} ms", limit.as_millis()));
+    let too_slow = || Err(format!("no response within {} ms", limit.as_millis()));
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| too_slow())
 }
 
@@ -61,7 +61,7 @@ async fn http(url: &str) -> Result<(), String> {
     match status {
         Some(200..=399) => Ok(()),
         Some(status) => Err(format!("status {status}")),
-        None => Err("the answer is not HTTP".to_owned()),
+        None => Err("the response is not HTTP".to_owned()),
     }
 }
 
@@ -117,7 +117,7 @@ async fn exec(driver: &dyn Driver, id: &TaskId, argv: &[String], timeout: Durati
     match driver.check(id.clone(), argv.to_vec(), timeout).await {
         Ok(Some(ExitHow::Code(0))) => Some(Ok(())),
         Ok(Some(ExitHow::Code(code))) => failed(format!("exit status {code}")),
-        Ok(Some(ExitHow::Signal(signal))) => failed(format!("ended by signal {signal}")),
+        Ok(Some(ExitHow::Signal(signal))) => failed(format!("killed by signal {signal}")),
         Ok(None) => failed(format!("no result within {} ms", timeout.as_millis())),
         Err(DriverError::Cannot(problem)) => failed(problem.cause.to_string()),
         Err(error) => without_answer(id, &error),
@@ -125,7 +125,7 @@ async fn exec(driver: &dyn Driver, id: &TaskId, argv: &[String], timeout: Durati
 }
 
 fn without_answer(id: &TaskId, error: &DriverError) -> Option<Health> {
-    tracing::debug!(task = %id, "a health check brought nothing: {error}");
+    tracing::debug!(task = %id, "a health check returned no result: {error}");
     None
 }
 
@@ -179,7 +179,7 @@ mod tests {
         let refused = http(&answer_once("HTTP/1.1 503 Busy\r\n\r\n").await).await;
         assert_eq!(refused, Err("status 503".to_owned()));
         let nonsense = http(&answer_once("220 smtp ready\r\n").await).await;
-        assert_eq!(nonsense, Err("the answer is not HTTP".to_owned()));
+        assert_eq!(nonsense, Err("the response is not HTTP".to_owned()));
     }
 
     #[tokio::test]

@@ -26,7 +26,7 @@ pub(super) fn said(why: &dyn std::fmt::Display) -> String {
 }
 
 async fn inspect(engine: Engine, path: &str) -> Result<Value, EngineError> {
-    let step = "a look at an image";
+    let step = "inspecting an image";
     engine.ask(EngineRequest { step, method: Method::GET, path, body: None, limit: LOOK_TIME }).await
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Resu
     let (image, tag) = repository_and_tag(name);
     let path = format!("/images/create?fromImage={}&tag={}", escaped(image), escaped(tag));
     let question = EngineRequest {
-        step: "fetching an image",
+        step: "pulling an image",
         method: Method::POST,
         path: &path,
         body: None,
@@ -64,7 +64,9 @@ pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Resu
     }
     match has(engine, name).await {
         Ok(true) => Ok(()),
-        Ok(false) => Err("the engine ended the pull without the image and without an error".to_owned()),
+        Ok(false) => {
+            Err("the engine finished the pull without an error, but the image is missing".to_owned())
+        }
         Err(error) => Err(said(&error)),
     }
 }

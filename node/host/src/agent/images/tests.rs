@@ -124,9 +124,9 @@ async fn an_engine_that_hangs_is_waited_for_once_and_says_nothing_of_the_other()
         tokio::time::advance(LOOK_TIME).await;
         tokio::time::resume();
     };
-    let silent = |name| format!("{name} Docker does not answer: a look at an image took longer than 5 s");
+    let silent = |name| format!("{name} Docker does not respond: inspecting an image took longer than 5 s");
     let missing =
-        lacks(&[&silent("hangs"), &silent("old"), "older no container engine listens on this host"]);
+        lacks(&[&silent("hangs"), &silent("old"), "older no container engine is listening on this host"]);
     assert_eq!(tokio::join!(images.missing(&wishes), time_passes).0, missing);
 }
 
@@ -178,7 +178,10 @@ async fn each_engine_gets_its_own_copy_of_an_image() {
     declare(&mut state, "a", container("new", Wanted::Docker, Pull::Missing));
     declare(&mut state, "b", container("new", Wanted::Podman, Pull::Missing));
     let missing = Docker::start().1.missing(&wishes(&state, NodeId(1))).await;
-    assert_eq!(missing, lacks(&["new(docker) 0%", "new(podman) no container engine listens on this host"]));
+    assert_eq!(
+        missing,
+        lacks(&["new(docker) 0%", "new(podman) no container engine is listening on this host"])
+    );
 }
 
 #[tokio::test(start_paused = true)]

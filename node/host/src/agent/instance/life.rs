@@ -16,7 +16,7 @@ use crate::driver::under_guard::reason;
 /// Who ends with status 0 so soon, and leaves itself running, has gone to the background.
 const AT_ONCE: Duration = Duration::from_secs(5);
 /// Why a container without a check of its own is not healthy yet.
-const ENGINE_STARTS_IT: &str = "its engine has not started it yet";
+const ENGINE_STARTS_IT: &str = "the container engine has not started it yet";
 /// So much of a process's name the kernel keeps.
 const KERNEL_NAME_BYTES: usize = 15;
 
@@ -220,8 +220,8 @@ impl Life {
         (known.pid, known.killed, known.how) = (None, killed, Some(how));
         let in_background = in_background.map(|left| {
             format!(
-                "it went to the background, and what it left there ({left}) was ended: a task has to stay in the \
-                 foreground"
+                "it forked into the background, and its remaining processes ({left}) were killed: a task \
+                 must stay in the foreground"
             )
         });
         let why = in_background.or_else(|| match how {
@@ -298,7 +298,7 @@ impl Life {
         let tasks = self.spec.tasks.iter().zip(&self.tasks);
         let told = tasks.filter_map(|(spec, known)| {
             let killed = known.killed.as_ref()?;
-            Some(format!("task {} did not end within its time; killed: {killed}", spec.name))
+            Some(format!("task {} did not exit within its stop timeout; killed: {killed}", spec.name))
         });
         Some(told.collect::<Vec<_>>().join("; ")).filter(|told| !told.is_empty())
     }

@@ -153,7 +153,7 @@ impl Instance {
             // It is asked again when the lease or the session changes.
             if let Some(seen) = &mut self.seen {
                 seen.state = InstanceState::Starting;
-                seen.message = Some("it waits for this host's lease".to_owned());
+                seen.message = Some("waiting for this host's lease".to_owned());
             }
             return Next::Wait;
         }
@@ -203,7 +203,7 @@ impl Instance {
             }
             StepResult::Revoke(Ok(())) => life.is_revoked = true,
             StepResult::Revoke(Err(error)) => {
-                tracing::warn!(instance = %self.slot, "generation {generation} is not ended yet: {error}");
+                tracing::warn!(instance = %self.slot, "generation {generation} is not revoked yet: {error}");
                 self.retry_at = Some(now + SOON);
             }
         }
@@ -226,7 +226,7 @@ impl Instance {
             }
             DriverError::Revoked(_) => {
                 life.cancel(index, now);
-                life.given_up = Some("it was ended on this host before".to_owned());
+                life.given_up = Some("its generation was already revoked on this host".to_owned());
             }
             DriverError::NoLease | DriverError::NotRunning => {
                 life.cancel(index, now);
@@ -234,7 +234,7 @@ impl Instance {
             }
             DriverError::NoSecrets(why) => {
                 life.cancel(index, now);
-                self.wait(format!("task {task} waits for its secrets: {why}"), now);
+                self.wait(format!("task {task} is waiting for its secrets: {why}"), now);
             }
             DriverError::NoPath(why) => {
                 let since = *self.waits_since.get_or_insert(now);
@@ -243,11 +243,11 @@ impl Instance {
                 let is_network = matches!(why, LookError::Missing(HostPath::Vip(_)));
                 if ((index > 0 && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
                     self.waits_since = None;
-                    let exit = Exit::NotStarted(format!("its host did not get ready: {why}"));
+                    let exit = Exit::NotStarted(format!("its host did not become ready: {why}"));
                     return life.on(Happened::Exited(index, exit), now);
                 }
                 life.cancel(index, now);
-                self.wait(format!("task {task} waits for its host: {why}"), now);
+                self.wait(format!("task {task} is waiting for its host: {why}"), now);
             }
             DriverError::Busy(_) | DriverError::Unknown(_) => {
                 life.cancel(index, now);

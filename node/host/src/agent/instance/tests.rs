@@ -159,7 +159,7 @@ fn what_had_to_be_killed_is_told_with_the_end() {
         (
             Some("redis-server".to_owned()),
             StopCause::Killed {
-                message: "task server did not end within its time; killed: redis-server".to_owned(),
+                message: "task server did not exit within its stop timeout; killed: redis-server".to_owned(),
             },
         ),
     ] {
@@ -225,7 +225,7 @@ fn the_first_task_waits_for_its_path_for_ever_and_the_others_for_a_minute() {
         assert_eq!(starts(&mut instance, at(hours * 3600), missing()).as_str(), "server");
     }
     let told = instance.seen.clone().unwrap();
-    assert_eq!(told.message.unwrap(), "task server waits for its host: it has nothing mounted at /srv");
+    assert_eq!(told.message.unwrap(), "task server is waiting for its host: it has nothing mounted at /srv");
     assert_eq!(starts(&mut instance, at(40_000), Ok(())).as_str(), "server");
     for seconds in [0, 30, 59, 60] {
         assert_eq!(restarts(&instance), 2, "as recorded");
@@ -254,7 +254,8 @@ fn an_update_fails_when_its_path_does_not_come_within_a_minute() {
         starts(&mut instance, begin + Duration::from_secs(seconds), missing());
     }
     let Some(Report::Observed(seen)) = instance.report(NodeId(1)) else { panic!("it is told") };
-    let why = "task server could not be started: its host did not get ready: it has nothing mounted at /srv";
+    let why =
+        "task server could not be started: its host did not become ready: it has nothing mounted at /srv";
     assert_eq!((seen.restarts, seen.restarted_for.as_deref()), (3, Some(why)));
 }
 

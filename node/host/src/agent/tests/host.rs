@@ -19,7 +19,7 @@ async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
     until("the lack to be noted", || missing() == [mount.clone()].into()).await;
     let waits = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m == "task server waits for its host: it has nothing mounted at /srv")
+        told.is_some_and(|m| m == "task server is waiting for its host: it has nothing mounted at /srv")
     };
     until("the instance to say so", waits).await;
     assert_eq!(world.guard.starts("server"), 0);
@@ -47,7 +47,7 @@ async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_missing() {
     world.guard.set_strange(&hangs, Some(ExitHow::Code(127)));
     let waits = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        told.is_some_and(|m| m.ends_with("the guard's answer does not fit the request"))
+        told.is_some_and(|m| m.ends_with("the guard's response does not match the request"))
     };
     until("the instance to say so", waits).await;
     assert_eq!(missing(), [hangs].into());

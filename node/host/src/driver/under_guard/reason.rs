@@ -142,12 +142,12 @@ mod tests {
 
     #[test]
     fn a_resource_agent_gives_its_own_reason() {
-        let failed = "error: it did not come up: start ended with status 1";
+        let failed = "error: it did not come up: start exited with status 1";
         let log = format!("ocf-exit-reason:no such pool\nstopping\n{failed}");
-        assert_eq!(told("no start", &log).unwrap(), "no start: start ended with status 1: no such pool");
+        assert_eq!(told("no start", &log).unwrap(), "no start: start exited with status 1: no such pool");
         assert_eq!(
             told("no start", &format!("{log}\n{failed}")).unwrap(),
-            "no start: start ended with status 1"
+            "no start: start exited with status 1"
         );
     }
 

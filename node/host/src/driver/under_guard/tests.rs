@@ -14,7 +14,7 @@ fn what_the_guard_refuses_is_told_in_an_operators_words() {
         (Refusal::NoSuchDirectory { path: text("/d") }, "directory /d does not exist or can't be entered"),
         (
             Refusal::MayNotBecome { user: text("web") },
-            "the guard on n1 runs without the privilege to become user web",
+            "the guard on n1 lacks the privilege to switch to user web",
         ),
         (
             Refusal::StartFailed { step: text("make its namespaces"), errno: Errno::ENOSPC as i32 },

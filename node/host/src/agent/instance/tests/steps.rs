@@ -99,7 +99,7 @@ fn a_restart_tells_its_reason_and_what_had_to_be_killed() {
     instance.take_event(&exited, &leased(), now);
     starts(&mut instance, now, Ok(()));
     assert!(matches!(next(&mut instance, now), Next::Wait));
-    let killed = "task server did not end within its time; killed: sh".to_owned();
+    let killed = "task server did not exit within its stop timeout; killed: sh".to_owned();
     assert_eq!(says(&instance), Some((InstanceState::Starting, Some(killed))));
     judge(&mut instance, run + 1, Verdict::Healthy);
     assert!(matches!(next(&mut instance, now), Next::Wait));
@@ -164,7 +164,7 @@ fn a_program_that_went_to_the_background_has_not_ended_in_order() {
         let life = instance.life.as_ref().unwrap();
         assert_eq!(life.cycle.tasks(), [state], "{restart:?} {left:?}");
         let why = life.cycle.failure_of(0).unwrap_or_default();
-        assert_eq!(why.contains("(nginx) was ended"), state == TaskState::Stopped, "{why}");
+        assert_eq!(why.contains("(nginx) were killed"), state == TaskState::Stopped, "{why}");
         assert_eq!(life.killed(), None);
     }
 }

@@ -11,13 +11,11 @@ use muster_core::time::Stamp;
 use super::principal::Principal;
 use crate::api_error::ApiError;
 
-/// Why a node is not let in that the cluster no longer has.
-pub const REMOVED: &str = "it was removed from the cluster";
-
 /// Judges a caller.
 ///
 /// # Errors
-/// [`ApiError::NotAdmitted`], or [`ApiError::NotHeardYet`] when the certificate is younger than this state.
+/// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotHeardYet`] when the certificate is newer than
+/// this state.
 pub fn admit(state: &State, principal: &Principal, now: Stamp) -> Result<(), ApiError> {
     match principal {
         Principal::Local { .. } | Principal::Stranger => Ok(()),
@@ -53,7 +51,7 @@ fn admit_node(
     if state.cluster.is_none() || id.0 > state.revision.0 {
         return Ok(());
     }
-    let Some(node) = state.nodes.get(&id) else { return refused(REMOVED) };
+    let Some(node) = state.nodes.get(&id) else { return Err(ApiError::NodeRemoved(id)) };
     if node.certificates.is_revoked(certificate) {
         return refused("its certificate was revoked");
     }

@@ -3,6 +3,7 @@
 
 pub mod remedy;
 
+use muster_core::id::NodeId;
 use muster_core::refusal::{Refusal, RefusalClass};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::{Code, Status};
@@ -18,6 +19,13 @@ pub const LEADER_KEY: &str = "muster-leader";
 
 /// The metadata key of a refusal that stands in the log, so that nobody records it again.
 pub const JUDGED_KEY: &str = "muster-judged";
+
+/// The metadata key that distinguishes causes which share a stable code.
+pub const REASON_KEY: &str = "muster-reason";
+/// The reason of [`ApiError::NodeRemoved`].
+const NODE_REMOVED_REASON: &str = "node-removed";
+/// The end of the message of [`ApiError::NodeRemoved`]. It must not change: older versions of `muster leave` match it.
+const NODE_REMOVED_TEXT: &str = "it was removed from the cluster";
 
 const NO_LEADER: &str = "MU2001";
 const NO_QUORUM: &str = "MU2002";
@@ -140,6 +148,9 @@ pub enum ApiError {
         /// What is known against it.
         why: String,
     },
+    /// The caller is a node that was removed from the cluster. It shares the code of [`Self::NotAdmitted`].
+    #[error("access denied for node #{0}: {NODE_REMOVED_TEXT}")]
+    NodeRemoved(NodeId),
     /// The caller's certificate is younger than this agent's state.
     #[error("the certificate of {0} has not been replicated to this agent yet, try again")]
     NotHeardYet(String),
@@ -222,7 +233,7 @@ impl ApiError {
             Self::Busy => "MU2017",
             Self::BadDeclaration(_) => "MU1031",
             Self::NotAllowed { .. } => "MU2030",
-            Self::NotAdmitted { .. } => "MU2031",
+            Self::NotAdmitted { .. } | Self::NodeRemoved(_) => "MU2031",
             Self::NotHeardYet(_) => "MU2032",
             Self::SpeaksForAnother { .. } => "MU2033",
             Self::WorkerPassesNothingOn(_) => "MU2034",
@@ -262,6 +273,7 @@ impl ApiError {
             Self::LocalOnly(_)
             | Self::NotAllowed { .. }
             | Self::NotAdmitted { .. }
+            | Self::NodeRemoved(_)
             | Self::SpeaksForAnother { .. }
             | Self::WorkerPassesNothingOn(_)
             | Self::WrongDoor(_)
@@ -312,6 +324,9 @@ impl From<ApiError> for Status {
         if matches!(error, ApiError::Judged(_) | ApiError::NameOfLostNode(_)) {
             put(JUDGED_KEY, "1");
         }
+        if matches!(error, ApiError::NodeRemoved(_)) {
+            put(REASON_KEY, NODE_REMOVED_REASON);
+        }
         if let ApiError::NotLeader { leader: Some(leader), .. } = &error {
             put(LEADER_KEY, &leader.to_string());
         }
@@ -352,6 +367,16 @@ fn ascii(text: &str) -> Result<AsciiMetadataValue, tonic::metadata::errors::Inva
 /// The leader that a status names.
 pub fn leader_of(status: &Status) -> Option<u64> {
     status.metadata().get(LEADER_KEY)?.to_str().ok()?.parse().ok()
+}
+
+/// Whether the calling node was refused because it was removed from the cluster.
+///
+/// Older agents send no reason, so a status without one is recognised by its message.
+pub fn is_node_removed(status: &Status) -> bool {
+    match status.metadata().get(REASON_KEY) {
+        Some(reason) => reason == NODE_REMOVED_REASON,
+        None => status.message().ends_with(NODE_REMOVED_TEXT),
+    }
 }
 
 /// Whether an agent of Muster said this, rather than the transport on the way to it.
@@ -403,6 +428,33 @@ mod tests {
         assert!(is_without_leader(&status) && is_without_leader(&none));
         let node = Status::from(ApiError::Unreachable { node: "n1".into(), why: "no answer".into() });
         assert!(!is_without_leader(&node) && !is_without_leader(&Status::unavailable("connect")));
+    }
+
+    #[test]
+    fn a_removed_node_is_recognised_by_the_reason_whatever_the_message() {
+        let status = Status::from(ApiError::NodeRemoved(NodeId(7)));
+        assert_eq!(meta(&status, REASON_KEY), "node-removed");
+        assert!(is_node_removed(&Status::with_metadata(
+            status.code(),
+            "reworded",
+            status.metadata().clone()
+        )));
+        let mut other = status.clone();
+        other.metadata_mut().insert(REASON_KEY, MetadataValue::from_static("another-reason"));
+        assert!(!is_node_removed(&other));
+    }
+
+    #[test]
+    fn a_removed_node_is_recognised_across_versions() {
+        let released = |why| Status::permission_denied(format!("node #7 is not let in: {why}"));
+        assert!(is_node_removed(&released("it was removed from the cluster")));
+        assert!(!is_node_removed(&released("its certificate was revoked")));
+
+        // Released programs and scripts rely on these.
+        let status = Status::from(ApiError::NodeRemoved(NodeId(7)));
+        assert!(status.message().ends_with("it was removed from the cluster"));
+        assert_eq!(status.code(), Code::PermissionDenied);
+        assert_eq!((meta(&status, CODE_KEY), meta(&status, EXIT_KEY)), ("MU2031".into(), "77".into()));
     }
 
     #[test]

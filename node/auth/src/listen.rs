@@ -203,7 +203,9 @@ impl Acceptor {
             let state = states.borrow_and_update().clone();
             let now = clock::wall_now();
             for open in lock(&self.open).values() {
-                if let Err(error @ ApiError::NotAdmitted { .. }) = admit(&state, &open.principal, now) {
+                if let Err(error @ (ApiError::NotAdmitted { .. } | ApiError::NodeRemoved(_))) =
+                    admit(&state, &open.principal, now)
+                {
                     tracing::warn!(who = %open.principal, %error, "closing a connection whose certificate is no longer valid");
                     open.end.cancel();
                 }

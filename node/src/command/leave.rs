@@ -12,7 +12,7 @@ use super::{CommandError, Leave};
 use muster_base::clock;
 
 use crate::node::NodeError;
-use muster_auth::admission;
+use muster_auth::api_error;
 use muster_cluster::peers::MAX_ANSWER_BYTES;
 use muster_storage::directory;
 
@@ -73,9 +73,10 @@ async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> 
     }
 }
 
-/// The removal ends this node's connections, at times before its answer has come. The agent asks again then, and hears this.
+/// The removal closes this node's connections, sometimes before the response arrives. The agent then retries the request,
+/// and gets one of these errors.
 fn is_removed(status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::NotFound || status.message().ends_with(admission::REMOVED)
+    status.code() == tonic::Code::NotFound || api_error::is_node_removed(status)
 }
 
 async fn wait_empty(
@@ -150,6 +151,7 @@ mod tests {
     use muster_core::time::Stamp;
 
     use super::*;
+    use muster_auth::admission;
     use muster_auth::api_error::ApiError;
     use muster_auth::principal::Principal;
 
@@ -163,5 +165,12 @@ mod tests {
         let revoked = ApiError::NotAdmitted { who: "n1".into(), why: "its certificate was revoked".into() };
         let told = [removed, unknown, revoked, ApiError::Busy];
         assert_eq!(told.map(|error| is_removed(&error.into())), [true, true, false, false]);
+    }
+
+    #[test]
+    fn the_refusal_of_a_released_agent_counts_as_well() {
+        let released =
+            tonic::Status::permission_denied("node #1 is not let in: it was removed from the cluster");
+        assert!(is_removed(&released));
     }
 }

@@ -63,7 +63,8 @@ pub(super) async fn explain(data_dir: &Path, id: TaskId, description: &str) -> O
 }
 
 fn explained(description: &str, lines: &[String]) -> Option<String> {
-    let summary = description.split_once(POINTER)?.0.trim_end_matches([':', ';', ' ']);
+    let summary = description.split_once(POINTER)?.0;
+    let summary = summary.strip_suffix(" see ").unwrap_or(summary).trim_end_matches([':', ';', '(', ' ']);
     let (before, error) = lines.split_at(lines.iter().rposition(|line| line.starts_with(ERROR))?);
     let error = error.join(" ");
     let error = error.strip_prefix(ERROR)?;
@@ -125,6 +126,14 @@ mod tests {
     fn told(summary: &str, log: &str) -> Option<String> {
         let lines: Vec<String> = log.lines().map(str::to_owned).collect();
         explained(&format!("{summary}: {POINTER} tells why"), &lines)
+    }
+
+    #[test]
+    fn the_words_that_introduce_the_reference_to_the_log_are_removed_with_it() {
+        let log = ["error: port in use".to_owned()];
+        for reference in [format!("; see {POINTER} for the reason"), format!(" ({POINTER} shows why)")] {
+            assert_eq!(explained(&format!("rejected{reference}"), &log).unwrap(), "rejected: port in use");
+        }
     }
 
     #[test]

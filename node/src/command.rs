@@ -1,4 +1,4 @@
-//! The one-shot commands of `muster`, and its command line.
+//! The command line of `muster`, and its one-shot commands.
 
 pub mod dev_enrollment;
 pub mod init;

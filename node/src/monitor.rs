@@ -1,7 +1,7 @@
-//! Looks for problems on this host and reports them to the cluster.
+//! Detects problems on this host and reports them to the cluster.
 //!
-//! Each probe runs at its own pace and replaces its own findings, so one that hangs hides nothing from the others.
-//! The report reaches `status`, the events and the metrics through the log.
+//! Each probe runs at its own interval and replaces only its own findings, so a hung probe does not hide the others'
+//! results. The report reaches `status`, the events and the metrics through the log.
 
 mod clock_skew;
 mod cluster;

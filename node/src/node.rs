@@ -1,4 +1,4 @@
-//! One agent, put together: opens what is on disk, starts the parts, and ends them in order.
+//! Assembles an agent: opens its storage, starts its components, and stops them in order.
 
 mod boots;
 pub mod node_io;

@@ -1,5 +1,5 @@
-//! What the `muster` binary does. It stands in the library because asynchronous code is compiled once more in every
-//! crate that waits for it: the binary would have most of the agent a second time.
+//! The main function of the `muster` binary. It is in the library because async code is compiled again in every crate
+//! that awaits it, so the binary would otherwise contain most of the agent twice.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

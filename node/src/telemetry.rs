@@ -1,4 +1,4 @@
-//! The agent's own log.
+//! Sets up the agent's logging.
 
 use std::io::{self, Write};
 

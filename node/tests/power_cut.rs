@@ -1,8 +1,8 @@
-//! Power cuts: a whole Raft node writes to ext4 on a loop device; again and again it is stopped in the
-//! middle, the device's backing file is copied as it is, and the copy must hold everything acknowledged.
+//! Power failure tests. A complete Raft node writes to ext4 on a loop device. It is repeatedly stopped mid-write and
+//! the device's backing file is copied; the copy must contain every acknowledged write.
 //!
-//! A volatile cache in the disk itself is not modelled. Needs root; runs in a mount namespace of its own, so
-//! that nothing stays behind.
+//! A volatile cache in the disk itself is not modelled. The test needs root, and runs in its own mount namespace so
+//! that it leaves nothing behind.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! What each call needs: the one table of who may do what.
+//! The access table: the permission that each API method requires.
 
 use Needs::{Admin, Anybody, Local, Member, Node, Operator, OwnNode, Viewer, Voter};
 

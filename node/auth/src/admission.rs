@@ -1,7 +1,9 @@
-//! Whether a verified certificate still counts, by the replicated state: not revoked, its holder not removed.
+//! Checks a verified certificate against the replicated state: it must not be revoked, and its holder must not be
+//! removed.
 //!
-//! A node is judged by what is known against it only: an agent that has been away knows neither the newest nodes nor
-//! their certificates, and learns of them from just those. A user is judged by what is known for it.
+//! A node is rejected only on evidence against it: an agent that has been offline does not know the newest nodes or
+//! their certificates, and must learn about them from those very nodes. A user is accepted only on evidence in its
+//! favour.
 
 use muster_core::command::Role;
 use muster_core::id::{CertificateId, NodeId};

@@ -1,5 +1,5 @@
-//! Errors of the API: a gRPC code, and as metadata the stable code, a remedy and the exit status that a command
-//! should end with.
+//! API errors: a gRPC status code, plus metadata with the stable error code, a hint and the exit status for the
+//! command.
 
 pub mod remedy;
 

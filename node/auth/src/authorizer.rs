@@ -1,4 +1,4 @@
-//! Before every handler: who calls, whether they are still admitted, and whether they may call this.
+//! Runs before every handler: identifies the caller, checks that it is still admitted, and authorizes the method.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -37,7 +37,7 @@ const FOR_CALLERS: [&str; 2] = ["/muster.v1.Cluster/", "/muster.v1.Joining/"];
 /// The header of an answer that is nothing but a status.
 const GRPC_STATUS: &str = "grpc-status";
 
-/// The table, the state, and this node. Cheap to clone.
+/// Authorizes calls from the access table, the replicated state and this node's identity. Cheap to clone.
 #[derive(Clone)]
 pub struct Authorizer {
     me: NodeId,
@@ -50,7 +50,7 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// The gate of this node.
+    /// The authorizer of this node.
     #[must_use]
     pub fn new(
         me: NodeId,
@@ -205,7 +205,7 @@ impl<S> Layer<S> for Authorizer {
     }
 }
 
-/// A service behind the gate.
+/// A service behind the authorizer.
 #[derive(Clone)]
 pub struct Gated<S> {
     authorizer: Authorizer,

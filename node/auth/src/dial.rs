@@ -1,4 +1,4 @@
-//! How other agents are reached.
+//! Opens connections to other agents.
 
 use muster_tls::{Expected, Live, SecureConnector, channel};
 use tonic::transport::{Channel, Endpoint};

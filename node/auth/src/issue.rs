@@ -1,4 +1,4 @@
-//! Signing certificates. Any member of Raft can: the CA's key is part of the replicated state there.
+//! Signs certificates. Any Raft member can do so, because the CA's key is part of the members' replicated state.
 
 use muster_core::id::CertificateId;
 use muster_core::state::State;

@@ -1,4 +1,4 @@
-//! How often hosts that nobody knows may ask to join.
+//! Rate limit for join requests from unauthenticated hosts.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

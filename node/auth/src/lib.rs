@@ -1,12 +1,13 @@
-//! Who may come in, and what they may do.
+//! Authentication and authorization of callers, the audit recorder, and API errors.
 //!
 //! ```text
 //!   TCP ─ listen ─▶ TLS 1.3 ─▶ Principal ┐
-//!   Unix socket ─▶ uid ─────▶ Principal ─┴▶ Gate: access table × admission ─▶ handler
-//!   dial ◀─ Live credentials ◀─ store (files) ◀─ renew ◀─ issue (a member of Raft signs)
+//!   Unix socket ─▶ uid ─────▶ Principal ─┴▶ Authorizer: access table × admission ─▶ handler
+//!   dial ◀─ ReloadableCredentials ◀─ store (files) ◀─ renew ◀─ issue (a Raft member signs)
 //! ```
-//! **Architecture invariant:** every call passes [`authorizer`] before any handler; a method that is not in the table of
-//! [`access`] is refused.
+//!
+//! **Architecture invariant:** every call passes through [`authorizer`] before any handler; a method that is not in the
+//! table of [`access`] is refused.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! Connections from elsewhere: how many, how slow, from whom; and their end when their holder is not admitted any more.
+//! Accepts remote connections: limits their number and how slow they may be, identifies the peer, and closes a
+//! connection when its peer is no longer admitted.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +42,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// After an error of the listener itself, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the listeners share.
+/// The state that all listeners share.
 #[derive(Clone)]
 pub struct Acceptor {
     tls: muster_tls::Acceptor,
@@ -52,7 +53,7 @@ pub struct Acceptor {
     open: Arc<Mutex<HashMap<u64, Open>>>,
 }
 
-/// Strangers by address, and the number of the next connection.
+/// The unauthenticated connections by address, and the number of the next connection.
 #[derive(Default)]
 pub struct UnauthenticatedClients {
     by_address: HashMap<IpAddr, usize>,
@@ -220,7 +221,8 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A place among those that are not known, in all and from one address; free again when it is dropped.
+/// A permit for one unauthenticated connection, counted against the total and the per-address limit. Dropping it
+/// releases it.
 pub struct UnauthenticatedPermit {
     strangers: Arc<Mutex<UnauthenticatedClients>>,
     address: IpAddr,

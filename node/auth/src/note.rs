@@ -1,10 +1,10 @@
-//! What is noted about a call while it is answered, for the audit trail.
+//! Details of a call that are collected while it is handled, for the audit trail.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_core::audit::Actor;
 
-/// Goes with a call from the gate to its handler. Cheap to clone.
+/// Goes with a call from the authorizer to its handler. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct CallNote {
     /// Who is at the other end of the connection.

@@ -1,4 +1,4 @@
-//! Somebody who calls, as far as the connection tells.
+//! The identity of a caller, as established by its connection.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -117,7 +117,7 @@ impl Caller {
     }
 }
 
-/// What a listener is for.
+/// The kind of caller that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ListenerKind {
     /// Everybody.

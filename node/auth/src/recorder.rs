@@ -1,10 +1,11 @@
-//! Calls that leave no command in the log, for the audit trail: refused ones above all.
+//! Records calls that write no command to the log, mainly refused ones, in the audit trail.
 //!
 //! ```text
-//!   Gate ──call──▶ Recorder: sums equal calls ──RecordCalls, a few a minute──▶ log ──▶ audit trail
+//!   Authorizer ──call──▶ Recorder: aggregates calls ──RecordCalls, a few a minute──▶ log ──▶ audit trail
 //! ```
-//! A flood costs memory and entries of the log that are bounded by the constants below, whoever causes it and however
-//! he varies it; what is not told one by one is told as a number.
+//!
+//! The constants below bound the memory and the log entries that a flood of calls can use, whoever sends it and however
+//! the calls vary. Calls that are not recorded individually are recorded as a count.
 
 mod buffer;
 

@@ -1,4 +1,5 @@
-//! Counts and logs what was refused, without letting a flood of strangers fill the log.
+//! Counts and logs refused connections and calls, with a rate limit so that unauthenticated clients cannot flood the
+//! log.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,9 +1,9 @@
-//! The files of this node's credentials, below `tls` in the data directory, for the agent's user alone.
+//! Stores this node's credentials under `tls` in the data directory, readable only by the agent's user.
 //!
 //! ```text
-//! node.pem        key, certificate and the CAs above it: one file, so that they always belong together
+//! node.pem        key, certificate and CA chain, in one file so that they always match
 //! trusted.pem     the CAs whose certificates are accepted
-//! authority.pem   the new cluster's CA with its key; moves into the replicated state when the cluster is made
+//! authority.pem   the new cluster's CA with its key; moves into the replicated state when the cluster is created
 //! ```
 
 use std::path::{Path, PathBuf};

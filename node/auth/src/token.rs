@@ -1,5 +1,5 @@
-//! Join tokens: `muster1.ID.SECRET.PIN`. The ID lists and revokes it, the PIN tells the cluster's CA from any other;
-//! only a hash of the whole is stored.
+//! Join tokens: `muster1.ID.SECRET.PIN`. The ID is used to list and revoke the token, and the PIN identifies the
+//! cluster's CA. Only a hash of the whole token is stored.
 
 use muster_tls::Pin;
 

@@ -1,4 +1,4 @@
-//! Work that may block: files, and long thought.
+//! Runs work that may block: file I/O and long computations.
 
 use tokio::runtime::RuntimeFlavor;
 use tokio::task::JoinError;

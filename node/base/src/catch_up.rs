@@ -1,4 +1,4 @@
-//! Waiting until this node's copy of the state has come as far as somebody needs it.
+//! Waits until this node's copy of the state has caught up as far as the caller requires.
 
 use std::sync::Arc;
 use std::time::Duration;

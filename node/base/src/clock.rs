@@ -1,4 +1,4 @@
-//! The host's clocks. The only place that reads them; everything else is handed values.
+//! The host's clocks. Only this module reads them; all other code receives times as values.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

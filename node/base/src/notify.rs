@@ -1,5 +1,5 @@
-//! Tells whoever started this process how it does (`sd_notify`): systemd the agent, the guard what holds an
-//! address.
+//! Sends status notifications (`sd_notify`) to the supervising process: from the agent to systemd, and from the virtual
+//! IP holder to the guard.
 
 use std::time::Duration;
 

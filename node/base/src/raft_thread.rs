@@ -1,7 +1,8 @@
-//! The thread that carries a write from its connection through Raft and back, and does nothing else (decision 37).
+//! The dedicated thread that carries a write from its connection through Raft and back (decision 37).
 //!
-//! A write passes a dozen tasks. On one thread none of them has to wake another processor, and whatever else keeps the agent busy
-//! does not hold up Raft's heartbeats. So nothing that takes long may run here: it goes [`offload`], or to `blocking::run`.
+//! A write passes through a dozen tasks. On a single thread, none of them has to wake another CPU, and other load on
+//! the agent does not delay Raft's heartbeats. Slow work must therefore not run here: use [`offload`] or
+//! `blocking::run`.
 
 use std::cell::OnceCell;
 use std::thread::JoinHandle;

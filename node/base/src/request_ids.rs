@@ -1,8 +1,8 @@
-//! Request ids for writes whose caller gave none. The agent itself tries a write again when no answer came back from
-//! the leader; without an id the second try would be applied as a second write, perhaps after somebody else's.
+//! Generates request IDs for writes whose caller supplied none. The agent retries a write when the leader does not
+//! respond; without an ID the retry would be applied as a second write, possibly after another client's write.
 //!
-//! A client of the replicated state is remembered by its last request alone. So each write that is under way has a
-//! client of its own, which the next one takes over when it is done.
+//! The replicated state remembers only the last request of each client. Each write in flight therefore uses its own
+//! client ID, which a later write reuses once it has finished.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,4 +1,4 @@
-//! How the parts of an agent write to the replicated state, whoever leads it.
+//! The interface through which the agent's components write to the replicated state, whichever node is the leader.
 
 use futures::future::BoxFuture;
 use muster_core::command::Command;

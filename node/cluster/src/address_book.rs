@@ -1,6 +1,7 @@
-//! Where the other agents are: what the replicated state says at this moment, and where one was found since.
+//! The addresses of the other agents: those in the current replicated state, and those discovered since.
 //!
-//! Every connection attempt asks here, so that a host whose address changed is followed as soon as anybody has told it.
+//! Every connection attempt looks up its address here, so a host's new address is used as soon as any source has
+//! reported it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +10,7 @@ use muster_core::id::NodeId;
 use muster_core::state::State;
 use tokio::sync::watch;
 
-/// Cheap to clone; all clones know the same.
+/// The addresses of the other agents. Cheap to clone; all clones share their contents.
 #[derive(Clone)]
 pub struct AddressBook {
     state: watch::Receiver<Arc<State>>,

@@ -1,11 +1,11 @@
-//! Nodes outside Raft follow the state by a stream from a node inside: a snapshot, then entries.
+//! Replicates the state to nodes outside Raft by a stream from a member: first a snapshot, then log entries.
 //!
-//! A node that is taken out of Raft is not told by Raft: the leader stops replicating to it with the very entry
-//! that says so, and it may be down at that time. So a member to which nothing happens asks the others.
+//! Raft does not notify a node of its own removal: the leader stops replicating to it with the very entry that removes
+//! it, and the node may be down at that time. A member that receives nothing therefore asks the other members.
 //!
-//! What a lost host ran may have to start here, so a lost host must not keep this node from hearing of it: whoever falls
-//! silent, or hears no leader itself, is left for the next one well before a session can be closed (LEASES.md, W). A node
-//! that finds nobody else is not ready (`/readyz`).
+//! The instances of a lost host may have to start on this node, so losing the source must not delay that news. If the
+//! source falls silent or has no leader itself, this node switches to the next one well before a session can be closed
+//! (LEASES.md, W). A node that finds no other source is not ready (`/readyz`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

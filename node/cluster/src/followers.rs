@@ -1,4 +1,4 @@
-//! Which nodes outside Raft follow the log at this one: the leader asks each voter.
+//! Tracks which nodes outside Raft follow the log from this node. The leader requests this list from each voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,10 +1,11 @@
-//! Who leads, as far as this node may rely on it when it routes calls.
+//! The current leader, to the extent that this node can rely on it for routing calls.
 //!
-//! Only Raft's members are told who leads. A node that was taken out of Raft is not told that either, and Raft goes on to
-//! name the leader that it heard of last: whoever believes that, for ever takes any other leader for deposed.
+//! Only Raft members are notified of the leader. A node that was removed from Raft is not notified of its removal
+//! either, and Raft keeps reporting the last leader it heard from. Trusting that report would treat every later leader
+//! as deposed.
 //!
-//! A member may have lost touch as well, for good: the leader calls it where it was before its address changed. It has to
-//! find the leader by itself then, or nobody would ever learn the new address.
+//! A member can also lose contact permanently, when the leader keeps calling an address that the member no longer has.
+//! The member must then find the leader itself; otherwise no node would ever learn its new address.
 
 use std::sync::Arc;
 use std::time::Duration;

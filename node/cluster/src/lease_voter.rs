@@ -1,7 +1,7 @@
-//! The voter's half of all leases: answers heartbeats on its own thread, and holds the one lock of LEASES.md R2.
+//! The voter side of all leases: responds to heartbeats on its own thread, and holds the single lock of LEASES.md R2.
 //!
-//! The decisions are [`muster_core::lease::voter::VoterLease`]'s. This file reads datagrams and clocks, and is
-//! told by the replica what was applied and by the log store what is about to be appended.
+//! [`muster_core::lease::voter::VoterLease`] makes the decisions. This module reads datagrams and clocks. The replica
+//! notifies it of applied entries, and the log store of entries that are about to be appended.
 
 mod socket;
 
@@ -41,7 +41,7 @@ const CROWD: usize = 100;
 /// they are left to gather for so long. A lease counts from when its heartbeat was sent, so none gets longer by that.
 const GATHER: Duration = Duration::from_millis(1);
 
-/// The voter's half, shared by the datagram thread, the replica, the log store and the controller.
+/// The voter side of the leases, shared by the datagram thread, the replica, the log store and the controller.
 #[derive(Clone)]
 pub struct LeaseVoter {
     identity: VoterIdentity,

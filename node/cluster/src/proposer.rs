@@ -1,5 +1,5 @@
-//! Writes from anywhere: proposed here on the leader, forwarded there from everybody else, retried until they
-//! are known to be applied or refused.
+//! Submits writes from any node: the leader proposes them, and other nodes forward them to the leader. A write is
+//! retried until it is known to be applied or refused.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,11 @@
 //! The replicated log: [`start`] it, then use the [`RaftHandle`].
 //!
 //! ```text
-//! propose ─▶ openraft ─┬▶ log store ──fsync──▶ disk        (storage::log)
-//!                      ├▶ network ──gRPC──▶ peers           (raft::network, a stream each)
+//! propose ─▶ openraft ─┬▶ log store ──fsync──▶ disk        (muster_storage::log)
+//!                      ├▶ network ──gRPC──▶ peers           (raft::network, one stream each)
 //!                      └▶ state machine ─▶ Replica::apply   (the application)
 //! ```
+//!
 //! **Architecture invariant:** openraft's types appear only in this module and below it, never in its public
 //! signatures.
 

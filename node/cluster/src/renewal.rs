@@ -1,5 +1,5 @@
-//! Keeps this node's credentials young: a new certificate at half of the old one's life, or when another CA signs; the
-//! trusted CAs as the state has them. Connections that stand are not touched.
+//! Renews this node's certificate at half of its lifetime or when the signing CA changes, and keeps the trusted CAs in
+//! sync with the state. Established connections are not affected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The replicated state on this node: applies entries, publishes the state, and tells those who must know.
+//! The replicated state on this node: applies entries, publishes the state, and notifies the components that depend on
+//! it.
 
 mod entries;
 

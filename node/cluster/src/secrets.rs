@@ -1,14 +1,16 @@
-//! Values that services may know and nobody may see.
+//! Encrypts secrets and delivers them to the nodes that start tasks.
 //!
 //! ```text
 //!   operator ─ value ─▶ leader ─ sealed ─▶ log, state, snapshots        Keyring: one file on each member of Raft
 //!                                             │ (never to workers)        ▲            │
 //!   Keeper: fetches keys that the state names ┼───────────────────────────┘            │ opens
 //!                                             ▼                                        ▼
-//!   node that is to run the task ◀─ value, over mutual TLS ─ a member ─ judged by State::secrets_for
+//!   node that is to run the task ◀─ value, over mutual TLS ─ a member ─ checked by State::secrets_for
 //! ```
-//! **Architecture invariant:** a key is in the keyring's file, in members' memory and on connections between members,
-//! and nowhere else; a value is on the wire, in the memory of members and of the node that starts the task.
+//!
+//! **Architecture invariant:** a key exists only in the keyring file, in members' memory and on connections between
+//! members. A plaintext value exists only on the wire and in the memory of members and of the node that starts the
+//! task.
 
 pub mod fetch;
 pub mod keeper;

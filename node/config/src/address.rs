@@ -1,4 +1,4 @@
-//! HOST:PORT, as one agent is told where another one is. The host may be a name: it is resolved anew at each connection.
+//! The `HOST:PORT` address of another agent. The host may be a name, which is resolved again for each connection.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Where a value of the configuration comes from, for messages about it.
+//! Tracks where each configuration value comes from, for error messages.
 
 use std::path::{Path, PathBuf};
 

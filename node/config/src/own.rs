@@ -1,7 +1,8 @@
-//! The addresses under which this host makes itself known.
+//! The addresses that this host advertises.
 //!
-//! The other agents may be given names, which are resolved anew at each connection. Guards send their heartbeats to IP
-//! addresses only, and a failover must not wait for a name server: so a name is told together with what it leads to now.
+//! Other agents can be given host names, which are resolved again for each connection. Guards send heartbeats only to
+//! IP addresses, and a failover must not wait for a name server, so a name is advertised together with its current IP
+//! addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Reading the file and the variables, with messages that name the place and the nearest known key.
+//! Parses the configuration file and the environment variables. Errors give the location and suggest the closest known
+//! key.
 
 use std::fmt;
 use std::marker::PhantomData;

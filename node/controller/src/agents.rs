@@ -1,6 +1,8 @@
-//! Hosts whose agent is gone while their guard goes on (LEASES.md, 'Agent gone'): nothing new is placed there, and after
-//! a time they are asked to let go. An agent that is there, and that the leader can't reach with the log, would not hear
-//! either of what is placed on it: nothing new goes there, and what runs there stays.
+//! Handles hosts whose agent is down while their guard keeps running (LEASES.md, 'Agent gone'): no new instances are
+//! placed there, and after a delay they are asked to release their session.
+//!
+//! An agent that is running but does not receive the log from the leader would not learn of new placements either. It
+//! gets no new instances, but keeps those it has.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};

@@ -1,4 +1,5 @@
-//! The close round (LEASES.md R5, R7, R9): asks voters for ages and promises, and proposes what follows.
+//! The close round (LEASES.md R5, R7, R9): requests session ages and promises from the voters, and proposes the
+//! resulting commands.
 
 use std::sync::Arc;
 use std::time::Duration;

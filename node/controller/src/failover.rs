@@ -1,4 +1,5 @@
-//! Closes of sessions, each with the plan for what it held: one commit for the whole failover (LEASES.md R7).
+//! Closes sessions, each together with the plan that reschedules its instances, so that a failover is a single commit
+//! (LEASES.md R7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

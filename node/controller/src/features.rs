@@ -1,4 +1,4 @@
-//! The feature level in force follows the oldest agent: its rules hold once every agent knows them.
+//! Sets the active feature level to that of the oldest agent: a feature becomes active once every agent supports it.
 
 use muster_core::command::Command;
 use muster_core::state::State;

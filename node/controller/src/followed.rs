@@ -1,5 +1,5 @@
-//! Whether the nodes outside Raft follow the log: each member says who follows there. One that follows nobody, because it has
-//! old addresses or a firewall is between them, would not hear of what is placed on it.
+//! Checks that the nodes outside Raft follow the log, using each member's list of followers. A node that follows no
+//! member, because of outdated addresses or a firewall, would not learn of its placements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,14 @@
-//! What only the leader does: it watches sessions, closes expired ones, plans placements, and looks after the
-//! control plane's membership. It proposes; every replica judges at apply.
+//! The leader's control loop: monitors sessions, closes expired ones, plans placements, and manages the control plane's
+//! membership. It only proposes commands; every replica validates them when it applies them.
 //!
 //! ```text
 //!   voters' ages ─▶ Detector ─▶ AskPromise / Close / Reopen ┐
 //!   state ────────▶ Planner ───▶ ApplyPlan ─────────────────┼─▶ Raft log
 //!   state ────────▶ control_plane ─▶ learners, voters ──────┘
 //! ```
-//! One task owns everything here. Calls to other agents, proposals and plans run beside it and report back through one
-//! bounded channel, so that neither a dead peer nor long thought holds anything up.
+//!
+//! A single task owns all state here. Calls to other agents, proposals and planning run concurrently and report back
+//! through one bounded channel, so neither a dead peer nor a slow plan blocks the loop.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! The control plane's membership: learners are added, voters changed, one step at a time, none while a session
-//! is overdue (LEASES.md R7). A drained leader hands over first.
+//! Manages the control plane's membership: adds learners and changes voters one step at a time, and never while a
+//! session is overdue (LEASES.md R7). A leader that is being drained transfers the leadership first.
 
 use std::sync::Arc;
 use std::time::Duration;

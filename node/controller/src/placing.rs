@@ -1,6 +1,6 @@
-//! Placing instances: whenever the state changed, the scheduler is asked for a plan. That takes its time beside this loop, so the
-//! state may have changed again when the plan comes: `apply` leaves out what does not hold any more, and the next plan is made
-//! from the newest state.
+//! Places instances: requests a plan from the scheduler whenever the state changes. Planning runs outside the control
+//! loop, so the state may have changed again when the plan arrives. `apply` then skips the parts that are no longer
+//! valid, and the next plan uses the newest state.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where plans are made: beside everything else, so that no plan, however long it takes, holds up a close round.
+//! Computes plans in the background, so that a slow plan never delays a close round.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ impl Thought {
     }
 }
 
-/// Thinks on a thread of its own, about one state at a time: what a former leadership began is finished first.
+/// Computes plans on a separate thread, for one state at a time. A plan that was started in an earlier leadership term
+/// finishes first.
 pub struct BackgroundPlanner(Arc<Semaphore>);
 
 impl Default for BackgroundPlanner {

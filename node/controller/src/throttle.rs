@@ -1,12 +1,12 @@
-//! What was begun lately. It is begun again after a pause only: until the first time shows in the state, the log must not
-//! fill with it.
+//! Tracks recently started actions. An action is repeated only after a pause, so that duplicates do not fill the log
+//! before the first attempt appears in the state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Each thing with the time at which it was begun last.
+/// The time at which each action was last started.
 #[derive(Debug)]
 pub(super) struct Throttle<T>(BTreeMap<T, Instant>);
 

@@ -1,4 +1,4 @@
-//! `muster dev cut` and `muster dev heal`: the cable of a node of the running development cluster.
+//! `muster dev cut` and `muster dev heal`: disconnect and reconnect a node of the running development cluster.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! A small client of the operator's API for `muster dev`.
+//! A small client of the operator API for `muster dev`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! A service for demonstrations and tests: it stamps the machine's monotonic clock into a file, every
-//! millisecond, so that a gap or an overlap of two copies can be read from the files afterwards.
+//! A service for demonstrations and tests. It writes the machine's monotonic clock to a file every millisecond, so that
+//! downtime or an overlap of two instances can be measured from the files afterwards.
 //!
-//! Every copy writes a file of its own. All namespaces of a machine share that clock.
+//! Each instance writes its own file. All namespaces on a machine share that clock.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};

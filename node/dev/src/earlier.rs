@@ -1,4 +1,4 @@
-//! What an earlier `muster dev` left in its directory: a cluster to go on with, and perhaps its processes.
+//! Handles the remains of an earlier `muster dev` in its directory: a cluster to resume, and possibly its processes.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! `muster dev`: a whole cluster of real agents, each with its own guard and storage, on loopback or on hosts made of
-//! network namespaces.
+//! `muster dev`: runs a cluster of real agents, each with its own guard and storage, on loopback or in network
+//! namespaces.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! The hosts of `muster dev --netns`: a network namespace for each node, and one in the middle with the bridge that
-//! their cables lead to. The host's own network stays as it is.
+//! The network of `muster dev --netns`: one network namespace per node, and a central one with the bridge that connects
+//! them. The host's own network is not changed.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};

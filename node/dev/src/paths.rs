@@ -1,4 +1,4 @@
-//! Where the files of a development cluster are, and how its commands are called.
+//! The file locations of a development cluster, and the command lines that are printed for it.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,7 @@
-//! Which development clusters root runs on this machine: a file for each, locked for as long as it runs.
+//! The registry of development clusters that root runs on this machine: one file per cluster, locked while the cluster
+//! runs.
 //!
-//! `muster dev cut` finds the cluster there, and the next `muster dev` finds what a killed one left behind.
+//! `muster dev cut` uses it to find the cluster, and the next `muster dev` to find the remains of a killed one.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

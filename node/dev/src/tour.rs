@@ -1,4 +1,4 @@
-//! `muster dev --tour`: plays the main job and measures it by the service's own stamps.
+//! `muster dev --tour`: demonstrates failovers and measures them from the service's own timestamps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,11 +1,11 @@
-//! The agent's own part on every node: keeps the session of its guard, brings the instances that are placed
-//! here to what the replicated state wants, and tells the cluster how they are.
+//! The per-node part of the agent: maintains the guard's session, reconciles the instances placed on this node with the
+//! replicated state, and reports their status to the cluster.
 //!
-//! It decides, the guard enforces: the agent may crash, hang or be upgraded while tasks and lease go on. After
-//! a restart it takes over what the guard has and goes on from there.
+//! The agent decides and the guard enforces, so tasks and the lease survive a crash, hang or upgrade of the agent.
+//! After a restart the agent adopts the guard's tasks and continues from there.
 //!
-//! **Architecture Invariant:** nothing here reads or writes Raft; it is given a state to watch and somewhere to
-//! submit commands.
+//! **Architecture invariant:** nothing here reads or writes Raft; this module is given a state to watch and an
+//! interface for submitting commands.
 
 mod calls;
 pub mod health;

@@ -1,4 +1,4 @@
-//! What runs a task. A driver is a set of verbs; what to do, and when, is decided elsewhere.
+//! The driver interface for running tasks. A driver only provides operations; the caller decides which to use and when.
 
 pub mod calls;
 mod container;

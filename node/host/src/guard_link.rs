@@ -1,5 +1,5 @@
-//! The agent's connection to its guard: asks, matches the answers, hands on events in order, and comes back
-//! after either side was restarted.
+//! The agent's connection to its guard: sends requests, matches responses to them, forwards events in order, and
+//! reconnects after either side restarts.
 //!
 //! ```text
 //!   call() ──▶ calls ──▶ ┌──────┐ ──▶ guard.sock

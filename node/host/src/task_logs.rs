@@ -1,5 +1,5 @@
-//! Reads the logs of tasks as their init wrote them: `TASK.log`, and `TASK.log.1` … for what was rotated
-//! away, the highest number the oldest.
+//! Reads the task logs that each task's init writes: `TASK.log`, and the rotated files `TASK.log.1` …, of which the
+//! highest number is the oldest.
 
 pub mod removed;
 mod tail;

@@ -1,5 +1,5 @@
-//! What a task of the driver `container` runs: has this host's engine start the container, in the PID namespace of the task. There
-//! the kernel ends it with the lease, whatever becomes of the engine, the guard or this process (decision 32).
+//! The runner of the `container` driver: has this host's engine start the container in the task's PID namespace. There
+//! the kernel kills it when the lease expires, whatever happens to the engine, the guard or this process (decision 32).
 
 pub mod bind_mount;
 mod inside;

@@ -1,7 +1,7 @@
-//! The container engines of this host: podman and Docker, by Docker's API over their Unix sockets, which both answer.
+//! A client for this host's container engines, podman and Docker, which both serve Docker's API on a Unix socket.
 //!
-//! Whoever runs containers runs them here, and nothing that must end in time hangs on an engine: each call has a time limit, and
-//! one that does not answer is named.
+//! All containers are run through this module. Nothing with a deadline depends on an engine: each call has a timeout,
+//! and the error names the engine that did not respond.
 
 mod http;
 
@@ -105,7 +105,7 @@ pub struct Engine {
     version: Option<(u16, u16)>,
 }
 
-/// What is asked of an engine.
+/// A request to a container engine.
 pub struct EngineRequest<'a> {
     /// What it is about, as a noun for messages.
     pub step: &'static str,

@@ -1,5 +1,6 @@
-//! What tasks begin with whose driver runs what others declare: it starts their commands one after the other, stays in the
-//! foreground, and ends with what it started. All of that is below this process, and ends with the task whatever happens to it.
+//! The code shared by the runners of systemd units and resource agents. A runner starts the defined commands in
+//! sequence, stays in the foreground, and exits together with the processes it started. All of them are descendants of
+//! the runner, and are killed with the task whatever happens to the runner.
 
 pub(crate) mod children;
 pub(crate) mod environment;

@@ -1,9 +1,9 @@
-//! What holds a file system for the other tasks of an instance: mounts it in a mount namespace of its own, which theirs begin with,
-//! and unmounts it when they have ended.
+//! Holds a file system for the other tasks of an instance: mounts it in a new mount namespace, from which theirs are
+//! derived, and unmounts it after they exit.
 //!
-//! When the lease ends, or the guard does, nothing may reach a device any more that another host can mount. The end of all
-//! processes is not enough for that: the kernel goes on writing what they have written. So this one outlives them by a moment and
-//! shuts the file system down, then flushes the cache of the block device (decision 35).
+//! Once the lease expires or the guard exits, no more writes may reach a device that another host can mount. Killing
+//! all processes is not enough, because the kernel keeps writing back their data. This process therefore briefly
+//! outlives them, shuts the file system down, and then flushes the block device's cache (decision 35).
 
 mod content;
 mod options;

@@ -1,4 +1,4 @@
-//! Has a resource agent do its verbs, as Pacemaker would: start, look again and again, stop.
+//! Runs an OCF resource agent as Pacemaker would: start, monitor periodically, stop.
 
 mod environment;
 

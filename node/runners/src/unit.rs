@@ -1,4 +1,5 @@
-//! Runs a unit of systemd's as systemd would: its commands in their order, and what is left of it at the end.
+//! Runs a systemd unit as systemd would: executes its commands in order, and cleans up its remaining processes at the
+//! end.
 
 mod ending;
 

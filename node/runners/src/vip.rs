@@ -1,7 +1,8 @@
-//! What a task of the driver `vip` runs: holds an address of the LAN while it lives, and answers for it.
+//! The runner of the `vip` driver: holds a virtual IP for as long as it runs, and answers ARP and NDP requests for it.
 //!
-//! The address lies on a device that the kernel removes with this process. What neighbours ask is answered here, not by the kernel:
-//! settings of the host such as `arp_ignore` don't matter, IPv6 needs none, and nothing is left behind (decision 31).
+//! The address is assigned to a device that the kernel removes when this process exits. This process answers the
+//! neighbours' requests instead of the kernel, so host settings such as `arp_ignore` do not matter, IPv6 needs no
+//! settings, and nothing is left behind (decision 31).
 
 mod device;
 mod holder;

@@ -1,4 +1,4 @@
-//! `muster init`: the first node of a new cluster.
+//! `muster init`: creates a new cluster with this host as its first node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

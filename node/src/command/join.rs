@@ -1,4 +1,4 @@
-//! `muster join`: asks an agent of the cluster to let this host in.
+//! `muster join`: asks an agent of the cluster to admit this host.
 
 use std::io::{BufRead, IsTerminal, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

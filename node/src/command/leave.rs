@@ -1,4 +1,4 @@
-//! `muster leave`: takes this host out of its cluster, in order.
+//! `muster leave`: removes this host from its cluster gracefully.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The agent of this host, through its Unix socket.
+//! A client for this host's agent, over its Unix socket.
 
 use std::time::Duration;
 

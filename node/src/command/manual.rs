@@ -1,4 +1,4 @@
-//! What packages bring beside the program: a completion script for each shell, and man pages.
+//! Generates the shell completion scripts and man pages that the packages include.
 
 use std::io::Write;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `--now`: configuration and systemd units.
+//! `--now`: writes the configuration and starts the systemd units.
 
 use std::net::SocketAddr;
 use std::path::Path;

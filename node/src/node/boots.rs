@@ -1,5 +1,6 @@
-//! With which boots this voter announced itself (LEASES.md R8), so that it notices a twin: a clone of its data directory, or
-//! the original of one that was restored. Two that answer heartbeats as one voter could give one lease to two hosts.
+//! Records the boots with which this voter announced itself (LEASES.md R8), so that it can detect a duplicate: a clone
+//! of its data directory, or the original of a restored one. Two agents that respond to heartbeats as the same voter
+//! could grant one lease to two hosts.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! What an agent stands on: everything through which it reaches out of its process, besides the small files of its data
-//! directory. [`super::run`] puts it on this host; a simulation puts the same agent on simulated network and disk.
+//! The agent's I/O dependencies: all of its access to the outside, except for the small files in its data directory.
+//! [`super::run`] uses the real host; simulations substitute a simulated network and disk.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub type ServeHeartbeats =
 /// Lets connections in, and ends those whose holders the state admits no longer.
 pub type LetIn<I> = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> I + Send>;
 
-/// The parts; `I` is a stream of connections for gRPC whose callers are known.
+/// The agent's I/O dependencies. `I` is a stream of gRPC connections whose callers have been identified.
 pub struct NodeIo<I> {
     /// Where Raft and its connections run.
     pub raft_runtime: Handle,

@@ -1,4 +1,4 @@
-//! What every agent tells the cluster about itself, until the state says so.
+//! Registers this agent's own details with the cluster, and retries until the state reflects them.
 
 use std::sync::Arc;
 use std::time::Duration;

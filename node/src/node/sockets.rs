@@ -1,4 +1,4 @@
-//! All listeners of an agent, opened before anything is started.
+//! Opens all of an agent's listeners before any component starts.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;

@@ -1,13 +1,13 @@
-//! The data directory: who may use it, which node it belongs to, and in which format it is.
+//! The data directory: its lock and permissions, the node it belongs to, and its format version.
 //!
 //! ```text
 //! agent.lock      held by the running agent
-//! FORMAT          the version of this lay-out
-//! identity.json   which node of which cluster this is, on which host
+//! FORMAT          the version of this layout
+//! identity.json   this node's identity, cluster and host
 //! raft/log/       the Raft log
 //! raft/snapshots/ snapshots
 //! history/        derived data
-//! tls/, keys/     what nobody else may have
+//! tls/, keys/     credentials and keys
 //! ```
 
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Writes that survive a power cut: file, rename, directory, each synced in that order.
+//! Writes that survive a power failure: sync the file, rename it, then sync the directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;

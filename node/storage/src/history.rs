@@ -1,9 +1,10 @@
-//! The history behind `events`, `audit` and `service history`: derived data, written by a thread of its own.
+//! The history behind `events`, `audit` and `service history`: derived data, written by a dedicated thread.
 //!
-//! It may be lost. Nothing waits for it and nothing fails with it: when the writer can't keep up, events are
-//! dropped and counted; when the store is missing, empty, unreadable or panics, it is set aside and begun anew.
+//! The history may be lost. Nothing waits for it, and its failure affects nothing else. When the writer cannot keep up,
+//! events are dropped and counted. When the store is missing, empty or unreadable, or panics, it is moved aside and a
+//! new one is started.
 //!
-//! **Architecture invariant:** sled appears only here. Its thread is the one on which a panic is survived.
+//! **Architecture invariant:** sled appears only here. Its thread is the only one on which a panic is not fatal.
 
 mod audit;
 mod store;

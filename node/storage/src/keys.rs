@@ -1,9 +1,9 @@
-//! The files with keys, in a directory of their own below the data directory: what a backup of the rest must not
-//! contain, so that it is of no use to who finds it.
+//! The key files. They have their own subdirectory of the data directory, which backups must exclude so that a leaked
+//! backup is useless.
 //!
 //! ```text
 //! keys/storage    encrypts this node's snapshots
-//! keys/secrets    the keys that secrets are encrypted with, on members of Raft
+//! keys/secrets    encrypts secrets; only on Raft members
 //! ```
 
 use std::fmt::Write as _;

@@ -1,17 +1,18 @@
 //! Everything on disk: the data directory, the Raft log, snapshots, and the history.
 //!
-//! Four stores with four different promises:
+//! The four stores give different guarantees:
 //!
-//! | store | promise | when it is damaged |
+//! | store | guarantee | when it is damaged |
 //! |---|---|---|
 //! | [`directory`] | identity and format; atomic, synced | the agent refuses to start |
-//! | [`log`] | acknowledged means on the disk | the agent refuses to start; a torn tail is cut |
-//! | [`snapshot`] | a synced file once it has its name | the one before it is used if the log covers the rest |
-//! | [`history`] | derived, may be lost | set aside and started empty |
+//! | [`log`] | acknowledged writes are on disk | the agent refuses to start; a torn tail is truncated |
+//! | [`snapshot`] | a named file is complete and synced | the previous one is used if the log covers the rest |
+//! | [`history`] | derived, may be lost | moved aside and recreated empty |
 //!
-//! [`keys`] holds what snapshots and secrets are encrypted with, apart from all of them.
+//! [`keys`] stores the encryption keys for snapshots and secrets, separately from all four.
 //!
-//! **Architecture invariant:** raft-log appears only in `log`, sled only in `history`, openraft nowhere here.
+//! **Architecture invariant:** raft-log appears only in `log`, sled only in `history`, and openraft nowhere in this
+//! crate.
 
 #![forbid(unsafe_code)]
 

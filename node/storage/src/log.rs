@@ -1,12 +1,12 @@
-//! The Raft log, this node's vote, and the committed index: raft-log with the precautions that make
-//! "acknowledged" mean "on the disk".
+//! The Raft log, this node's vote, and the committed index. It wraps raft-log with the precautions that make every
+//! acknowledged write durable.
 //!
-//! What the library leaves to its user, and where it is done here:
-//! - it doesn't sync at open, so entries could be seen and counted that a power cut still takes away: [`open`];
-//! - it accepts a log whose first file is missing, and panics on some damage: [`open`];
+//! The library's gaps, and where this module handles them:
+//! - it does not sync on open, so entries that a power failure can still lose could be read and counted: [`open`];
+//! - it accepts a log whose first file is missing, and panics on some kinds of damage: [`open`];
 //! - a flipped bit in a length would look like a torn tail: [`codec`];
-//! - after an I/O error it forgets the callbacks still queued: [`Completion`];
-//! - it goes on after a failed write: here every later write fails too, so that the agent ends.
+//! - after an I/O error it drops the callbacks that are still queued: [`Completion`];
+//! - it continues after a failed write: here every later write fails too, so that the agent exits.
 
 mod codec;
 mod open;

@@ -1,10 +1,11 @@
-//! Authenticated encryption of what lies on disks: values of secrets, and snapshots.
+//! Authenticated encryption of data at rest: secret values and snapshots.
 //!
 //! ```text
 //! message = salt, 32 bytes | ChaCha20-Poly1305 of the content
 //! ```
-//! Each message, and each file, is encrypted with a key of its own that is derived from the key and a random salt,
-//! so that no nonce can ever be used twice, however many messages there are.
+//!
+//! Each message and each file is encrypted with its own key, derived from the main key and a random salt, so no nonce
+//! is ever reused, however many messages there are.
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;

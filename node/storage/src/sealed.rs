@@ -1,11 +1,12 @@
-//! A file that is encrypted in chunks: written once from its beginning, read from any place.
+//! A file that is encrypted in chunks: written once sequentially, and read at any offset.
 //!
 //! ```text
 //! "MUSTSEA1" | salt, 32 bytes | chunk 0 | … | last chunk
-//! chunk = ChaCha20-Poly1305 of 64 KiB of the content, the last one of what is left
+//! chunk = ChaCha20-Poly1305 of 64 KiB of the content, or of the remainder for the last chunk
 //! ```
-//! Each chunk is bound to its place and the last one to being the last: none can be changed, moved or left out.
-//! A file without the magic number is one of the time before, and read as it is.
+//!
+//! Each chunk is bound to its position, and the last one is marked as last, so no chunk can be modified, moved or
+//! omitted. A file without the magic number predates encryption and is read as plaintext.
 
 use std::fs::File;
 use std::io::{self, Write};

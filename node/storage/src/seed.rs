@@ -1,4 +1,5 @@
-//! What an agent must know before it has any state: kept beside the identity, renewed as the state changes.
+//! The data that an agent needs before it has any state. It is stored next to the identity and updated as the state
+//! changes.
 
 use std::path::Path;
 use std::sync::Arc;

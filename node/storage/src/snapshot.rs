@@ -1,9 +1,9 @@
-//! Snapshots: files of their own, written beside the log and streamed to followers that are far behind. On the disk
-//! they are encrypted with the key of this node's storage.
+//! Snapshot files, which are stored next to the log and streamed to followers that are far behind. On disk they are
+//! encrypted with this node's storage key.
 //!
-//! A snapshot gets its name only when all of it is on the disk, so a file with a name that can't be read
-//! back is damage, not a crash. The newest [`KEPT`] are kept: when the newest is damaged, the one before it
-//! and the log together may still hold everything.
+//! A snapshot gets its final name only once it is completely on disk, so an unreadable named file indicates damage, not
+//! a crash. The newest [`KEPT`] snapshots are retained: if the newest is damaged, the previous one and the log together
+//! may still contain the whole state.
 
 mod file;
 

@@ -1,4 +1,4 @@
-//! The programs that tasks of units, resource agents and addresses begin with, by themselves.
+//! Tests of the runners for units, resource agents and virtual IPs, in isolation.
 
 #![allow(clippy::unwrap_used, reason = "a step that fails fails the test")]
 #![allow(clippy::disallowed_methods, reason = "the tests are about the program")]

@@ -1,5 +1,5 @@
-//! The binary starts. That this test belongs to the package makes `cargo test --workspace` build it, which the
-//! tests with real processes need.
+//! Checks that the binary starts. Because this test belongs to the package, `cargo test --workspace` builds the binary,
+//! which the tests with real processes need.
 
 #![allow(clippy::disallowed_methods, reason = "the tests are about the program")]
 

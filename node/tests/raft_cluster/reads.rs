@@ -1,4 +1,4 @@
-//! What confirms a leader for a read.
+//! Tests of how leadership is confirmed for a read.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! When a follower acknowledges a snapshot. The test plays the leaders.
+//! Tests of when a follower acknowledges a snapshot. The test acts as the leaders.
 
 use std::io;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The data directory: its lock, its format and its identity.
+//! Tests of the data directory's lock, format and identity.
 
 #![allow(
     clippy::unwrap_used,

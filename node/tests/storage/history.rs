@@ -1,4 +1,4 @@
-//! The history: derived data that may be lost, and must never be in anyone's way.
+//! Tests of the history: derived data that may be lost, and must never block anything else.
 
 #![allow(
     clippy::unwrap_used,

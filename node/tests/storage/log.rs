@@ -1,5 +1,5 @@
-//! The log on a disk that is cut, flipped and robbed: either it opens with everything that was
-//! acknowledged, or it refuses.
+//! Tests of the log with truncated files, flipped bits and missing files: it must either open with every acknowledged
+//! entry, or refuse to open.
 
 #![allow(
     clippy::unwrap_used,

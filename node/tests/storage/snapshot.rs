@@ -1,4 +1,4 @@
-//! Snapshots: written, pruned, cut, flipped, streamed, and the start after damage.
+//! Tests of snapshots: writing, pruning, truncation, flipped bits, streaming, and startup after damage.
 
 #![allow(
     clippy::unwrap_used,

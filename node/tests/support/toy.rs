@@ -1,4 +1,4 @@
-//! A toy application on a real Raft node: it remembers every command, in order.
+//! A toy application on a real Raft node, which records every command in order.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The remedy for each error: one sentence that says what to do. `docs/errors` has a page for each code.
+//! The hint for each error: one sentence with the remedy. `docs/errors` has a page for each code.
 
 use muster_core::refusal::Refusal;
 

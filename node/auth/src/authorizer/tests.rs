@@ -1,3 +1,5 @@
+//! Tests of authorization, and of the calls that are recorded for the audit trail.
+
 use futures::future::BoxFuture;
 use muster_core::command::{Command, NewCertificate, NodeDescription};
 use muster_core::id::{CertificateId, Revision, UserName};
@@ -13,7 +15,7 @@ use muster_base::submit::{Submit, SubmitError};
 
 const ME: NodeId = NodeId(1);
 
-/// A cluster of this node with the admin `root`; the gate, and the admin.
+/// A cluster of this node with the admin `root`; the authorizer, and the admin.
 fn authorizer(role: Role) -> (Authorizer, Principal) {
     gate_for(role, UserRole::Admin)
 }

@@ -1,4 +1,4 @@
-//! What waits to be recorded: equal calls summed up, and a bound on everything.
+//! A bounded buffer of calls that are waiting to be recorded. Identical calls are aggregated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(super) struct Due {
     waiting: Waiting,
 }
 
-/// See the file.
+/// The calls that are waiting to be recorded, with identical calls aggregated.
 #[derive(Default)]
 pub(super) struct AuditBuffer {
     waiting: BTreeMap<Key, Waiting>,

@@ -1,5 +1,5 @@
-//! A socket for heartbeats. Each answer leaves from the very address and port that were asked, also on a socket that takes
-//! what comes for any address of the host: firewalls and redundant links are made for that.
+//! The heartbeat socket. Each response is sent from the address and port that received the request, even on a wildcard
+//! socket, because firewalls and redundant links depend on that.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

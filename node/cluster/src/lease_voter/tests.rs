@@ -1,5 +1,5 @@
-//! Datagrams of strangers against the real voter's half, over a loopback socket: they have no effect, get no answer, and
-//! are counted by their kind.
+//! Sends unauthenticated datagrams to the real lease voter over a loopback socket. They must have no effect, get no
+//! response, and be counted by kind.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! openraft's own suite for storage. It never reopens a store, so it proves nothing about durability:
-//! `tests/storage/log.rs` and `tests/power_cut.rs` do.
+//! Runs openraft's storage test suite. The suite never reopens a store, so it does not test durability;
+//! `node/tests/storage/log.rs` and `node/tests/power_cut.rs` do.
 
 use std::sync::Arc;
 

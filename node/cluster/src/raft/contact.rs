@@ -1,5 +1,5 @@
-//! Whether the leader that openraft names still leads as far as anybody can know: openraft goes on naming the last
-//! one that it knew, and a leader that has lost its quorum goes on leading.
+//! Determines whether the leader that openraft reports can still be assumed to lead. openraft keeps reporting the last
+//! leader it knew, and a leader that has lost its quorum does not step down.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

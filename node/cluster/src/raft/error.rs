@@ -1,4 +1,4 @@
-//! What can go wrong when Raft is asked for something, in terms of what the caller can do about it.
+//! Errors of Raft operations, classified by how the caller can react.
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 

@@ -1,7 +1,8 @@
-//! Group commit: proposals that come while others are on their way go to Raft together.
+//! Group commit: proposals that arrive while others are in flight are submitted to Raft together.
 //!
-//! What a write costs is mostly what its round costs: a sync on each voter, and messages there and back. openraft begins a round
-//! for whatever is there, so a busy leader would make many small ones. In a quiet cluster a proposal waits for nothing.
+//! Most of the cost of a write is its replication round: a sync on each voter and a network round trip. openraft starts
+//! a round for whatever is pending, so a busy leader would run many small rounds. In an idle cluster a proposal is not
+//! delayed.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ const LINGER: Duration = Duration::from_millis(2);
 type Written = Result<Applied, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 type Waiting = (Payload, oneshot::Sender<Written>);
 
-/// Takes proposals. Cheap to clone.
+/// Accepts proposals and submits them to Raft in batches. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct GroupCommit(mpsc::Sender<Waiting>);
 

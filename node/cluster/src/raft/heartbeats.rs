@@ -1,11 +1,12 @@
-//! The leader's heartbeats.
+//! Sends the leader's heartbeats.
 //!
-//! openraft looks at its timers with a tick, five times a heartbeat, and each is two wakes of an idle agent. Only a node
-//! that doesn't lead needs them, to notice that an election is due; a leader's one timer is that of the heartbeats. So
-//! while this node leads, its ticks are off and openraft is told when to send
-//! ([decision 25](../../../docs/decisions/0025-idle-processor.md)).
+//! openraft checks its timers on a tick, five times per heartbeat interval, and each tick wakes an idle agent twice.
+//! Only a node that is not the leader needs ticks, to notice that an election is due; a leader's only timer is the
+//! heartbeat timer. While this node is the leader, ticks are therefore disabled and this module triggers the heartbeats
+//! ([decision 25](../../../../docs/decisions/0025-idle-processor.md)).
 //!
-//! Unlike a tick, such a request queues behind those of clients. The appends that these cause are signs of life as well.
+//! Unlike a tick, such a trigger queues behind client requests. The appends that those requests cause also serve as
+//! heartbeats.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Handing the leadership over.
+//! Transfers the Raft leadership.
 //!
-//! From the moment at which it names a successor, openraft's leader takes no write and sends no heartbeat until another node
-//! leads; it never takes that back. So it only names a voter that has just been heard, and when that one does not take over
-//! at once it names the next, and so on, until somebody leads.
+//! Once it has named a successor, openraft's leader accepts no writes and sends no heartbeats until another node leads,
+//! and it never cancels the transfer. This module therefore names only a voter that has just responded. If that voter
+//! does not take over immediately, it names the next one, and so on until there is a leader.
 
 use std::time::Duration;
 

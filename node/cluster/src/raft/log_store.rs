@@ -1,4 +1,5 @@
-//! openraft's view of the log: entries are encoded here, and the voter gate is told before it is too late.
+//! openraft's log storage interface: encodes entries, and notifies the voter gate before a membership entry reaches the
+//! disk.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -1,4 +1,4 @@
-//! What this node says to its Raft peers, over gRPC.
+//! The gRPC client side of the Raft protocol.
 
 mod append;
 mod heartbeat;

@@ -1,8 +1,9 @@
-//! Of two voters that ask each other for a pre-vote at the same moment, only one stands for election.
+//! Breaks the tie when two voters request a pre-vote from each other at the same time, so that only one stands for
+//! election.
 //!
-//! openraft grants a pre-vote while it asks for one itself. Two whose questions cross both stand, each votes for itself, and
-//! the next election comes too late for a failover. Only pre-votes are held back here, which bind nobody: that can delay an
-//! election by a round, and never make a second leader.
+//! openraft grants a pre-vote while it is requesting one itself. If two requests cross, both nodes stand, each votes
+//! for itself, and the next election comes too late for a failover. This module withholds only pre-votes, which are not
+//! binding: it can delay an election by one round, but can never produce a second leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -32,6 +33,7 @@ impl Rank {
     }
 }
 
+/// This node's position in the current pre-vote round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TiebreakDecision {
     /// It has asked for pre-votes.
@@ -49,7 +51,7 @@ struct Memory {
     held_back: Option<(u64, Instant)>,
 }
 
-/// What this node has done about pre-votes just now; cheap to clone.
+/// This node's recent pre-vote activity. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct PrevoteTiebreak {
     /// So long a stance holds: half of the shortest election timeout, so that it is over before the next round.

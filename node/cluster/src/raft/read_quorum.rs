@@ -1,7 +1,8 @@
-//! When each peer last took this node for its leader, by when that was sent which it answered.
+//! Records when each peer last acknowledged this node as its leader, using the send time of the acknowledged request.
 //!
-//! openraft knows that too, but takes an answer for that of every request that ends at the same entry. So a commit that was told
-//! later, and never arrived, can pass for answered; a deposed leader would serve a read on the strength of it (decision 4).
+//! openraft tracks this too, but attributes a response to every request that ends at the same entry. A later commit
+//! notification that never arrived can therefore count as acknowledged, and a deposed leader would serve a read based
+//! on it (decision 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,7 +28,7 @@ impl Sent {
     }
 }
 
-/// Cheap to clone.
+/// The latest acknowledgement of this node's leadership from each peer. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct ReadQuorum(Arc<Mutex<BTreeMap<u64, Sent>>>);
 

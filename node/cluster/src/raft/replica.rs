@@ -1,4 +1,4 @@
-//! The replicated application, as Raft sees it.
+//! The interface between Raft and the replicated application.
 
 use std::collections::{BTreeMap, BTreeSet};
 

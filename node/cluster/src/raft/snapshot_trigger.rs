@@ -1,4 +1,5 @@
-//! Snapshots by size. openraft counts entries, and a few thousand large ones would fill the disk before it takes one.
+//! Triggers snapshots by log size. openraft counts only entries, and a few thousand large ones would fill the disk
+//! before it takes a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +10,7 @@ use tokio::sync::Notify;
 use super::handle::OpenRaft;
 use super::types::position;
 
-/// How much was applied since the last snapshot.
+/// Counts the bytes applied since the last snapshot.
 #[derive(Clone)]
 pub(crate) struct SnapshotTrigger(Arc<Inner>);
 

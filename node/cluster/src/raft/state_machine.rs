@@ -1,4 +1,4 @@
-//! What openraft applies to: the [`Replica`], and its snapshots.
+//! openraft's state machine interface: applies entries to the [`Replica`] and manages its snapshots.
 
 use std::io;
 use std::path::PathBuf;

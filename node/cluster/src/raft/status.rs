@@ -1,4 +1,4 @@
-//! What can be said about Raft on this node, in plain types.
+//! The status of Raft on this node, in types that are independent of openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Between openraft's types and their protobuf form, which is the same on the wire and on the disk.
+//! Converts between openraft's types and their protobuf form, which is the same on the wire and on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The last entries as they were applied, for nodes that follow by stream.
+//! The most recently applied entries, for nodes that follow by stream.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! How the node that is to start a task gets the values that the task names: from its own state and keyring if it is a
-//! member of Raft, else from a member. Values are not kept: the next start asks again.
+//! Fetches the secrets that a task references, on the node that starts it: from the local state and keyring on a Raft
+//! member, otherwise from a member. Values are not cached; each start fetches them again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What a member of Raft does about secrets by itself: it fetches the keys that the state names, says so once they are
-//! on its disk, and forgets those that are of no use. The leader also encrypts what an older key still holds.
+//! Background key maintenance on a Raft member: fetches the keys that the state references, reports them once they are
+//! on disk, and deletes unused keys. The leader also re-encrypts secrets that still use an older key.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The keys that secrets are encrypted with, in one file that only the agent's user can read, apart from the log and
-//! the snapshots: who has those without this file has no value.
+//! The encryption keys for secrets. They are stored in one file that only the agent's user can read, separate from the
+//! log and the snapshots, so those alone reveal no secret.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! What operators ask of tasks that run on this host.
+//! Handles operator calls to tasks that run on this host.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Health checks: one watcher for each running task that declares one. A watcher tells only changes; what
-//! follows from them is decided by the life cycle.
+//! Health checks: one watcher for each running task that has a check. A watcher reports only changes; the life cycle
+//! decides how to react.
 
 mod probe;
 

@@ -1,5 +1,6 @@
-//! The images of containers that may run on this host. They are fetched when a service is declared, so that nothing has to be when
-//! one fails over. [`muster_core::state::image`] describes the reports, and how tags are pinned to digests.
+//! Manages the images of containers that may run on this host. Images are pulled when a service is applied, so that a
+//! failover does not wait for a pull. [`muster_core::state::image`] describes the reports, and how tags are pinned to
+//! digests.
 
 mod progress;
 mod pull;

@@ -1,6 +1,6 @@
-//! One slot on this node: what is wanted of it, the placement that this host runs for it, and the one step that
-//! comes next. It reads no clock and does nothing itself; the loop feeds it and has its steps done. What to do
-//! is the core's life cycle's to say; here it meets the guard, its lease and the state.
+//! One slot on this node: its desired state, the placement that this host runs for it, and its next step. This module
+//! reads no clock and performs no I/O; the reconcile loop supplies the inputs and executes the steps. The core's life
+//! cycle makes the decisions, and this module combines them with the guard, its lease and the state.
 
 mod life;
 mod steps;

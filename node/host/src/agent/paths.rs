@@ -1,5 +1,5 @@
-//! What tasks need on their host, such as a file system that is mounted late: looked for before each start, and now and then
-//! for the cluster, which places nothing where it is missing.
+//! Probes the paths that tasks require on their host, such as a file system that is mounted late. They are checked
+//! before each start, and periodically for the cluster, which places no instance where a path is missing.
 
 mod vips;
 
@@ -226,7 +226,7 @@ impl Wanted {
     }
 }
 
-/// How often the cluster is told.
+/// Limits how often reports are sent to the cluster.
 #[derive(Default)]
 struct ReportThrottle {
     told_at: Option<Instant>,

@@ -1,5 +1,5 @@
-//! The agent's loop: takes in what the state, the guard, the health checks and finished steps tell, asks each
-//! instance that it concerns for its next step, and has the steps done beside the loop.
+//! The reconcile loop: receives events from the state, the guard, the health checks and finished steps, asks each
+//! affected instance for its next step, and runs the steps outside the loop.
 //!
 //! ```text
 //!   state ─┐                                    ┌─▶ driver / guard ─┐
@@ -9,7 +9,7 @@
 //!    done ─┴────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Nothing in the loop waits for the guard, the disk or the cluster, so a step begins as soon as its cause is known.
+//! Nothing in the loop waits for the guard, the disk or the cluster, so a step starts as soon as its cause is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Brings what the agent observed into the replicated state. Nothing waits for a report: the newest of each
-//! instance wins, and it is retried until the cluster took it or it means nothing any more.
+//! Writes the agent's observations to the replicated state. Nothing waits for a report. The newest report for each
+//! instance wins, and is retried until the cluster accepts it or it becomes obsolete.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

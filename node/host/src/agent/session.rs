@@ -1,6 +1,6 @@
-//! Keeps a session open for this node: the guard makes the key, the cluster opens the session, the guard
-//! gets the grant (LEASES.md R11). Each step is found anew from the replicated state and the guard's view,
-//! so that a restart of the agent at any point continues where it was.
+//! Keeps a session open for this node: the guard creates the key, the cluster opens the session, and the guard receives
+//! the grant (LEASES.md R11). Each step is derived from the replicated state and the guard's view, so the agent can
+//! resume after a restart at any point.
 //!
 //! ```text
 //!   guard has none, or its last one ended,      state: open, this guard's boot,
@@ -108,8 +108,8 @@ enum StepError {
     BadKey,
 }
 
-/// Counts the sessions that got no lease, one after the other: this host's guard and the voters don't reach each other. Each is
-/// several entries of the log, and what is placed on such a host comes to nothing.
+/// Counts consecutive sessions that obtained no lease, which means that this host's guard and the voters cannot reach
+/// each other. Each such session costs several log entries, and instances placed on the host never start.
 #[derive(Debug, Default)]
 struct SessionBackoff(u32);
 

@@ -1,4 +1,4 @@
-//! The whole agent between a guard without processes and a cluster in memory.
+//! Tests of the whole agent, with a fake guard and an in-memory cluster.
 
 mod cluster;
 mod fake_guard;

@@ -1,4 +1,4 @@
-//! What the guard can't clean up after a task: it tells that when it is asked, not as an event.
+//! Polls the guard for failed cleanups after tasks. The guard reports them on request, not as events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

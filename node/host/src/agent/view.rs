@@ -1,4 +1,4 @@
-//! What the agent knows of its guard.
+//! The agent's view of its guard.
 
 use muster_core::id::{BootId, SessionId};
 use muster_guard::protocol::{Enforcement, Event, LeasePhase, Welcome};

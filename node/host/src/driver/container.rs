@@ -1,4 +1,4 @@
-//! The driver `container`: a process of Muster's own has the host's engine run the container beside it.
+//! The `container` driver: a Muster process has the host's engine run the container alongside it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -100,7 +100,7 @@ fn name_of(slot: &SlotId, task: &TaskName) -> String {
     format!("muster-{}-{}-{task}", slot.service, slot.index)
 }
 
-/// Whose network a container has.
+/// The network namespace that a container uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NetworkMode {
     /// Its own, or the one that it names.

@@ -1,4 +1,4 @@
-//! The driver `exec`: what a process of the host is to the guard.
+//! The `exec` driver: describes a host process to the guard.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Commands that operators run beside tasks of this host. What they read and write goes through pipes or a terminal straight to
-//! this agent: neither the guard nor the task's init has to do with it ([`Call::Run`]).
+//! Exec sessions: commands that operators run alongside tasks on this host. Their input and output go directly to this
+//! agent through pipes or a terminal, bypassing the guard and the task's init ([`Call::Run`]).
 
 pub mod terminal;
 
@@ -22,7 +22,7 @@ use terminal::{Screen, Terminal};
 
 const READ_BYTES: usize = 4096;
 
-/// A command under way. To drop it ends the command, with all that it started.
+/// A running command. Dropping it kills the command and all processes that it started.
 #[derive(Debug)]
 pub struct ExecSession {
     /// Its standard input.

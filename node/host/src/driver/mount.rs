@@ -1,4 +1,4 @@
-//! What holds a file system for the other tasks of its instance: a process of Muster's own.
+//! The mount driver: a Muster process holds a file system for the other tasks of its instance.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The driver `ocf`: a program of Muster's own has the agent do its verbs, within the task.
+//! The `ocf` driver: a Muster process runs the resource agent's actions inside the task.
 
 use std::path::Path;
 

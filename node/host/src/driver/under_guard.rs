@@ -1,5 +1,5 @@
-//! What all drivers have in common: their tasks run under this host's guard, which starts, stops, kills and checks them. A
-//! driver only says what the guard is to run.
+//! The code shared by all drivers. Tasks run under this host's guard, which starts, stops, kills and checks them; a
+//! driver only specifies what the guard runs.
 
 pub mod reason;
 

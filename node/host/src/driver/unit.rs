@@ -1,4 +1,4 @@
-//! The driver `unit`: a program of Muster's own runs what the unit says, within the task.
+//! The `unit` driver: a Muster process runs the unit's commands inside the task.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The driver `vip`: a process of Muster's own holds the address while it runs.
+//! The `vip` driver: a Muster process holds the virtual IP for as long as it runs.
 
 use std::path::Path;
 

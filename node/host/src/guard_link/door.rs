@@ -1,4 +1,4 @@
-//! Where an agent finds its guard.
+//! Locates the guard for an agent.
 
 use std::fmt::Debug;
 use std::io;

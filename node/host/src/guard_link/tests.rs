@@ -1,3 +1,5 @@
+//! Tests of the connection to the guard.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;

@@ -1,4 +1,5 @@
-//! Logs of services that were removed. They are kept for a while: whoever removed one may still ask what went wrong.
+//! Deletes the logs of removed services after a retention period, during which operators can still investigate a
+//! failure.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Where the last lines of a log begin.
+//! Finds the offset at which the last lines of a log begin.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

@@ -1,4 +1,4 @@
-//! One task's log across its rotations.
+//! Reads one task's log across its rotated files.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};

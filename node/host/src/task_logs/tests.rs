@@ -1,3 +1,5 @@
+//! Tests of reading task logs.
+
 use std::fs;
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! The time with which the guard begins each line of a task's log.
+//! Parses the timestamp that the guard puts at the start of each line of a task's log.
 
 use muster_core::calendar::days_until;
 

@@ -1,8 +1,9 @@
-//! Mounts on their way into a container. Only their instance sees them, and an engine takes only what the host sees: so they are
-//! lent to the host, in a folder of root's, until the container has them (decision 35).
+//! Passes an instance's mounts to its container. Only the instance sees these mounts, and an engine can use only mounts
+//! that the host sees, so they are temporarily bind-mounted on the host, in a directory owned by root, until the
+//! container has them (decision 35).
 //!
-//! The folders are removed again and not only unmounted. That takes along every copy which another mount namespace got meanwhile,
-//! and which would keep the device in use.
+//! The directories are then removed, not just unmounted. That also removes every copy that another mount namespace
+//! received in the meantime, which would keep the device in use.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -17,7 +18,7 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use serde::{Deserialize, Serialize};
 
-/// What is lent for one container.
+/// The temporary bind mounts on the host for one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemporaryBindMount {
     /// Leads to the host's mount namespace, by way of the instance's first holder.

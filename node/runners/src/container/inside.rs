@@ -1,5 +1,5 @@
-//! A command in the container of a task, for its health checks: started beside the task, it has the engine run the command inside,
-//! and ends as that does.
+//! Runs a health check command in a task's container. This process starts alongside the task, has the engine run the
+//! command inside the container, and exits with the command's result.
 
 use std::time::Duration;
 

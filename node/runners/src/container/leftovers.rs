@@ -1,7 +1,7 @@
-//! Removes containers that have ended, and works around those that the engine can't remove.
+//! Removes containers that have exited, and works around those that the engine cannot remove.
 //!
-//! A removal that is interrupted can leave a container that the engine neither runs nor removes, and that keeps its name. The next
-//! container then gets a suffix to its name, and a label by which it is found.
+//! An interrupted removal can leave a container that the engine neither runs nor removes, and that keeps its name. The
+//! next container then gets a suffix on its name, and a label by which it is found.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The first process of the container. It lives in the namespace of this one, so that nobody has to be asked to reach it or to see
-//! its end.
+//! The container's main process. It runs in this process's PID namespace, so it can be signalled and its exit observed
+//! without the engine.
 
 use std::io;
 use std::os::fd::AsRawFd;

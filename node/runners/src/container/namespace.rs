@@ -1,10 +1,12 @@
-//! The PID namespace of the task, under a name that an engine can open.
+//! Exposes the task's PID namespace under a path that an engine can open.
 //!
 //! ```text
 //!   /proc/NUMBER/root/tmp/TOKEN   the namespace, mounted on a file that only this process sees
 //! ```
-//! The name leads to the namespace while this process lives, and to nothing afterwards, even when its number is another process's by
-//! then. So an engine that was stopped in the middle of a start can't start the container later, in a place where nothing ends it.
+//!
+//! The path resolves to the namespace while this process lives and to nothing afterwards, even if its process ID is
+//! reused. An engine that was suspended in the middle of a start therefore cannot start the container later, in a
+//! namespace where nothing would kill it.
 
 use std::fs::File;
 use std::io;

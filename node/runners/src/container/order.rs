@@ -1,4 +1,4 @@
-//! What is to be run, as the driver tells it.
+//! The description of the container to run, as passed by the driver.
 
 use std::collections::BTreeMap;
 use std::io;

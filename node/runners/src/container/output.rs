@@ -1,4 +1,4 @@
-//! What the container writes, which becomes the output of its task.
+//! Copies the container's output to the task's output.
 
 use std::io::Write;
 use std::time::Duration;

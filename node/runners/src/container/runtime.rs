@@ -1,5 +1,5 @@
-//! The runtime `muster` of Docker, which has no other way to start a container in a PID namespace that is there: it names the
-//! namespace in the container's description and leaves everything else to runc.
+//! The Docker runtime `muster`. Docker has no other way to start a container in an existing PID namespace, so this
+//! runtime adds the namespace to the container's configuration and leaves everything else to runc.
 
 use std::ffi::CString;
 use std::io;

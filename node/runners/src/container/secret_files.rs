@@ -1,5 +1,5 @@
-//! Secrets on their way into a container: files in memory, mounted into it one by one, and removed from the host once it runs. What
-//! is mounted stays until the container ends.
+//! Passes secrets to a container as in-memory files. They are mounted individually and removed from the host once the
+//! container runs; the mounts remain until it exits.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};

@@ -1,4 +1,4 @@
-//! The signals that a container gets through its task.
+//! Forwards the task's signals to its container.
 
 use std::io;
 use std::task::Poll;

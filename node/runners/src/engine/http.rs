@@ -1,4 +1,4 @@
-//! One question over a connection of its own.
+//! Sends one HTTP request over its own connection.
 
 use std::io::ErrorKind;
 

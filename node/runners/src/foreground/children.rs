@@ -1,4 +1,4 @@
-//! What happens to the processes below this one, and what is asked of it meanwhile.
+//! Monitors this process's descendants, and the requests that it receives in the meantime.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};

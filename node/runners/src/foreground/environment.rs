@@ -1,4 +1,4 @@
-//! The surroundings that a unit wants for its commands.
+//! Sets up the execution environment that a unit specifies for its commands.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,5 @@
-//! Empties a directory of what an earlier life left there. That may belong to a user who would like to have something else removed:
-//! no link is followed, and nothing touched that is mounted below it.
+//! Empties a directory of files left by an earlier run. Their owner could try to get other files deleted, so symbolic
+//! links are not followed and mounts below the directory are not touched.
 
 use std::fs::{File, read_dir};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! What a block device holds, as far as its first bytes tell.
+//! Identifies the content of a block device from its first bytes.
 
 use muster_core::spec::driver::mount::Obstacle;
 

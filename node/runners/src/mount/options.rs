@@ -1,4 +1,4 @@
-//! Mount options as people write them, and as the kernel takes them.
+//! Converts textual mount options to the form that the kernel accepts.
 
 use nix::mount::MsFlags;
 

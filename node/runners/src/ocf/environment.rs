@@ -1,5 +1,5 @@
-//! What a resource agent finds around it: the variables of the OCF API, a folder for its state, and somebody who answers in the place
-//! of Pacemaker's tools.
+//! The environment of a resource agent: the variables of the OCF API, a directory for its state, and substitutes for
+//! Pacemaker's tools.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};

@@ -1,4 +1,4 @@
-//! The end of a unit: what it has done then, and how long what is left has.
+//! Stops a unit: runs its stop commands, and limits how long its remaining processes may take to exit.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The device that has the address, and the route to its subnet. They end with this process, however that ends.
+//! The device that carries the virtual IP, and the route to its subnet. Both disappear when this process exits for any
+//! reason.
 
 use std::fs::File;
 use std::io;

@@ -1,3 +1,5 @@
+//! Tests of the agent's registration.
+
 use std::sync::Mutex;
 
 use futures::future::BoxFuture;

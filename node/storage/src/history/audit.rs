@@ -1,7 +1,7 @@
-//! The audit trail in the history's store: a tree of its own, so that no flood of events pushes it out.
+//! Stores the audit trail in its own tree of the history store, so that a flood of events cannot evict it.
 //!
-//! Lines are kept in blocks. With an entry of the tree for each line the trail took a quarter of all that writes cost
-//! (docs/decisions/0016-audit.md).
+//! Records are stored in blocks. With one tree entry per record, the audit trail accounted for a quarter of the total
+//! cost of writes (docs/decisions/0016-audit.md).
 
 use muster_proto::v1::AuditRecord;
 use prost::Message;

@@ -1,4 +1,4 @@
-//! Which events are about whom: an index for each kind of subject, so that whoever asks for a few of them reads no others.
+//! Indexes events by each kind of subject, so that a query for a few subjects reads only their events.
 
 use super::store::{KEY_BYTES, Key, StoreError, event_key, parse_key};
 

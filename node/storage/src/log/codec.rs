@@ -1,8 +1,8 @@
-//! How records of the log look on the disk.
+//! The on-disk encoding of log records.
 //!
-//! Positions and votes have a fixed size of 16 bytes, both the same: whatever single bit of a record's
-//! type flips, the record that is then read ends inside the one that was written, so its checksum fails.
-//! A record that seems to reach beyond the end of the file would be cut off as a torn tail instead.
+//! Positions and votes have the same fixed size of 16 bytes. Whichever single bit of a record's type flips, the record
+//! that is then read ends inside the one that was written, so its checksum fails. A record that appeared to extend past
+//! the end of the file would be truncated as a torn tail instead.
 
 use std::cmp::Ordering;
 use std::io;

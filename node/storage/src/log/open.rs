@@ -1,4 +1,4 @@
-//! Opening the log: every check that the library leaves to its user.
+//! Opens the log and performs the checks that the library leaves to its caller.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,13 +1,14 @@
-//! The snapshot file: a magic number, records, a trailer.
+//! The snapshot file format: a magic number, records, and a trailer.
 //!
 //! ```text
 //! "MUSTSNAP" | record 0: v1.SnapshotHeader | record 1 … n: the replica's | trailer
 //! record  = length u32 | crc32c of length and content u32 | content
 //! trailer = 0xffffffff | count of records u64 | crc32c of all the records' checksums and the count u32
 //! ```
-//! Numbers are little-endian. Each record has a checksum so that damage is named where it is; the trailer
-//! proves that none is missing. On the disk all of it is encrypted with the key of this node's storage
-//! ([`crate::sealed`]); to another member it is streamed as above, over an encrypted connection.
+//!
+//! Numbers are little-endian. Each record has a checksum so that damage can be located; the trailer proves that no
+//! record is missing. On disk the whole file is encrypted with this node's storage key ([`crate::sealed`]). It is
+//! streamed to other members in the format above, over an encrypted connection.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};

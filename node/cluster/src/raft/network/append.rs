@@ -1,5 +1,5 @@
-//! Replication to one peer: one gRPC stream carries requests one way and their answers the other, so that
-//! the next batch is under way while the peer still syncs the last one.
+//! Replication to one peer. A single gRPC stream carries requests and responses, so the next batch is in flight while
+//! the peer is still syncing the previous one.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

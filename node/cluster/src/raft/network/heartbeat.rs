@@ -1,5 +1,5 @@
-//! Heartbeats to one peer: a stream that stays open, with one request under way at a time. openraft asks for
-//! a new stream at every heartbeat; opening one each time would be most of an idle agent's work.
+//! Heartbeats to one peer, over a persistent stream with one request in flight at a time. openraft asks for a new
+//! stream for every heartbeat; opening one each time would be most of an idle agent's work.
 
 use futures::{Stream, StreamExt};
 use muster_proto::v1;

@@ -1,7 +1,7 @@
-//! Connections to one peer: lazily made, kept, one per address; when one fails the next is tried.
+//! Connections to one peer: one per address, opened lazily and reused. When one fails, the next is tried.
 //!
-//! openraft keeps its client of a peer for as long as a leadership lasts, whatever becomes of the peer's addresses. So a
-//! client has no address of its own: whenever it begins a call, the link looks up where the peer is now.
+//! openraft keeps its client for a peer for a whole leadership term, even if the peer's addresses change. A client
+//! therefore stores no address: the link looks up the peer's current addresses at the start of each call.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,8 @@
-//! Fewer and larger appends while writes come by the hundred (decision 37).
+//! Paces replication so that a high write rate produces fewer and larger appends (decision 37).
 //!
-//! openraft tells each commit at once, by an append without entries, although the next entries tell it as well. And it sends each
-//! round to all followers, although a majority commits it: the slowest may as well get several rounds in one.
+//! openraft announces each commit immediately with an empty append, although the next entries also carry it. It also
+//! sends each round to all followers, although a majority is enough to commit; the slowest followers can receive
+//! several rounds in one append.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What this node answers to its Raft peers.
+//! The gRPC server side of the Raft protocol.
 
 use std::path::PathBuf;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Sending a snapshot to a peer that is too far behind for the log.
+//! Sends a snapshot to a peer that is too far behind to catch up from the log.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One try of a health check.
+//! Runs a single health check attempt.
 
 use std::time::Duration;
 

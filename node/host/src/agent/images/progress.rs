@@ -1,4 +1,4 @@
-//! How far an image is fetched, as engines tell it: an object a line, most of them about one layer.
+//! Parses the progress of an image pull. Engines report one object per line, most of them for a single layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

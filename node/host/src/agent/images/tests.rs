@@ -1,4 +1,4 @@
-//! Images, before an engine that does what their names say.
+//! Tests of image handling, against a fake engine whose behaviour is selected by the image name.
 
 use std::convert::Infallible;
 

@@ -1,5 +1,5 @@
-//! One placement's life here: the core's life cycle, which knows tasks by their number, joined with the guard,
-//! which knows them by name, process id and time of their end.
+//! The life cycle of one placement on this node. It connects the core's life cycle, which identifies tasks by index, to
+//! the guard, which identifies them by name, process ID and exit time.
 
 use std::sync::Arc;
 use std::time::Duration;

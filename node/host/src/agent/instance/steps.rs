@@ -1,4 +1,4 @@
-//! The next step of a slot: one at a time, found anew each time from what is wanted and what is known.
+//! Computes the next step of a slot, one at a time, from the desired and the observed state.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests of a slot's reconciliation, and their shared fixtures.
+
 mod found;
 mod life;
 mod steps;

@@ -1,4 +1,4 @@
-//! What the replicated state wants of a slot on this node.
+//! The desired state of a slot on this node, derived from the replicated state.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The next step for the session, from what the state and the guard say.
+//! Tests of the next session step for each combination of replicated state and guard view.
 
 use futures::future::BoxFuture;
 use muster_core::command::NodeDescription;

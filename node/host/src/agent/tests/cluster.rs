@@ -1,4 +1,4 @@
-//! A cluster of one voter in memory: commands are applied to a real state.
+//! An in-memory cluster with one voter, which applies commands to a real state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

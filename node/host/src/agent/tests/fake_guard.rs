@@ -1,4 +1,4 @@
-//! A guard without processes: it speaks the protocol on a real socket and keeps the rules of R10.
+//! A fake guard that starts no processes. It implements the protocol on a real socket and enforces the rules of R10.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

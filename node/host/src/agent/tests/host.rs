@@ -1,4 +1,4 @@
-//! What tasks need of their host.
+//! Tests of tasks' requirements on their host.
 
 use muster_core::spec::Mount;
 use muster_core::spec::mount::Device;

@@ -1,4 +1,4 @@
-//! Sessions and leases: what begins and ends with them, and what does not.
+//! Tests of what does and does not start or stop with a session or a lease.
 
 use super::*;
 

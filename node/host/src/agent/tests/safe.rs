@@ -1,4 +1,4 @@
-//! A source of secrets that opens when the test says so.
+//! A source of secrets that stays locked until the test unlocks it.
 
 use std::sync::Mutex;
 

@@ -1,3 +1,5 @@
+//! Tests of the `container` driver.
+
 use std::sync::Arc;
 
 use muster_core::id::{Generation, NodeName, SecretName, ServiceName, SessionId};

@@ -1,3 +1,5 @@
+//! Tests of the `exec` driver.
+
 use std::sync::Arc;
 use std::time::Duration;
 

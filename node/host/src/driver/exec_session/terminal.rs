@@ -1,4 +1,4 @@
-//! Terminals of commands beside tasks. The operator's keys come in at one end, the command is at the other.
+//! Pseudo-terminals for exec sessions, with the operator's input on one side and the command on the other.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,3 +1,5 @@
+//! Tests of the code shared by all drivers.
+
 use muster_core::id::{Generation, NodeName, SessionId};
 
 use super::*;

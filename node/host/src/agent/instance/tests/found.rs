@@ -1,4 +1,4 @@
-//! What the guard has, when it is heard of anew: after a restart of the agent, of the guard, or of the connection.
+//! Tests of adopting the guard's tasks after a restart of the agent or the guard, or after a reconnect.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What is made of the guard's reports, and said of a task.
+//! Tests of how the guard's reports are interpreted, and of the resulting task status.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! One step after the other, and what comes of them.
+//! Tests of the sequence of steps and of their results.
 
 use super::*;
 use crate::driver::{Cause, NoSecrets, StartProblem};

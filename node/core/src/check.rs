@@ -55,16 +55,16 @@ impl Checker<'_> {
         let mut names = BTreeSet::new();
         for (id, node) in &self.state.nodes {
             let about = format!("node {}", node.name);
-            self.demand(node.id == *id, &about, "stands under another id");
+            self.demand(node.id == *id, &about, "is stored under a different id");
             self.demand(names.insert(&node.name), &about, "shares its name with another node");
             self.demand(
                 node.session.is_some() != node.lost.is_some(),
                 &about,
-                "has a session and is lost, or neither",
+                "must either have a session or be lost",
             );
             if let Some(session) = node.session {
                 let owner = self.state.sessions.get(&session).map(|s| s.node);
-                self.demand(owner == Some(*id), &about, "its session is not open or another node's");
+                self.demand(owner == Some(*id), &about, "its session is not open or belongs to another node");
             }
         }
     }
@@ -73,9 +73,9 @@ impl Checker<'_> {
         for (id, session) in &self.state.sessions {
             let about = format!("session {id}");
             let of_node = self.state.nodes.get(&session.node).and_then(|n| n.session);
-            self.demand(session.id == *id, &about, "stands under another id");
+            self.demand(session.id == *id, &about, "is stored under a different id");
             self.demand(of_node == Some(*id), &about, "is not the session of its node");
-            self.demand(id.0 <= self.state.revision.0, &about, "was opened in the future");
+            self.demand(id.0 <= self.state.revision.0, &about, "was opened at a future revision");
         }
         let now = self.state.revision;
         self.demand(self.state.topology <= now, "the topology", "is newer than the state");
@@ -89,30 +89,34 @@ impl Checker<'_> {
         let voters = self.state.membership.voters();
         self.demand(self.state.membership.is_well_formed(), "the membership", "is not well-formed");
         for id in voters.iter().chain(&self.state.standbys) {
-            self.demand(self.state.nodes.contains_key(id), format!("member {id}"), "is no node");
+            self.demand(self.state.nodes.contains_key(id), format!("member {id}"), "is not a known node");
         }
         for id in &self.state.standbys {
-            self.demand(!voters.contains(id), format!("standby {id}"), "votes too");
+            self.demand(!voters.contains(id), format!("standby {id}"), "is also a voter");
         }
     }
 
     fn services(&mut self) {
         for (name, service) in &self.state.services {
             let about = format!("service {name}");
-            self.demand(service.spec.name == *name, &about, "stands under another name");
-            self.demand(!(service.removing && service.wanted), &about, "is removed and wanted");
-            self.demand(service.declared <= self.state.revision, &about, "was declared in the future");
-            self.demand(service.rollout <= self.state.revision, &about, "is rolled out in the future");
+            self.demand(service.spec.name == *name, &about, "is stored under a different name");
+            self.demand(!(service.removing && service.wanted), &about, "is being removed but is set to run");
+            self.demand(service.declared <= self.state.revision, &about, "was declared at a future revision");
+            self.demand(service.rollout <= self.state.revision, &about, "has a rollout at a future revision");
         }
     }
 
     fn trust(&mut self) {
         let now = self.state.revision.0;
         let ids: Vec<u64> = self.state.authorities.iter().map(|authority| authority.id.0).collect();
-        self.demand(ids.is_sorted() && ids.len() <= 2, "the CAs", "are more than two, or out of order");
+        self.demand(
+            ids.is_sorted() && ids.len() <= 2,
+            "the CAs",
+            "number more than two, or are out of order",
+        );
         self.demand(ids.iter().all(|id| *id <= now), "the CAs", "are newer than the state");
         for (name, user) in &self.state.users {
-            self.demand(user.name == *name, format!("user {name}"), "stands under another name");
+            self.demand(user.name == *name, format!("user {name}"), "is stored under a different name");
         }
         let nodes = self.state.nodes.values().map(|n| (n.name.to_string(), n.id.0, n.certificates));
         let users = self.state.users.values().map(|u| (u.name.to_string(), 0, u.certificates));
@@ -128,15 +132,19 @@ impl Checker<'_> {
             self.demand(false, id, "its service does not exist");
             return;
         };
-        self.demand(!slot.is_blank(), id, "remembers nothing");
+        self.demand(!slot.is_blank(), id, "is stored although it is empty");
         let vacant = slot.vacant_since.is_none() || slot.placements.is_empty();
-        self.demand(vacant, id, "is vacant and has a placement");
+        self.demand(vacant, id, "is vacant but has a placement");
         if service.spec.mode.is_exclusive() {
-            self.demand(slot.placements.len() <= 1, id, "is exclusive and held twice");
+            self.demand(slot.placements.len() <= 1, id, "is exclusive but has more than one placement");
         }
         let (mut generations, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         for placement in &slot.placements {
-            self.demand(generations.insert(placement.generation), id, "has a generation twice");
+            self.demand(
+                generations.insert(placement.generation),
+                id,
+                "has two placements with the same generation",
+            );
             self.demand(nodes.insert(placement.node), id, "has two placements on one node");
             self.placement(id, placement, service.spec.mode);
         }
@@ -145,17 +153,25 @@ impl Checker<'_> {
     fn placement(&mut self, id: &SlotId, placement: &Placement, mode: Mode) {
         self.demand(self.state.nodes.contains_key(&placement.node), id, "is placed on a node that has left");
         let past = placement.generation.0 <= self.state.revision.0;
-        self.demand(past, id, "has a generation from the future");
+        self.demand(past, id, "has a future generation");
         self.demand(
             self.owner(placement.session).is_none_or(|owner| owner == Some(placement.node)),
             id,
-            "is bound to a session that is not open or another node's",
+            "is bound to a session that is not open or belongs to another node",
         );
         let active = matches!(placement.phase, crate::state::slot::Phase::Active);
-        self.demand(placement.session.is_some() || !active, id, "runs without a session and is not adrift");
+        self.demand(
+            placement.session.is_some() || !active,
+            id,
+            "is active without a session but is not marked as orphaned",
+        );
         match mode {
-            Mode::Exclusive => self.demand(placement.session.is_some(), id, "is exclusive without a session"),
-            Mode::Everywhere => self.demand(placement.node.0 == id.index, id, "is on another slot's node"),
+            Mode::Exclusive => {
+                self.demand(placement.session.is_some(), id, "is exclusive but has no session")
+            }
+            Mode::Everywhere => {
+                self.demand(placement.node.0 == id.index, id, "is placed on the node of another slot")
+            }
             Mode::Replicated { .. } => {}
         }
     }

@@ -79,7 +79,8 @@ impl fmt::Display for ClusterId {
 /// Why a name was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "'{name}' is not a valid {what}: use 1 to 63 of a-z, 0-9, '-', '.' and '_', beginning with a letter or digit"
+    "'{name}' is not a valid {what}: use 1 to 63 of the characters a-z, 0-9, '-', '.' and '_', starting with a letter \
+     or digit"
 )]
 pub struct NameError {
     /// What was to be named.

@@ -279,14 +279,14 @@ impl Instance {
         if let Some(well) = exit.is_over(restart) {
             self.change(task, |_| TaskState::Over { well });
             if restart != Restart::Once {
-                self.notes.insert(task, format!("{message} and is not started again"));
+                self.notes.insert(task, format!("{message} and will not be restarted"));
             }
             return;
         }
         self.change(task, |_| TaskState::Stopped);
         let was_short = self.begun.get(&task).is_some_and(|begun| now.saturating_sub(*begun) < AT_ONCE);
         let is_daemon = was_short && *exit == Exit::Status(0);
-        let hint = if is_daemon { " at once (a task has to stay in the foreground)" } else { "" };
+        let hint = if is_daemon { " immediately (a task must stay in the foreground)" } else { "" };
         self.failed(task, false, format!("{message}{hint}"), spec, now);
     }
 

@@ -244,7 +244,7 @@ pub enum Refusal {
     #[error("the secrets are being encrypted with a new key already")]
     SecretRotationUnderWay,
     /// A node asks for the secrets of a task that it is not to run.
-    #[error("node {node} is not to run this placement of {slot}, and gets none of its secrets")]
+    #[error("node {node} is not assigned this placement of {slot} and may not read its secrets")]
     NotForThisNode {
         /// Who asks.
         node: String,

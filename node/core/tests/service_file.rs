@@ -198,11 +198,11 @@ fn every_key_is_read() {
 fn a_variable_is_a_text_or_names_a_secret() {
     let with = |value: &str| read(&format!("{SMALL}env = {{ A = {value} }}\n"));
     for (value, expected) in [
-        ("{ secert = 'a' }", "unknown key 'secert' of variable of env: did you mean 'secret'?"),
+        ("{ secert = 'a' }", "unknown key 'secert' of variable in env: did you mean 'secret'?"),
         ("{ }", "task.t.exec.env.A.secret: is missing; write { secret = \"NAME\" }"),
         ("{ secret = 'A B' }", "'A B' is not a valid secret name"),
         ("{ secret = 'a', secret = 'b' }", "duplicate key"),
-        ("7", "expected a text, or { secret = \"NAME\" }"),
+        ("7", "expected a string, or { secret = \"NAME\" }"),
     ] {
         let error = with(value).unwrap_err();
         assert!(error.contains(expected), "{value}: {error}");
@@ -211,7 +211,7 @@ fn a_variable_is_a_text_or_names_a_secret() {
     let exec = specs[0].tasks[0].driver.as_exec_mut().unwrap();
     exec.secrets.insert("A".to_owned(), secret("a"));
     let both = muster_core::spec::validate::check(&specs[0]).unwrap_err().to_string();
-    assert_eq!(both, "task.t.exec.env: 'A' is both a text and a secret; keep one of them");
+    assert_eq!(both, "task.t.exec.env: 'A' is set to both a string and a secret; keep one of them");
 }
 
 #[test]
@@ -235,26 +235,26 @@ fn wrong_keys_and_values_are_named_at_their_line() {
     for (from, to, message) in [
         ("priority", "priorty", "unknown key 'priorty' of service: did you mean 'priority'?"),
         ("timeout = \"500ms\"", "tiemout = \"1s\"", "did you mean 'timeout'?"),
-        ("spread  =", "colour  =", "unknown key 'colour' of placement; known are: require, prefer"),
-        ("\"1m30s\"", "30", "expected a time in quotes, such as \"30s\""),
-        ("\"1m30s\"", "\"30\"", "'30' is not a time"),
-        ("\"2s..20s\"", "\"20s..2s\"", "'20s..2s' is not a range of times"),
-        ("disk == ssd", "disk = ssd", "'disk = ssd', column 6: '=' alone means nothing"),
+        ("spread  =", "colour  =", "unknown key 'colour' of placement; expected one of: require, prefer"),
+        ("\"1m30s\"", "30", "expected a duration in quotes, such as \"30s\""),
+        ("\"1m30s\"", "\"30\"", "'30' is not a duration"),
+        ("\"2s..20s\"", "\"20s..2s\"", "'20s..2s' is not a duration range"),
+        ("disk == ssd", "disk = ssd", "'disk = ssd', column 6: '=' is not an operator"),
         ("mode  = \"exclusive\"", "mode  = \"exlusive\"", "did you mean 'exclusive'?"),
         (
             "mode  = \"exclusive\"",
             "mode  = \"promotable\"",
-            "the mode 'promotable' is not part of this version; available: exclusive, replicated, everywhere",
+            "the mode 'promotable' is not supported in this version; available: exclusive, replicated, everywhere",
         ),
         (
             "[service.task.exec]",
             "[service.task.docker]",
-            "there is no driver 'docker': use [service.task.container]; the drivers are: exec",
+            "unknown driver 'docker': use [service.task.container]; available drivers: exec",
         ),
         (
             "tcp = \"127.0.0.1:6379\"",
             "grpc = \"x\"",
-            "the check 'grpc' is not part of this version; available: tcp, http, exec",
+            "the check 'grpc' is not supported in this version; available: tcp, http, exec",
         ),
         ("\"orders-db\"", "\"Orders DB\"", "'Orders DB' is not a valid service name"),
     ] {
@@ -275,18 +275,14 @@ fn contradictions_are_named_with_their_path() {
             "count = 2",
             "service.orders-db.count: only a replicated service has a count; remove it",
         ),
-        (
-            "mode  = \"exclusive\"",
-            "mode  = \"replicated\"",
-            "service.orders-db.enforcement: has an effect only",
-        ),
+        ("mode  = \"exclusive\"", "mode  = \"replicated\"", "service.orders-db.enforcement: applies only"),
         ("weight = 50 ", "", "service.orders-db.placement.prefer.weight: is missing; add weight = 50"),
         ("weight = 50 ", "weight = 500 ", "service.orders-db.placement.prefer.weight: 500 is out of range"),
         ("tcp = \"127.0.0.1:6379\"", "", "service.orders-db.task.server.health: has no check"),
         (
             "timeout = \"500ms\"",
             "http = \"http://127.0.0.1/\"",
-            "service.orders-db.task.server.health: has several checks; keep one",
+            "service.orders-db.task.server.health: has more than one check; keep one",
         ),
         (
             "\"/usr/bin/redis-server\"",
@@ -296,35 +292,35 @@ fn contradictions_are_named_with_their_path() {
         (
             "stop_signal = \"INT\"",
             "stop_signal = \"SIGTREM\"",
-            "task.server.exec.stop_signal: 'SIGTREM' is not a signal to stop with; use TERM, INT",
+            "task.server.exec.stop_signal: 'SIGTREM' is not a supported stop signal; use TERM, INT",
         ),
         (
             "reload = \"HUP\"",
             "reload = \"HUPP\"",
-            "task.server.exec.reload: 'HUPP' is not a signal to reload with",
+            "task.server.exec.reload: 'HUPP' is not a supported reload signal",
         ),
         ("reload = \"HUP\"", "reload = []", "task.server.exec.reload: is empty"),
         ("reload = \"HUP\"", "reload = 1", "a signal such as \"HUP\", or a command as a list"),
         (
             "runtime_directory = \"redis\"",
             "runtime_directory = \"/run/redis\"",
-            "task.server.exec.runtime_directory: '/run/redis' is no name of a directory; write a name without /",
+            "task.server.exec.runtime_directory: '/run/redis' is not a valid directory name; write a name without a leading /",
         ),
         ("\"2G\"", "\"2\"", "task.server.exec.limits.memory_max: is less than 1M; write it as"),
         (
             "umask = \"0027\"",
             "umask = \"u=rwx\"",
-            "task.server.exec.umask: 'u=rwx' is no umask; write octal digits",
+            "task.server.exec.umask: 'u=rwx' is not a valid umask; write octal digits",
         ),
         (
             "\"/etc/default/redis\"",
             "\"redis.env\"",
-            "task.server.exec.env_file: 'redis.env' is no absolute path; write it from / on",
+            "task.server.exec.env_file: 'redis.env' is not an absolute path; start it with /",
         ),
         (
             "\"/sbin/ip\"",
             "\"ip\"",
-            "task.server.exec.clean_up.command: does not begin with the absolute path of a program",
+            "task.server.exec.clean_up.command: does not start with the absolute path of a program",
         ),
         ("name   = \"server\"", "", "service.orders-db.task.#1.name: is missing"),
     ] {
@@ -340,11 +336,11 @@ fn what_is_done_by_others_is_judged_and_not_refused_by_the_reader() {
     // What is declared already may be declared again, so that reading is not judging.
     let judged = |text: &str| delegate::check(&read(text).unwrap()[0]).map_err(|error| error.to_string());
     let refused = judged(&delegating).unwrap_err();
-    assert!(refused.contains("task.t.exec.command: 'docker run' has"), "{refused}");
+    assert!(refused.contains("task.t.exec.command: 'docker run' delegates its work"), "{refused}");
     assert_eq!(judged(&delegating.replace("name = 'a'", "name = 'a'\nfenced_by_operator = true")), Ok(()));
     assert_eq!(judged(&delegating.replace("name = 'a'", "name = 'a'\nmode = 'replicated'")), Ok(()));
     let no_driver = SMALL.replace("[service.task.exec]\ncommand = ['/bin/a']\n", "");
-    assert!(read(&no_driver).unwrap_err().starts_with("service.a.task.t: is missing; add a driver's table"));
+    assert!(read(&no_driver).unwrap_err().starts_with("service.a.task.t: is missing; add a driver table"));
 }
 
 #[test]
@@ -353,15 +349,15 @@ fn contradictions_about_starts_and_ends_are_named_too() {
         (
             "requires_mount = \"/srv\"",
             "requires_mount = \"srv\"",
-            "requires_mount: 'srv' is no absolute path",
+            "requires_mount: 'srv' is not an absolute path",
         ),
         ("\"2m\"", "\"0s\"", "task.server.health.start_timeout: is out of range"),
         (
             "restart = \"on-failure\"",
             "once = true\nrestart = \"never\"",
-            "task.server.restart: has no effect beside once = true",
+            "task.server.restart: has no effect with once = true",
         ),
-        ("restart = \"on-failure\"", "once = true", "task: all of them run once"),
+        ("restart = \"on-failure\"", "once = true", "task: all tasks have once = true"),
     ] {
         assert!(FULL.contains(from), "{from}");
         let error = read(&FULL.replacen(from, to, 1)).unwrap_err();

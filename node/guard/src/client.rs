@@ -22,16 +22,16 @@ const READ_BYTES: usize = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The guard can't be reached, or the connection broke, or an answer took too long.
-    #[error("the guard's socket failed")]
+    #[error("I/O on the guard's socket failed")]
     Io(#[source] std::io::Error),
     /// The guard sent nonsense.
-    #[error("the guard's answer can't be read")]
+    #[error("cannot read the guard's response")]
     Frame(#[source] FrameError),
     /// The guard refused.
-    #[error("the guard refused")]
+    #[error("the guard refused the request")]
     Refused(#[source] Refusal),
     /// The guard answered with something else.
-    #[error("the guard's answer does not fit the request")]
+    #[error("the guard's response does not match the request")]
     Unexpected,
 }
 

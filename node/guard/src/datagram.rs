@@ -102,22 +102,22 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
     /// Not one of Muster's.
-    #[error("not a datagram of Muster")]
+    #[error("not a Muster datagram")]
     Foreign,
     /// Of another version.
-    #[error("a datagram of version {0}")]
+    #[error("a datagram of unsupported version {0}")]
     Version(u8),
     /// Of a kind that this build doesn't know.
-    #[error("a datagram of kind {0}")]
+    #[error("a datagram of unknown kind {0}")]
     Kind(u8),
     /// Of a kind that goes the other way.
-    #[error("a datagram of kind {0}, which goes the other way")]
+    #[error("a datagram of kind {0}, which is not valid in this direction")]
     Direction(u8),
     /// Too short, too long, or with content that is out of range.
     #[error("a malformed datagram")]
     Malformed,
     /// The tag does not fit the key.
-    #[error("a datagram with a wrong tag")]
+    #[error("a datagram with an invalid authentication tag")]
     Tag,
 }
 

@@ -222,7 +222,7 @@ impl Guard {
                 Ok(Ok(Signal::SIGHUP)) => {
                     let exe = self.options.exe.clone();
                     if let Err(refusal) = self.begin_reload(exe, None) {
-                        report!("no upgrade: {refusal}");
+                        report!("upgrade refused: {refusal}");
                     }
                 }
                 _ => self.reap(),
@@ -288,7 +288,7 @@ impl Guard {
         {
             session.release = true;
             let session = session.id();
-            report!("session {session}: the controller asks for its release");
+            report!("session {session}: the controller requested its release");
             self.push(&Event::ReleaseRequested { session });
         }
     }
@@ -377,7 +377,7 @@ impl Guard {
         let agent_is_gone = self.clients.iter().any(|client| client.gone && client.came_as_agent());
         self.clients.retain(|client| !client.gone);
         if agent_is_gone {
-            report!("the agent is gone; tasks and lease go on");
+            report!("the agent disconnected; tasks keep running and the lease is still renewed");
             // What was asked while an agent was here, perhaps long ago, says nothing about the absence that
             // begins now: only a release that is still asked for may end what runs.
             if let Some(session) = &mut self.session {

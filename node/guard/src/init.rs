@@ -160,7 +160,7 @@ impl Init {
         let taken = mounts_of.map_or(Ok(()), |pid| namespace::take_mounts_of(pid, self.launch.isolation));
         if let Err(error) = taken {
             let errno = error.raw_os_error().unwrap_or(libc::EIO);
-            self.tell(&FromInit::Failed { step: "see what is mounted for it".to_owned(), errno });
+            self.tell(&FromInit::Failed { step: "attach the task's mounts".to_owned(), errno });
             return 0;
         }
         let mut notes: Vec<String> = namespace::own_proc(self.launch.isolation).into_iter().collect();
@@ -247,7 +247,7 @@ impl Init {
     /// these that was killed, or serves checks that were not announced.
     fn start_main(&mut self) -> Result<(), Failure> {
         let failed = |step: &'static str| move |errno| Failure { step: step.to_owned(), errno };
-        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(failed("make a pipe"));
+        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(failed("create a pipe"));
         let mut writing = None;
         if let Some(spec) = &self.launch.spec.log {
             let (from_task, to_log) = pipe()?;
@@ -256,7 +256,7 @@ impl Init {
             self.output = Some(output);
         }
         if self.launch.spec.notify {
-            let name = readiness::new_name().map_err(failed("name NOTIFY_SOCKET"))?;
+            let name = readiness::new_name().map_err(failed("set NOTIFY_SOCKET"))?;
             self.launch.spec.env.insert(readiness::VARIABLE.to_owned(), name.into());
         }
         if self.launch.spec.checks || self.checks.are_needed_by(&self.launch) {
@@ -265,7 +265,7 @@ impl Init {
         let (failure, failing) = pipe()?;
         if self.lease_is_over() {
             // The forks above may have waited long.
-            return Err(failed("start before the deadline")(Errno::ETIME));
+            return Err(failed("start before the lease deadline")(Errno::ETIME));
         }
         let command = Command {
             launch: &self.launch,

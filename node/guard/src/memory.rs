@@ -24,7 +24,7 @@ pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
         }
     };
     if let Err(errno) = done {
-        crate::report::report!("core dumps can't be ruled out: {errno}");
+        crate::report::report!("cannot disable core dumps: {errno}");
     }
 }
 

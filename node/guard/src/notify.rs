@@ -104,7 +104,7 @@ fn notify(state: &str) {
         socket.send(state.as_bytes())
     });
     if let Some(Err(error)) = sent {
-        report!("systemd could not be told {state:?}: {error}");
+        report!("cannot notify systemd of {state:?}: {error}");
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn until_known<T>(what: &str, mut attempt: impl FnMut() -> io::Result
         match attempt() {
             Ok(value) => return value,
             Err(error) if !told => {
-                report!("{what} can't be told yet, and nothing goes on before it can: {error}")
+                report!("cannot determine {what} yet; retrying before doing anything else: {error}")
             }
             Err(_) => {}
         }

@@ -100,7 +100,7 @@ impl Process {
 
     /// Kills exactly this process and returns when it has ended, however long that takes. False when it had ended already.
     pub(crate) fn kill_and_wait(&self) -> bool {
-        until_known(&format!("whether process {} has ended", self.pid), || self.try_to_end())
+        until_known(&format!("whether process {} has exited", self.pid), || self.try_to_end())
     }
 
     fn try_to_end(&self) -> io::Result<bool> {
@@ -123,7 +123,7 @@ impl Process {
         if kernel::wait_readable(pidfd.as_fd(), ENDS_WITHIN_MS)? {
             return Ok(true);
         }
-        Err(io::Error::other("it was killed and is still there, as one that waits for a disk is"))
+        Err(io::Error::other("it was killed but has not exited; it may be blocked on disk I/O"))
     }
 }
 

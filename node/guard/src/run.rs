@@ -48,7 +48,7 @@ enum RunError {
         #[source]
         source: io::Error,
     },
-    #[error("the state of the guard before this binary is of no use")]
+    #[error("cannot use the state handed over by the previous guard binary")]
     Handover(#[source] handover::HandoverError),
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
             return ExitCode::from(64);
         }
     };
-    let ended = begun.and_then(|mut guard| guard.run().map_err(io_error("the guard's loop")));
+    let ended = begun.and_then(|mut guard| guard.run().map_err(io_error("the guard's event loop")));
     ended.map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS)
 }
 
@@ -95,8 +95,8 @@ fn not_begun(error: &RunError) -> ExitCode {
 fn begin(mut options: Options) -> Result<Guard, RunError> {
     // Whatever loses its parent below the guard becomes the guard's child, to be killed and reaped.
     nix::sys::prctl::set_child_subreaper(true).map_err(io_error("becoming a subreaper"))?;
-    make_directory(&options.run_dir, 0o755).map_err(io_error("making the run directory"))?;
-    make_directory(&options.data_dir, 0o700).map_err(io_error("making the data directory"))?;
+    make_directory(&options.run_dir, 0o755).map_err(io_error("creating the run directory"))?;
+    make_directory(&options.data_dir, 0o700).map_err(io_error("creating the data directory"))?;
     let lock = lock(&options.data_dir.join("guard.lock"))?;
     let run_lock = self::lock(&options.run_dir.join("guard.run.lock"))?;
     let ordinary =
@@ -107,13 +107,13 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
     } else if !io::IsTerminal::is_terminal(&io::stderr()) {
         kernel::set_nonblocking(io::stderr().as_fd()).map_err(io_error("opening the log"))?;
     }
-    let isolation = find_isolation().map_err(io_error("trying namespaces"))?;
-    let boot = random_boot().map_err(io_error("getting randomness"))?;
+    let isolation = find_isolation().map_err(io_error("probing namespace support"))?;
+    let boot = random_boot().map_err(io_error("getting random bytes"))?;
     let realtime = raise_priority();
     memory::keep_out_of_core_dumps(isolation);
     fs::write(options.run_dir.join("guard.pid"), format!("{}\n", std::process::id()))
         .map_err(io_error("writing the process id"))?;
-    report!("starts: boot {boot}, isolation {isolation:?}, real-time priority: {realtime}");
+    report!("starting: boot {boot}, isolation {isolation:?}, real-time priority: {realtime}");
     let socket = options.run_dir.join("guard.sock");
     let listener = listen(&socket).map_err(io_error("opening the socket"))?;
     let guard = Guard::new(Foundation {

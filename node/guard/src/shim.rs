@@ -117,7 +117,7 @@ impl Shim {
         let forked = if leased && !self.armed {
             Err(("check that the kernel timer is armed", Errno::ETIME))
         } else {
-            kernel::fork(isolation.clone_flags()).map_err(|errno| ("make namespaces", errno))
+            kernel::fork(isolation.clone_flags()).map_err(|errno| ("create namespaces", errno))
         };
         match forked {
             Ok(Fork::Parent(_)) => {}

@@ -20,7 +20,7 @@ pub(crate) fn run(run_dir: &Path) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let source = std::error::Error::source(&error).map(|source| format!(": {source}"));
-            report!("the guard goes on as it was: {error}{}", source.unwrap_or_default());
+            report!("the guard was not upgraded and keeps running: {error}{}", source.unwrap_or_default());
             ExitCode::FAILURE
         }
     }
@@ -42,7 +42,7 @@ fn signal(run_dir: &Path) -> std::io::Result<()> {
     let pid = std::fs::read_to_string(run_dir.join("guard.pid"))?;
     let pid = pid.trim().parse().map_err(|_| std::io::Error::from(std::io::ErrorKind::InvalidData))?;
     kill(Pid::from_raw(pid), Signal::SIGHUP)?;
-    report!("this guard can't answer yet: its own log says whether it goes on as this program");
+    report!("the running guard is too old to report the result; see its log for whether it was upgraded");
     Ok(())
 }
 

@@ -50,7 +50,7 @@ impl Step {
     /// Why it can't be.
     pub fn start_into(&self, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
         let refused = |failure: Failure| refusal_of(&self.spec, failure.step, failure.errno as i32);
-        let failed = |errno| refused(Failure { step: "make a pipe".to_owned(), errno });
+        let failed = |errno| refused(Failure { step: "create a pipe".to_owned(), errno });
         let (failure, failing) = pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
         let ordinary = Ordinary { nice: self.nice, oom_score_adj: self.oom_score_adj, core_bytes: None };
         let launch = Launch {
@@ -105,7 +105,7 @@ pub fn own_directory(base: &str, name: &str, mode: u32, spec: &TaskSpec) -> Resu
     let identity = Identity::find(spec).map_err(|failure| refused(failure.step, failure.errno))?;
     let owner = identity.as_ref().map(Identity::ids);
     directories::provide(base, name, owner, Some(mode)).map_err(|error| {
-        refused(format!("make {base}/{name}"), Errno::from_raw(error.raw_os_error().unwrap_or_default()))
+        refused(format!("create {base}/{name}"), Errno::from_raw(error.raw_os_error().unwrap_or_default()))
     })
 }
 

@@ -59,7 +59,10 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Wrong> {
     for letter in char::decode_utf16(pairs.iter().map(|pair| unit(*pair)).chain(cut)) {
         let Ok(letter) = letter else {
             let line = text.matches('\n').count() + 1;
-            return Err(Wrong::at(line, "is not UTF-16 text, as which it begins; save the file as UTF-8"));
+            return Err(Wrong::at(
+                line,
+                "starts as UTF-16 but is not valid UTF-16 text; save the file as UTF-8",
+            ));
         };
         text.push(letter);
     }

@@ -16,7 +16,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
         let written = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default().trim_start();
         let is_comment = ["//", "/*", "#"].iter().any(|begin| written.starts_with(begin));
         let problem =
-            if is_comment { "JSON has no comments; remove this one, or write YAML" } else { problem };
+            if is_comment { "JSON does not allow comments; remove this one, or use YAML" } else { problem };
         return Err(Wrong::syntax(text, error.line(), problem));
     }
     Reader { rest: text, line: 1 }.node(0)
@@ -96,7 +96,8 @@ impl<'t> Reader<'t> {
             ends
         });
         let written = self.take(end.map_or(self.rest.len(), |end| end + 1));
-        serde_json::from_str(written).map_err(|_| Wrong::at(self.line, format!("{written} is no text")))
+        serde_json::from_str(written)
+            .map_err(|_| Wrong::at(self.line, format!("{written} is not a valid string")))
     }
 
     fn plain(&mut self) -> Value {
@@ -131,11 +132,11 @@ mod tests {
     fn what_is_wrong_has_its_line() {
         for (text, line, problem) in [
             ("{\"a\": 1,\n}", 2, "trailing comma"),
-            ("{\"a\": 1,\n\"a\": 2}", 2, "the key 'a' is there twice, first on line 1; remove one of them"),
-            ("{\n// one\n\"a\": 1}", 2, "JSON has no comments; remove this one, or write YAML"),
-            ("```json\n{}\n```", 1, "``` belongs to the page that this was copied from; remove the line"),
-            ("{\n\"a\": “b”}", 2, "“ is no quote; write \""),
-            ("{\"a\":\n\"\\ud800\"}", 2, "\"\\ud800\" is no text"),
+            ("{\"a\": 1,\n\"a\": 2}", 2, "the key 'a' appears twice, first on line 1; remove one of them"),
+            ("{\n// one\n\"a\": 1}", 2, "JSON does not allow comments; remove this one, or use YAML"),
+            ("```json\n{}\n```", 1, "``` is a Markdown code fence; remove the line"),
+            ("{\n\"a\": “b”}", 2, "“ is a typographic quote; write \""),
+            ("{\"a\":\n\"\\ud800\"}", 2, "\"\\ud800\" is not a valid string"),
         ] {
             let wrong = parse(text).unwrap_err();
             assert_eq!((wrong.line, wrong.problem.as_str()), (line, problem));

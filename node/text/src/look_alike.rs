@@ -6,7 +6,7 @@ const FENCE: &str = "```";
 /// The first such letter of a line that does not stand in quotes, in words that name it.
 pub(crate) fn found(line: &str) -> Option<String> {
     if line.trim_start().starts_with(FENCE) {
-        return Some(format!("{FENCE} belongs to the page that this was copied from; remove the line"));
+        return Some(format!("{FENCE} is a Markdown code fence; remove the line"));
     }
     outside_quotes(line).chars().find_map(|letter| quote(letter).or_else(|| space(letter)))
 }
@@ -22,20 +22,20 @@ fn quote(letter: char) -> Option<String> {
         '‘' | '’' | '‚' | '‛' | '‹' | '›' => '\'',
         _ => return None,
     };
-    Some(format!("{letter} is no quote; write {right}"))
+    Some(format!("{letter} is a typographic quote; write {right}"))
 }
 
 fn space(letter: char) -> Option<String> {
     let code = u32::from(letter);
     match letter {
         '\u{a0}' | '\u{2007}' | '\u{202f}' => {
-            Some(format!("there is a no-break space (U+{code:04X}); write a plain one"))
+            Some(format!("found a no-break space (U+{code:04X}); replace it with a plain space"))
         }
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
-            Some(format!("there is an invisible character (U+{code:04X}); remove it"))
+            Some(format!("found an invisible character (U+{code:04X}); remove it"))
         }
         other if other.is_whitespace() && !other.is_ascii() => {
-            Some(format!("there is a special space (U+{code:04X}); write a plain one"))
+            Some(format!("found a special space (U+{code:04X}); replace it with a plain space"))
         }
         _ => None,
     }
@@ -62,10 +62,10 @@ mod tests {
 
     #[test]
     fn only_what_stands_outside_quotes_is_named() {
-        assert_eq!(found("name = “web”").as_deref(), Some("“ is no quote; write \""));
+        assert_eq!(found("name = “web”").as_deref(), Some("“ is a typographic quote; write \""));
         assert_eq!(
             found("\u{a0} a = 1").as_deref(),
-            Some("there is a no-break space (U+00A0); write a plain one")
+            Some("found a no-break space (U+00A0); replace it with a plain space")
         );
         for fine in ["a = \"“\u{a0}\" # ”", "a = '’'", "grün = 1", ""] {
             assert_eq!(found(fine), None, "{fine}");

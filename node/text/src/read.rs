@@ -45,12 +45,13 @@ impl Reader<'_> {
         let found = match &self.0.value {
             Value::Plain(text) | Value::Unclear(text) => {
                 let number = whole(text).and_then(|number| T::try_from(number).ok());
-                return number.ok_or_else(|| self.trouble(format!("{text} is no whole number from {range}")));
+                return number.ok_or_else(|| self.trouble(format!("{text} is not an integer from {range}")));
             }
             Value::Text(text) if whole(text).is_some() => {
-                return Err(
-                    self.trouble(format!("{} is a text; a number has no quotes: write {text}", quoted(text)))
-                );
+                return Err(self.trouble(format!(
+                    "{} is a string; write the number without quotes: {text}",
+                    quoted(text)
+                )));
             }
             // As if the key wasn't there.
             Value::Nothing(_) => return T::try_from(0).map_err(|_| self.trouble("has no value")),
@@ -58,7 +59,7 @@ impl Reader<'_> {
             Value::List(_) => "a list".to_owned(),
             Value::Table(_) => "a table".to_owned(),
         };
-        Err(self.trouble(format!("{found} is no whole number from {range}")))
+        Err(self.trouble(format!("{found} is not an integer from {range}")))
     }
 }
 
@@ -94,7 +95,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
     /// Whoever takes anything gets the text of what could be one.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
         match &self.0.value {
-            Value::Nothing(_) => Err(self.trouble("has no value; write \"\" for an empty text")),
+            Value::Nothing(_) => Err(self.trouble("has no value; write \"\" for an empty string")),
             Value::Plain(_) | Value::Text(_) | Value::Unclear(_) => self.deserialize_str(visitor),
             Value::List(items) => visitor.visit_seq(Items::of(items)),
             Value::Table(members) => visitor.visit_map(Members::of(members)),
@@ -109,7 +110,8 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             }
             Value::Nothing(text) if !text.is_empty() => visitor.visit_borrowed_str(text),
             Value::Unclear(text) => {
-                Err(self.trouble(format!("{text} is no text without quotes; write {}", quoted(text))))
+                Err(self
+                    .trouble(format!("{text} is not a string unless it is quoted; write {}", quoted(text))))
             }
             Value::Nothing(_) | Value::List(_) | Value::Table(_) => Err(self.unexpected(&visitor)),
         }
@@ -173,10 +175,10 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             Value::Nothing(_) => visitor.visit_seq(Items::of(&[])),
             Value::Table(_) => Err(Trouble::new(Cause::OneTable).at(self.0.line)),
             Value::Plain(text) | Value::Unclear(text) => {
-                Err(self.trouble(format!("is one value, expected a list: write [{text}]")))
+                Err(self.trouble(format!("is a single value, expected a list: write [{text}]")))
             }
             Value::Text(text) => {
-                Err(self.trouble(format!("is one text, expected a list: write [{}]", quoted(text))))
+                Err(self.trouble(format!("is a string, expected a list: write [{}]", quoted(text))))
             }
         }
     }

@@ -30,7 +30,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
     let line = lines.at(span.start);
     if error.message() == "duplicate key" {
         let key = text.get(span).unwrap_or_default();
-        return Err(Wrong::at(line, format!("the key '{key}' is there twice; remove one of them")));
+        return Err(Wrong::at(line, format!("the key '{key}' appears twice; remove one of them")));
     }
     let written = text.lines().nth(line - 1).unwrap_or_default();
     let problem = meant(written).unwrap_or_else(|| error.message().to_owned());
@@ -75,7 +75,8 @@ fn meant(line: &str) -> Option<String> {
         let (key, value) = line.split_once(": ")?;
         let is_key = |key: &str| key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
         let value = if value.starts_with(['"', '[', '{']) { value.to_owned() } else { quoted(value.trim()) };
-        return is_key(key.trim()).then(|| format!("is YAML in a TOML file: write {} = {value}", key.trim()));
+        return is_key(key.trim())
+            .then(|| format!("is YAML syntax in a TOML file: write {} = {value}", key.trim()));
     };
     let (key, value) = (key.trim(), value.split(" #").next().unwrap_or_default().trim());
     if value.is_empty() || value.contains(['"', '\'', '{']) {
@@ -84,13 +85,13 @@ fn meant(line: &str) -> Option<String> {
     if let Some(items) = value.strip_prefix('[') {
         let items: Vec<String> =
             items.strip_suffix(']')?.split(',').map(|item| quoted(item.trim())).collect();
-        return Some(format!("texts need quotes: {key} = [{}]", items.join(", ")));
+        return Some(format!("strings need quotes: {key} = [{}]", items.join(", ")));
     }
     let lower = value.to_lowercase();
     if matches!(lower.as_str(), "true" | "false") {
         return (lower != value).then(|| format!("write {key} = {lower}"));
     }
-    DeValue::parse(value).err().map(|_| format!("a text needs quotes: {key} = {}", quoted(value)))
+    DeValue::parse(value).err().map(|_| format!("a string needs quotes: {key} = {}", quoted(value)))
 }
 
 #[cfg(test)]
@@ -123,14 +124,14 @@ mod tests {
     #[test]
     fn what_was_meant_is_said() {
         for (line, expected) in [
-            ("name = nginx", "a text needs quotes: name = \"nginx\""),
-            ("stop_timeout = 30s  # half a minute", "a text needs quotes: stop_timeout = \"30s\""),
-            ("command = [/bin/sleep, 60]", "texts need quotes: command = [\"/bin/sleep\", \"60\"]"),
+            ("name = nginx", "a string needs quotes: name = \"nginx\""),
+            ("stop_timeout = 30s  # half a minute", "a string needs quotes: stop_timeout = \"30s\""),
+            ("command = [/bin/sleep, 60]", "strings need quotes: command = [\"/bin/sleep\", \"60\"]"),
             ("failback = True", "write failback = true"),
-            ("name: web", "is YAML in a TOML file: write name = \"web\""),
-            ("name = “web”", "“ is no quote; write \""),
-            ("\u{a0} name = \"web\"", "there is a no-break space (U+00A0); write a plain one"),
-            ("a = \"again\"", "the key 'a' is there twice; remove one of them"),
+            ("name: web", "is YAML syntax in a TOML file: write name = \"web\""),
+            ("name = “web”", "“ is a typographic quote; write \""),
+            ("\u{a0} name = \"web\"", "found a no-break space (U+00A0); replace it with a plain space"),
+            ("a = \"again\"", "the key 'a' appears twice; remove one of them"),
         ] {
             let wrong = parse(&format!("a = \"’\" # ’\n{line}\n")).unwrap_err();
             assert_eq!((wrong.line, wrong.problem.as_str()), (2, expected));

@@ -40,7 +40,7 @@ impl Value {
         for (key, node) in &members {
             if let Some(first) = seen.insert(key, node.line) {
                 let problem =
-                    format!("the key '{key}' is there twice, first on line {first}; remove one of them");
+                    format!("the key '{key}' appears twice, first on line {first}; remove one of them");
                 return Err(Wrong::at(node.line, problem));
             }
         }

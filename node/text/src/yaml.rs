@@ -69,7 +69,7 @@ impl<'t> Reader<'t> {
 
     fn repeat(&mut self, anchor: usize, line: usize) -> Result<Node, Wrong> {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(Wrong::at(line, "an anchor is named within itself"));
+            return Err(Wrong::at(line, "an anchor refers to itself"));
         };
         self.count(&node, line)?;
         Ok(Node { line, ..node })
@@ -78,7 +78,7 @@ impl<'t> Reader<'t> {
     fn count(&mut self, node: &Node, line: usize) -> Result<(), Wrong> {
         self.repeated += weight(node);
         if self.repeated > MAX_REPEATED {
-            return Err(Wrong::at(line, "anchors bring in too much; write it out"));
+            return Err(Wrong::at(line, "aliases expand to too much data; write the values out"));
         }
         Ok(())
     }
@@ -107,7 +107,7 @@ impl<'t> Reader<'t> {
             match key.value {
                 _ if merges => merged.push(value),
                 Value::Text(key) | Value::Plain(key) | Value::Nothing(key) => members.push((key, value)),
-                _ => return Err(Wrong::at(line, "a key is a list or a table, and a text is meant")),
+                _ => return Err(Wrong::at(line, "a key must be a string, not a list or a table")),
             }
         }
         let table = Value::table(members)?;
@@ -136,7 +136,7 @@ fn merge(table: Value, merged: Vec<Node>) -> Result<Value, Wrong> {
             let Value::Table(others) = table.value else {
                 return Err(Wrong::at(
                     line,
-                    "'<<' takes over a table: write <<: *NAME, with &NAME at that table",
+                    "'<<' merges a table: write <<: *NAME, and mark that table with &NAME",
                 ));
             };
             members.extend(others.into_iter().filter(|(key, _)| has.insert(key.clone())));
@@ -157,7 +157,7 @@ fn weight(node: &Node) -> usize {
 fn known(tag: Option<&Tag>, line: usize) -> Result<(), Wrong> {
     match tag {
         Some(tag) if !tag.is_yaml_core_schema() => {
-            Err(Wrong::at(line, format!("the tag {tag} has no meaning here; remove it")))
+            Err(Wrong::at(line, format!("the tag {tag} is not supported; remove it")))
         }
         _ => Ok(()),
     }
@@ -220,11 +220,11 @@ mod tests {
     #[test]
     fn what_is_wrong_has_its_line() {
         for (text, line, problem) in [
-            ("a: 1\nb: 2\na: 3\n", 3, "the key 'a' is there twice, first on line 1; remove one of them"),
-            ("a: 1\nb: !secret c\n", 2, "the tag !secret has no meaning here; remove it"),
-            ("a: 1\nb: &b [*b]\n", 2, "an anchor is named within itself"),
-            ("a: 1\nb:\u{a0}2\nc: 3\n", 2, "there is a no-break space (U+00A0); write a plain one"),
-            ("a: 1\n[b]: 1\n", 2, "a key is a list or a table, and a text is meant"),
+            ("a: 1\nb: 2\na: 3\n", 3, "the key 'a' appears twice, first on line 1; remove one of them"),
+            ("a: 1\nb: !secret c\n", 2, "the tag !secret is not supported; remove it"),
+            ("a: 1\nb: &b [*b]\n", 2, "an anchor refers to itself"),
+            ("a: 1\nb:\u{a0}2\nc: 3\n", 2, "found a no-break space (U+00A0); replace it with a plain space"),
+            ("a: 1\n[b]: 1\n", 2, "a key must be a string, not a list or a table"),
         ] {
             let wrong = parse(text).unwrap_err();
             assert_eq!((wrong.line, wrong.problem.as_str()), (line, problem));
@@ -240,6 +240,6 @@ mod tests {
             let names = vec![format!("*a{}", level - 1); 10].join(", ");
             text += &format!("a{level}: &a{level} [{names}]\n");
         }
-        assert!(parse(&text).unwrap_err().problem.contains("anchors bring in too much"));
+        assert!(parse(&text).unwrap_err().problem.contains("aliases expand to too much data"));
     }
 }

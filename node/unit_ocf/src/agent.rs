@@ -54,10 +54,10 @@ pub struct Action {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
     /// It is no XML.
-    #[error("its meta-data can't be read: {0}")]
+    #[error("cannot read its meta-data: {0}")]
     Unreadable(String),
     /// There is no such parameter.
-    #[error("it has no parameter '{name}'; it takes: {known}")]
+    #[error("it has no parameter '{name}'; its parameters are: {known}")]
     Unknown {
         /// Which.
         name: String,
@@ -65,7 +65,7 @@ pub enum Misfit {
         known: String,
     },
     /// One is missing.
-    #[error("it needs the parameter '{0}'")]
+    #[error("it requires the parameter '{0}'")]
     Missing(String),
 }
 
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(web.check(["config", "trace_ra", "trace_dir"]), Ok(()));
         assert_eq!(web.check(["port"]), Err(Misfit::Missing("config".to_owned())));
         let refused = web.check(["config", "prot"]).unwrap_err().to_string();
-        assert_eq!(refused, "it has no parameter 'prot'; it takes: config, port");
+        assert_eq!(refused, "it has no parameter 'prot'; its parameters are: config, port");
         assert!(MetaData::parse("usage: web start").is_err());
     }
 

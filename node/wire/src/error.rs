@@ -18,11 +18,13 @@ pub enum DecodeError {
     },
     /// The entry holds a command that this version does not know. The agent stops: skipping it would make its
     /// state differ from the others'.
-    #[error("the log holds a command that this version of Muster does not know; upgrade this agent")]
+    #[error("the log contains a command that this version of Muster does not support; upgrade this agent")]
     UnknownCommand,
     /// The entry puts rules in force that this version does not know. The agent stops: by the old ones its state would differ from
     /// the others'.
-    #[error("the log puts rules in force that this version of Muster does not know; upgrade this agent")]
+    #[error(
+        "the log activates a feature level that this version of Muster does not support; upgrade this agent"
+    )]
     UnknownRules,
     /// A field that must be there is missing.
     #[error("{field} is missing")]
@@ -31,7 +33,7 @@ pub enum DecodeError {
         field: &'static str,
     },
     /// A name is not legal.
-    #[error("{field} is not legal")]
+    #[error("{field} is invalid")]
     Name {
         /// The field.
         field: &'static str,
@@ -39,19 +41,19 @@ pub enum DecodeError {
         source: NameError,
     },
     /// A text is no address.
-    #[error("{field} is no address")]
+    #[error("{field} is not an IP address")]
     Address {
         /// The field.
         field: &'static str,
     },
     /// A text is no pair of ports.
-    #[error("{field} is no pair of ports")]
+    #[error("{field} is not a valid port mapping")]
     Ports {
         /// The field.
         field: &'static str,
     },
     /// An enumeration's value is not known to this version.
-    #[error("{field} has the value {value}, which this version of Muster does not know")]
+    #[error("{field} has the value {value}, which this version of Muster does not support")]
     UnknownValue {
         /// The field.
         field: &'static str,

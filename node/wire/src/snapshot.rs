@@ -24,13 +24,15 @@ pub enum SessionKeys {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// A record could not be understood.
-    #[error("a record of the snapshot is not legal")]
+    #[error("a record of the snapshot is invalid")]
     Record(#[source] DecodeError),
     /// The first record is not the header.
     #[error("the snapshot does not begin with a header")]
     NoHeader,
     /// It was written by a newer Muster.
-    #[error("the snapshot has version {found}, but this Muster reads up to {known}; upgrade this agent")]
+    #[error(
+        "the snapshot has version {found}, but this version of Muster supports up to {known}; upgrade this agent"
+    )]
     NewerVersion {
         /// The header's.
         found: u32,
@@ -38,13 +40,13 @@ pub enum SnapshotError {
         known: u32,
     },
     /// A record of that kind may not come here, or came twice.
-    #[error("a record of kind {kind} is out of order in the snapshot, or there twice")]
+    #[error("a record of kind {kind} is out of order or duplicated in the snapshot")]
     OutOfOrder {
         /// What it is about.
         kind: &'static str,
     },
     /// A record names something that the snapshot does not have.
-    #[error("{what} names {target}, which the snapshot does not have")]
+    #[error("{what} refers to {target}, which is missing from the snapshot")]
     Dangling {
         /// The record.
         what: String,

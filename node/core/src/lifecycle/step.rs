@@ -45,7 +45,7 @@ impl Instance {
                     return self.stop_from(index + 1, desired, now).or(Some(Action::StartTask(index)));
                 }
                 TaskState::Running { .. } if spec.restart == Restart::Once => {
-                    return told(InstanceState::Starting, Some("has to end before the others start"));
+                    return told(InstanceState::Starting, Some("must finish before the other tasks start"));
                 }
                 TaskState::Running { healthy: Some(true) } | TaskState::Over { well: true } => {}
                 TaskState::Running { healthy: None } if spec.check().is_none() => {}
@@ -77,8 +77,8 @@ impl Instance {
             return self.stop_from(0, desired, now).unwrap_or(Action::GiveUp {
                 message: match recent {
                     0 => message,
-                    1 => format!("{message}, after 1 restart here"),
-                    n => format!("{message}, after {n} restarts here"),
+                    1 => format!("{message}, after 1 restart on this node"),
+                    n => format!("{message}, after {n} restarts on this node"),
                 },
             });
         }

@@ -85,7 +85,7 @@ fn empty(desk: &mut Desk<'_>, node: NodeId, slot: &SlotId, generation: Generatio
         relocate(desk, slot, &from, &choice, &why);
     }
     if overdue && is_active(desk, slot, generation) {
-        desk.revoke(slot, generation, &format!("{why}, and the deadline is over"));
+        desk.revoke(slot, generation, &format!("{why}, and the deadline has passed"));
     }
 }
 

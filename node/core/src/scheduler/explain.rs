@@ -134,7 +134,7 @@ fn explain_with(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Explanation {
     };
     let weakly = desk.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
     let told = if weakly {
-        "; enforcement \"user\": a process of Muster's ends it in time, not the kernel alone"
+        "; enforcement \"user\": a Muster process, not the kernel alone, stops it before the lease expires"
     } else {
         ""
     };
@@ -168,18 +168,21 @@ fn why_kept(desk: &Desk<'_>, slot: &SlotId, placement: &crate::state::slot::Plac
             let lost = format!("{} was lost {}", desk.name(placement.node), ago(desk.now.since(since)));
             match due.since(desk.now) {
                 _ if desk.brake_is_on => {
-                    format!("{lost}; left alone, because more than half of the nodes look lost at once")
+                    format!(
+                        "{lost}; not replaced, because more than half of the nodes appear lost at once \
+                        (mass-failure protection)"
+                    )
                 }
                 Duration::ZERO => format!("{lost}; no node can take its replacement"),
-                wait => format!("{lost}; replaced in {} unless it comes back", span(wait)),
+                wait => format!("{lost}; will be replaced in {} unless the node returns", span(wait)),
             }
         }
         Phase::Revoking { target: Some(t), .. } => {
-            format!("is being stopped, to go to {}", desk.name(t.node))
+            format!("is being stopped to move to {}", desk.name(t.node))
         }
         Phase::Revoking { target: None, .. } => "is being stopped".to_owned(),
         Phase::Active if !desk.is_touchable(placement.node) => {
-            format!("{} is in maintenance: it is left alone", desk.name(placement.node))
+            format!("{} is in maintenance: the instance is left unchanged", desk.name(placement.node))
         }
         Phase::Active if drained => {
             format!("{} is being drained, but no other node can take it now", desk.name(placement.node))
@@ -201,7 +204,7 @@ fn why_kept(desk: &Desk<'_>, slot: &SlotId, placement: &crate::state::slot::Plac
 /// Why a slot without a placement has none.
 pub(super) fn why_unplaced(desk: &Desk<'_>, slot: &SlotId) -> String {
     if !desk.state.wants(slot) {
-        return "it is not wanted".to_owned();
+        return "it is not set to run".to_owned();
     }
     let candidates = candidates(desk, slot);
     let is_pending = |c: &Candidate| !c.refusals.is_empty() && c.refusals.iter().all(Refused::is_pending);
@@ -212,10 +215,10 @@ pub(super) fn why_unplaced(desk: &Desk<'_>, slot: &SlotId) -> String {
     let retry =
         desk.slot(slot).zip(desk.service(&slot.service)).filter(|_| candidates.iter().any(only_failed));
     if let Some(at) = retry.and_then(|(s, service)| backoff::retry_at(s, &service.spec, desk.now)) {
-        return format!("it failed on every eligible node; tried again in {}", span(at.since(desk.now)));
+        return format!("it failed on every eligible node; retrying in {}", span(at.since(desk.now)));
     }
     match candidates.len() {
-        0 => "there is no node".to_owned(),
+        0 => "there are no nodes".to_owned(),
         1 => "the only node cannot take it".to_owned(),
         n => format!("none of {n} nodes can take it"),
     }

@@ -245,7 +245,7 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
                 items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
             }
             Some(p) if p.is_adrift() => {
-                items.push(item(ItemAction::Keep, None, "left alone on its lost node".to_owned()));
+                items.push(item(ItemAction::Keep, None, "left unchanged on its lost node".to_owned()));
             }
             Some(p) if from.is_none() => items.push(item(ItemAction::Start, Some(p.node), p.reason.clone())),
             Some(p) if before.is_exclusive(&slot.service) => {
@@ -258,7 +258,7 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
                 items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
             }
             None if was.is_some() => {
-                items.push(item(ItemAction::Stop, None, "is not wanted there any more".to_owned()));
+                items.push(item(ItemAction::Stop, None, "is no longer needed on its node".to_owned()));
             }
             None => {}
         }

@@ -78,12 +78,12 @@ pub(super) fn retarget(desk: &mut Desk<'_>) {
         match choice {
             Some(choice) => {
                 let kind = ActionKind::Revoke { generation, target: Some(choice.target) };
-                let why = if target.is_some() { "its target can't take it any more; " } else { "" };
+                let why = if target.is_some() { "its target node is no longer eligible; " } else { "" };
                 desk.step(id, kind, format!("{why}{}", choice.why));
             }
             // A target that has no agent just now is better than none.
             None if target.is_some_and(|t| !is_open(desk, id, t, last.node)) => {
-                desk.revoke(id, generation, "its target can't take it any more");
+                desk.revoke(id, generation, "its target node is no longer eligible");
             }
             None => {}
         }
@@ -226,7 +226,7 @@ pub(super) fn fail_back(desk: &mut Desk<'_>) {
         for slot in &slots {
             let Some(from) = settled(desk, slot).filter(Placement::is_running) else { continue };
             if let Some(choice) = preferred(desk, slot, from.node)
-                && relocate(desk, slot, &from, &choice, "a preferred node is back")
+                && relocate(desk, slot, &from, &choice, "a preferred node is available again")
             {
                 break;
             }

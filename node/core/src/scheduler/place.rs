@@ -90,10 +90,14 @@ fn occasion(desk: &Desk<'_>, slot: &SlotId) -> Option<String> {
     }
     Some(match last.phase {
         Phase::Adrift { since } => {
-            format!("replaces the one on {}, lost {}; ", desk.name(last.node), ago(desk.now.since(since)))
+            format!(
+                "replaces the instance on {}, lost {}; ",
+                desk.name(last.node),
+                ago(desk.now.since(since))
+            )
         }
         Phase::Active | Phase::Revoking { .. } => {
-            format!("replaces the one on {}, which is lost; ", desk.name(last.node))
+            format!("replaces the instance on {}, which is lost; ", desk.name(last.node))
         }
     })
 }

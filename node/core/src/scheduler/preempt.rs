@@ -99,7 +99,11 @@ pub(super) fn make_room(desk: &mut Desk<'_>, tenants: &mut Option<Tenants>, slot
     }
     for tenant in &offer.leaves {
         if let Some(generation) = tenant.runs {
-            desk.revoke(&tenant.slot, generation, &format!("makes room for {slot}, which is more important"));
+            desk.revoke(
+                &tenant.slot,
+                generation,
+                &format!("preempted by {slot}, which has a higher priority"),
+            );
         }
     }
 }

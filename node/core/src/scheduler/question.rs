@@ -157,7 +157,7 @@ impl<'a> Question<'a> {
         let last_failure =
             |site: &Site<'_>| entry.failures.iter().rev().find(|f| f.node == site.node.id).map(|f| f.at);
         let node = self.sites().filter(failed_only).min_by_key(last_failure)?.node;
-        let why = "tried again after a pause: it failed on every eligible node".to_owned();
+        let why = "retrying after a backoff: it failed on every eligible node".to_owned();
         Some(Choice { target: target(node), why })
     }
 

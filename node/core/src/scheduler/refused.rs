@@ -162,50 +162,56 @@ impl fmt::Display for Refused {
             }
             Self::NoSession { lost: Some((LostCause::Silent, time)) } => write!(f, "lost {}", ago(*time)),
             Self::NoSession { lost: Some((LostCause::Fenced, time)) } => {
-                write!(f, "ended its session in order {}", ago(*time))
+                write!(f, "closed its session cleanly {}", ago(*time))
             }
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
-            Self::Deaf { time } => write!(f, "has not followed the log for {}", span(*time)),
-            Self::NotChecked => write!(f, "has not yet reported whether it has what the service needs"),
-            Self::Awaits(node) => write!(f, "is not chosen before {node} is ready"),
+            Self::Deaf { time } => write!(f, "has not replicated the log for {}", span(*time)),
+            Self::NotChecked => {
+                write!(f, "has not yet reported whether it meets the service's host requirements")
+            }
+            Self::Awaits(node) => write!(f, "is not considered until {node} is ready"),
             Self::Witness => write!(f, "is a witness: it votes and runs no services"),
             Self::Maintenance => write!(f, "in maintenance"),
             Self::Draining => write!(f, "being drained"),
             Self::Cordoned => write!(f, "cordoned"),
-            Self::ToBeLeft => write!(f, "is to be left"),
-            Self::Occupied => write!(f, "has this instance already"),
+            Self::ToBeLeft => write!(f, "is the node that the instance is leaving"),
+            Self::Occupied => write!(f, "already has this instance"),
             Self::OtherNode(name) => write!(f, "this instance belongs to {name}"),
             Self::Requirement { required, value: Some(value) } => {
-                write!(f, "requires {required}, but it is {value}")
+                write!(f, "requires {required}, but the node's value is {value}")
             }
             Self::Requirement { required, value: None } => {
-                write!(f, "requires {required}, but has no such label")
+                write!(f, "requires {required}, but the node has no such label")
             }
             Self::OwnWord { required } => write!(
                 f,
-                "requires {required}, which this worker says only of itself; a service with secrets needs an operator's word \
-                 ('musterctl node label')"
+                "requires {required}, but this worker assigned the label to itself; a service with secrets needs a \
+                 label set by an operator ('musterctl node label')"
             ),
             Self::Enforcement => write!(
                 f,
-                "cannot end tasks by the kernel in time; the service asks for enforcement = \"kernel\""
+                "has no kernel enforcement of the lease; the service requires enforcement = \"kernel\""
             ),
-            Self::Apart(service) => write!(f, "runs {service}, from which it is kept apart"),
-            Self::With(service) => write!(f, "does not run {service}, with which it belongs"),
+            Self::Apart(service) => write!(f, "runs {service}, which anti-affinity (apart) excludes"),
+            Self::With(service) => write!(f, "does not run {service}, which affinity (with) requires"),
             Self::Partner { service, required } => {
-                write!(f, "{service}, with which it belongs, requires {required}")
+                write!(f, "{service}, which must run on the same node, requires {required}")
             }
             Self::After(service) => write!(f, "waits for {service} to run"),
-            Self::Siblings { most: 1 } => write!(f, "runs an instance of it, and may have one at most"),
-            Self::Siblings { most } => write!(f, "runs {most} instances of it, and may have no more"),
-            Self::Port { port, by } => write!(f, "has port {port} taken by {by}"),
+            Self::Siblings { most: 1 } => {
+                write!(f, "already runs an instance of the service (max_per_node = 1)")
+            }
+            Self::Siblings { most } => {
+                write!(f, "already runs {most} instances of the service (max_per_node = {most})")
+            }
+            Self::Port { port, by } => write!(f, "has port {port} in use by {by}"),
             Self::Room { resource: Resource::Cpu, needs, free } => {
                 write!(f, "needs {needs} millicores, {free} are free")
             }
             Self::Room { resource: Resource::Memory, needs, free } => {
                 write!(f, "needs {needs} MiB of memory, {free} are free")
             }
-            Self::Kept(slot) => write!(f, "is kept for {slot}, which is more important"),
+            Self::Kept(slot) => write!(f, "is reserved for {slot}, which has a higher priority"),
             Self::Missing(path) => write!(f, "{path}"),
             Self::Failed { ago: time, message } => write!(f, "failed here {}: {message}", ago(*time)),
         }

@@ -44,7 +44,7 @@ fn roll_out_service(desk: &mut Desk<'_>, service: &Service, slots: &[SlotId]) {
         if !has_looked(desk, choice.target.node, service) {
             continue;
         }
-        if relocate(desk, slot, from, &choice, "the service is started anew") {
+        if relocate(desk, slot, from, &choice, "the service is being restarted") {
             return;
         }
     }

@@ -36,7 +36,7 @@ impl fmt::Display for Part<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Wished => write!(f, "an operator asked for it"),
-            Self::Stays => write!(f, "is there already"),
+            Self::Stays => write!(f, "already runs there"),
             Self::Sibling => write!(f, "for other instances of the service on the node"),
             Self::Spread(label) => write!(f, "for other instances in the same {label}"),
             Self::Prefer(what) => write!(f, "prefers {what}"),

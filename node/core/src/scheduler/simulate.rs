@@ -55,8 +55,8 @@ pub(super) fn without_quorum(state: &State, lost: &[NodeId]) -> Vec<Item> {
         let stops =
             state.services.get(&id.service).is_some_and(|s| s.spec.on_quorum_loss == OnQuorumLoss::Stop);
         match (lost.contains(&node), stops) {
-            (true, _) => Some("its host is lost, and without a quorum nothing is placed anew"),
-            (false, true) => Some("without a quorum it stops everywhere"),
+            (true, _) => Some("its host is lost, and nothing is rescheduled without a quorum"),
+            (false, true) => Some("it stops on every node without a quorum"),
             (false, false) => None,
         }
     };
@@ -100,11 +100,12 @@ pub fn plan_for_services(
         let old = state.services.get(&spec.name);
         let (action, reason) = match old {
             None => (ItemAction::Create, "the service is new"),
-            Some(old) if *old.spec == *spec => (ItemAction::Keep, "the declaration is the same"),
-            Some(old) if old.spec.needs_rollout(spec) => {
-                (ItemAction::Change, "what runs changes: its instances are started anew, one after the other")
-            }
-            Some(_) => (ItemAction::Change, "the declaration changes; what runs stays the same"),
+            Some(old) if *old.spec == *spec => (ItemAction::Keep, "the service spec is unchanged"),
+            Some(old) if old.spec.needs_rollout(spec) => (
+                ItemAction::Change,
+                "the change affects running tasks: the instances are restarted one at a time",
+            ),
+            Some(_) => (ItemAction::Change, "the service spec changes; running tasks are not affected"),
         };
         items.push(Item {
             service: spec.name.clone(),

@@ -31,12 +31,12 @@ fn end_all(desk: &mut Desk<'_>, id: &SlotId, slot: &Slot) {
 }
 
 fn why_unwanted(desk: &Desk<'_>, id: &SlotId) -> String {
-    let Some(service) = desk.service(&id.service) else { return "the service is gone".to_owned() };
+    let Some(service) = desk.service(&id.service) else { return "the service no longer exists".to_owned() };
     match service.spec.mode {
         _ if service.removing => "the service is being removed".to_owned(),
         _ if !service.wanted => "the service was stopped".to_owned(),
-        Mode::Replicated { count } => format!("the service has {count} instances now"),
-        Mode::Everywhere => "the service's requirements do not hold there any more".to_owned(),
+        Mode::Replicated { count } => format!("the service now has {count} instances"),
+        Mode::Everywhere => "the node no longer meets the service's requirements".to_owned(),
         Mode::Exclusive => "an exclusive service has one instance".to_owned(),
     }
 }
@@ -57,16 +57,16 @@ fn settle(desk: &mut Desk<'_>, id: &SlotId, slot: &Slot) {
             // It is recorded until its node comes back, so that it is stopped then.
             Phase::Adrift { .. } | Phase::Revoking { target: None, .. } => {}
             Phase::Revoking { target: Some(_), .. } => {
-                desk.revoke(id, placement.generation, "another instance has taken its place");
+                desk.revoke(id, placement.generation, "another instance has replaced it");
             }
             Phase::Active if last.is_running() => {
-                let why = format!("the instance on {} has taken its place", desk.name(last.node));
+                let why = format!("the instance on {} has replaced it", desk.name(last.node));
                 desk.revoke(id, placement.generation, &why);
             }
             Phase::Active if may_stay(desk, &service, placement, last) => {
                 let generation = placement.generation;
                 let why = match last.session {
-                    Some(_) => format!("{} came back in time", desk.name(placement.node)),
+                    Some(_) => format!("{} returned in time", desk.name(placement.node)),
                     None => format!("its replacement was lost with {}", desk.name(last.node)),
                 };
                 if desk.step(id, ActionKind::Keep { generation }, why) {

@@ -148,15 +148,15 @@ pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) ->
     if let Some((call, to)) = handed_work(command) {
         return Err(refusal(
             at.to_owned(),
-            &format!("'{call}' has {to}"),
-            "have the task run the program itself, in the foreground; or, if you fence what it starts yourself, say \
-             so with fenced_by_operator = true",
+            &format!("'{call}' delegates its work to {to}"),
+            "run the program directly in the task, in the foreground; or, if you fence the delegated work yourself, \
+             set fenced_by_operator = true",
         ));
     }
     let Some(call) = kernel_work(command).filter(|_| !has_clean_up) else { return Ok(()) };
     Err(refusal(
         at.to_owned(),
-        &format!("'{call}' has {KERNEL}"),
+        &format!("'{call}' delegates its work to {KERNEL}"),
         "add a clean_up command that undoes it; or, if you fence the host yourself, set fenced_by_operator = true",
     ))
 }
@@ -165,7 +165,7 @@ pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) ->
 #[must_use]
 pub fn refusal(path: String, cause: &str, remedy: &'static str) -> SpecError {
     let problem = format!(
-        "{cause} do the work, which goes on there when this host loses its lease: an exclusive service could run twice"
+        "{cause}, where it continues after this host loses its lease: an exclusive service could run twice"
     );
     SpecError { path, problem, remedy }
 }

@@ -186,8 +186,10 @@ impl Driver {
         let mut declared = tables.into_iter().flatten();
         match (declared.next(), declared.next()) {
             (Some(driver), None) => driver,
-            (None, _) => Err(wrong(at, "is missing", "add a driver's table, such as [service.task.exec]")),
-            (Some(_), Some(_)) => Err(wrong(at, "has the tables of several drivers", "make a task of each")),
+            (None, _) => Err(wrong(at, "is missing", "add a driver table, such as [service.task.exec]")),
+            (Some(_), Some(_)) => {
+                Err(wrong(at, "has more than one driver table", "use a separate task for each driver"))
+            }
         }
     }
 

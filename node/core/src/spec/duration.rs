@@ -24,14 +24,14 @@ pub struct TimeRange {
 pub enum TimeError {
     /// It does not have the form.
     #[error(
-        "'{0}' is not a time: write whole numbers with units such as \"30s\", \"5m\", \"1h30m\" or \"250ms\""
+        "'{0}' is not a duration: write integers with units, such as \"30s\", \"5m\", \"1h30m\" or \"250ms\""
     )]
     Form(String),
     /// It does not fit.
-    #[error("'{0}' is too long a time")]
+    #[error("the duration '{0}' is too long")]
     TooLong(String),
     /// A range does not have the form.
-    #[error("'{0}' is not a range of times: write it as \"1s..30s\", the shorter time first")]
+    #[error("'{0}' is not a duration range: write it as \"1s..30s\", the shorter duration first")]
     Range(String),
 }
 
@@ -129,8 +129,8 @@ macro_rules! serde_as_text {
     };
 }
 
-serde_as_text!(Time, "a time in quotes, such as \"30s\"");
-serde_as_text!(TimeRange, "a range of times in quotes, such as \"1s..30s\"");
+serde_as_text!(Time, "a duration in quotes, such as \"30s\"");
+serde_as_text!(TimeRange, "a duration range in quotes, such as \"1s..30s\"");
 
 #[cfg(test)]
 mod tests {

@@ -72,7 +72,7 @@ pub(super) fn check_program(command: &[String], at: String) -> Result<(), SpecEr
     if program != program.trim() {
         return Err(wrong(
             at,
-            format!("the program '{program}' has a space at its edge"),
+            format!("the program '{program}' has a leading or trailing space"),
             "remove the space",
         ));
     }
@@ -83,8 +83,8 @@ pub(super) fn check_program(command: &[String], at: String) -> Result<(), SpecEr
     }
     Err(wrong(
         at,
-        format!("'{program}' is one word, and no program is called so"),
-        "write each argument on its own: [\"/path/program\", \"argument\"]",
+        format!("'{program}' is a whole command line, not a program name"),
+        "write each argument separately: [\"/path/program\", \"argument\"]",
     ))
 }
 
@@ -96,7 +96,7 @@ fn check_tcp(address: &str, at: String) -> Result<(), SpecError> {
     if can_be_reached(address) {
         return Ok(());
     }
-    Err(wrong(at, format!("nothing can be reached at '{address}'"), remedy))
+    Err(wrong(at, format!("'{address}' is not a reachable address"), remedy))
 }
 
 /// The `HOST:PORT` of an HTTP URL.
@@ -112,7 +112,7 @@ fn check_http(url: &str, at: String) -> Result<(), SpecError> {
     if can_be_reached(&address_of(url)) && !url.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Ok(());
     }
-    Err(wrong(at, format!("nothing can be reached at '{url}'"), "write it as \"http://127.0.0.1:80/\""))
+    Err(wrong(at, format!("'{url}' is not a reachable URL"), "write it as \"http://127.0.0.1:80/\""))
 }
 
 /// Whether `HOST:PORT` names a place, be it there or not.
@@ -129,10 +129,10 @@ fn check_probe(command: &[String], at: String) -> Result<(), SpecError> {
     match command.first().map(String::as_str) {
         Some("CMD-SHELL") => Err(wrong(
             at,
-            "'CMD-SHELL' is no program but a word of Compose files",
+            "'CMD-SHELL' is a Compose keyword, not a program",
             "write [\"/bin/sh\", \"-c\", \"…\"]",
         )),
-        Some("CMD") => Err(wrong(at, "'CMD' is no program but a word of Compose files", "leave it out")),
+        Some("CMD") => Err(wrong(at, "'CMD' is a Compose keyword, not a program", "remove it")),
         _ => check_program(command, at),
     }
 }

@@ -29,7 +29,7 @@ impl Reload {
                 return Ok(());
             }
             Self::Signal(name) => (
-                format!("'{name}' is not a signal to reload with"),
+                format!("'{name}' is not a supported reload signal"),
                 "use HUP, USR1, USR2 or WINCH, or a command: [\"/path/program\", \"argument\"]",
             ),
             Self::Command(words) => match words.first().map(String::as_str) {

@@ -49,7 +49,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         return Err(wrong("task", format!("{} tasks", spec.tasks.len()), "declare 1 to 16 tasks"));
     }
     if spec.tasks.iter().all(|task| task.restart == Restart::Once) {
-        return Err(wrong("task", "all of them run once", "add the one that keeps running"));
+        return Err(wrong("task", "all tasks have once = true", "add a task that keeps running"));
     }
     let mut names = BTreeSet::new();
     for task in &spec.tasks {
@@ -57,7 +57,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
             return Err(wrong(
                 "task.name",
                 format!("'{}' appears twice", task.name),
-                "name each task differently",
+                "give each task a unique name",
             ));
         }
         check_task(task, spec.mode)?;
@@ -67,9 +67,11 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
 
 fn check_mode(spec: &ServiceSpec) -> Result<(), SpecError> {
     match spec.mode {
-        Mode::Replicated { count } if count == 0 || count > crate::state::apply::MAX_COUNT => {
-            Err(wrong("count", format!("{count} is out of range"), "use 1 to 1000; 'service stop' stops it"))
-        }
+        Mode::Replicated { count } if count == 0 || count > crate::state::apply::MAX_COUNT => Err(wrong(
+            "count",
+            format!("{count} is out of range"),
+            "use 1 to 1000; to stop the service, use 'service stop'",
+        )),
         Mode::Exclusive if spec.on_quorum_loss != super::OnQuorumLoss::Stop => Err(wrong(
             "on_quorum_loss",
             "an exclusive service always stops without quorum",
@@ -88,10 +90,14 @@ fn check_times(spec: &ServiceSpec) -> Result<(), SpecError> {
         ("update.min_healthy", spec.update.min_healthy),
     ];
     if let Some((path, _)) = times.into_iter().find(|(_, d)| *d > MAX_DURATION) {
-        return Err(wrong(path, "is longer than 7 days", "use a shorter time"));
+        return Err(wrong(path, "is longer than 7 days", "use a shorter duration"));
     }
     if spec.restart.backoff_min > spec.restart.backoff_max {
-        return Err(wrong("restart.backoff", "begins above its end", "write it as \"1s..30s\""));
+        return Err(wrong(
+            "restart.backoff",
+            "has a minimum greater than its maximum",
+            "write it as \"1s..30s\"",
+        ));
     }
     Ok(())
 }
@@ -101,7 +107,7 @@ fn check_update(spec: &ServiceSpec) -> Result<(), SpecError> {
         return Err(wrong("update.max_parallel", "is 0: nothing would ever be updated", "use 1 or more"));
     }
     if spec.mode.is_exclusive() && spec.update.canary > 0 {
-        let why = "an exclusive service has one instance: none is left to wait with";
+        let why = "an exclusive service has only one instance, so it cannot have a canary";
         return Err(wrong("update.canary", why, "remove it"));
     }
     Ok(())
@@ -112,15 +118,15 @@ fn check_sharing(spec: &ServiceSpec) -> Result<(), SpecError> {
     if spec.ports.contains(&0) || spec.ports.len() > MAX_PORTS {
         return Err(wrong(
             "resources.ports",
-            "are at most 64 numbers from 1 to 65535",
-            "list the ports that it takes",
+            "must be at most 64 numbers from 1 to 65535",
+            "list the ports that an instance uses",
         ));
     }
     match spec.placement.max_per_node {
         Some(0) => Err(wrong("placement.max_per_node", "is 0: no node could take it", "use 1 or more")),
         Some(_) if !matches!(spec.mode, Mode::Replicated { .. }) => Err(wrong(
             "placement.max_per_node",
-            "has an effect only on replicated services",
+            "applies only to replicated services",
             "remove it, or use mode = \"replicated\"",
         )),
         Some(_) | None => Ok(()),
@@ -132,7 +138,7 @@ fn check_relations(spec: &ServiceSpec) -> Result<(), SpecError> {
         [("with", &spec.placement.with), ("apart", &spec.placement.apart), ("after", &spec.placement.after)];
     for (key, names) in lists {
         if names.contains(&spec.name) {
-            return Err(wrong(format!("placement.{key}"), "names the service itself", "remove it"));
+            return Err(wrong(format!("placement.{key}"), "refers to the service itself", "remove it"));
         }
     }
     if let Some(both) = spec.placement.with.iter().find(|n| spec.placement.apart.contains(n)) {

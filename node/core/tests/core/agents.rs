@@ -65,7 +65,7 @@ fn missing_paths_are_noted_for_the_session_of_their_host() {
     assert!(world.must(note(node, &["/srv"])).events.is_empty());
     assert_eq!(world.state.topology, topology);
     let told = world.must(note(node, &[])).events;
-    assert_eq!(told[0].message, format!("{name} lacks /srv no more, or nobody needs it"));
+    assert_eq!(told[0].message, format!("/srv is now available on {name}, or is no longer required"));
     assert!(world.state.topology > topology, "what waits for a host is planned anew");
 
     assert_eq!(world.apply(note(other, &["/srv"])).reply.unwrap_err(), Refusal::NoSuchSession(session));

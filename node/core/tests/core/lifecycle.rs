@@ -307,7 +307,7 @@ fn the_first_restart_is_immediate_then_pauses_grow_then_it_gives_up() {
     assert_eq!(waits, [ms(0), ms(1000), ms(2000)]);
     assert_eq!(host.reports.last().unwrap().restarts, 3);
     host.tell(Happened::Exited(0, Exit::Signal(11)));
-    let message = "task t0 was ended by signal 11, after 3 restarts here".to_owned();
+    let message = "task t0 was killed by signal 11, after 3 restarts on this node".to_owned();
     assert_eq!(host.settle(), Action::GiveUp { message });
 }
 
@@ -377,7 +377,7 @@ fn what_runs_once_holds_up_the_others_until_it_has_succeeded() {
     instance.on(Happened::Started(0), &spec, ms(0));
     let Action::Report(report) = instance.step(desired, ms(1)) else { panic!("it has something to tell") };
     assert_eq!(report.state, InstanceState::Starting);
-    assert_eq!(report.message.as_deref(), Some("task t0 has to end before the others start"));
+    assert_eq!(report.message.as_deref(), Some("task t0 must finish before the other tasks start"));
     instance.on(Happened::Exited(0, Exit::Status(2)), &spec, ms(2));
     assert_eq!(instance.step(desired, ms(2)), Action::StartTask(0), "it is tried again");
 }
@@ -399,7 +399,7 @@ fn what_may_end_is_over_and_the_rest_goes_on() {
     host.settle();
     host.tell(Happened::Exited(0, Exit::Status(0)));
     assert_eq!(host.settle(), Action::Idle);
-    let note = "task t0 ended with exit status 0 and is not started again";
+    let note = "task t0 exited with status 0 and will not be restarted";
     assert_eq!(host.last_report(), (InstanceState::Running, Some(note)));
 
     let mut host = Host::new(ending(&[Restart::OnFailure]));
@@ -418,7 +418,7 @@ fn what_is_never_started_again_is_told_and_left() {
     host.settle();
     host.tell(Happened::Exited(0, Exit::Signal(11)));
     assert_eq!(host.settle(), Action::Idle);
-    let note = "task t0 was ended by signal 11 and is not started again";
+    let note = "task t0 was killed by signal 11 and will not be restarted";
     assert_eq!(host.last_report(), (InstanceState::Failed, Some(note)));
 
     let mut spec = service(1, 1);
@@ -443,7 +443,7 @@ fn who_goes_to_the_background_is_told_to_stay() {
     host.tell(Happened::Exited(0, Exit::Status(0)));
     host.settle();
     let told = host.reports.iter().filter_map(|r| r.message.as_deref()).collect::<Vec<_>>();
-    assert_eq!(told, ["task t0 ended with exit status 0 at once (a task has to stay in the foreground)"]);
+    assert_eq!(told, ["task t0 exited with status 0 immediately (a task must stay in the foreground)"]);
 }
 
 #[test]
@@ -511,7 +511,7 @@ fn a_failure_leads_to_what_its_task_declares() {
         });
         starts.collect::<Vec<_>>()
     };
-    let message = "task t1 ended with exit status 1".to_owned();
+    let message = "task t1 exited with status 1".to_owned();
     for (on_failure, expected, end) in [
         (OnTaskFailure::Restart, vec![1, 2], Action::Idle),
         (OnTaskFailure::RestartAll, vec![0, 1, 2], Action::Idle),
@@ -538,7 +538,7 @@ fn of_several_failures_the_one_counts_that_reaches_furthest() {
         let mut host = Host::new(spec.clone());
         host.settle();
         failures.into_iter().for_each(|task| host.tell(Happened::Exited(task, Exit::Status(1))));
-        let message = "task t2 ended with exit status 1".to_owned();
+        let message = "task t2 exited with status 1".to_owned();
         assert_eq!(host.settle(), Action::GiveUp { message });
     }
 }

@@ -85,7 +85,7 @@ fn a_secret_is_made_once_changed_and_removed() {
     assert_eq!(refusal(&mut world, put(FIRST, SecretWrite::Create)), Refusal::SecretExists(password()));
     let made = world.state.secrets[&password()].clone();
     let outcome = world.must(put(FIRST, SecretWrite::Set));
-    assert_eq!(outcome.events[0].message, "secret db-password has another value");
+    assert_eq!(outcome.events[0].message, "secret db-password was updated");
     let set = world.state.secrets[&password()].clone();
     assert!(set.revision > made.revision && set.created == made.created);
     world.must(remove(false));

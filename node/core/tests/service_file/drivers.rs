@@ -34,20 +34,32 @@ fn the_network_keys_of_a_vip_are_printed_and_need_their_feature_level() {
 fn an_address_that_can_not_be_held_is_named() {
     for (from, to, message) in [
         ("address = '10.0.0.50'", "", "task.t.vip.address: is missing; add address"),
-        ("10.0.0.50", "10.0.0.50/24", "vip.address: '10.0.0.50/24' is no address; write it alone"),
-        ("10.0.0.50", "127.0.0.1", "vip.address: 127.0.0.1 is no address that others reach a host at"),
-        ("10.0.0.50", "fe80::1", "vip.address: fe80::1 is no address that others"),
-        ("10.0.0.50'", "10.0.0.50'\ninterface = 'eth 0'", "vip.interface: 'eth 0' is no name"),
+        (
+            "10.0.0.50",
+            "10.0.0.50/24",
+            "vip.address: '10.0.0.50/24' is not an IP address; write only the address",
+        ),
+        (
+            "10.0.0.50",
+            "127.0.0.1",
+            "vip.address: 127.0.0.1 is not an address at which other machines can reach a host",
+        ),
+        ("10.0.0.50", "fe80::1", "vip.address: fe80::1 is not an address at which other machines"),
+        (
+            "10.0.0.50'",
+            "10.0.0.50'\ninterface = 'eth 0'",
+            "vip.interface: 'eth 0' is not a valid interface name",
+        ),
         ("50'", "50'\nprefix_length = 24", "vip.prefix_length: needs an interface"),
         ("50'", "50'\nprefix_length = 33", "vip.prefix_length: 33 is out of range; use 1 to 32"),
-        ("50'", "50'\ngateway = 'router'", "vip.gateway: 'router' is no address"),
+        ("50'", "50'\ngateway = 'router'", "vip.gateway: 'router' is not an IP address"),
         ("50'", "50'\ngateway = 'fe80::1'", "vip.gateway: fe80::1 is not of the same IP version"),
         ("50'", "50'\ngateway = '10.0.0.50'", "vip.gateway: 10.0.0.50 is the virtual IP itself"),
-        ("name = 'a'", "name = 'a'\nmode = 'replicated'", "task.t.vip: is for exclusive services"),
+        ("name = 'a'", "name = 'a'\nmode = 'replicated'", "task.t.vip: requires an exclusive service"),
         (
             "[service.task.vip]",
             "[service.task.exec]\ncommand = ['/bin/a']\n[service.task.vip]",
-            "task.t: has the tables",
+            "task.t: has more than one driver table",
         ),
     ] {
         let error = read(&ADDRESS.replace(from, to)).unwrap_err();
@@ -88,13 +100,13 @@ fn units_and_agents_are_read_and_printed() {
 fn units_and_agents_that_there_can_not_be_are_named() {
     for (table, message) in [
         ("unit]", "task.t.unit.name: is missing; add the name"),
-        ("unit]\nname = 'a.socket'", "task.t.unit.name: 'a.socket' is no service unit"),
-        ("unit]\nname = 'a@.service'", "'a@.service' is no service unit"),
-        ("unit]\nname = 'b/a.service'", "'b/a.service' is no service unit"),
-        ("unit]\nname = 'a b'", "'a b.service' is no service unit"),
+        ("unit]\nname = 'a.socket'", "task.t.unit.name: 'a.socket' is not a service unit"),
+        ("unit]\nname = 'a@.service'", "'a@.service' is not a service unit"),
+        ("unit]\nname = 'b/a.service'", "'b/a.service' is not a service unit"),
+        ("unit]\nname = 'a b'", "'a b.service' is not a service unit"),
         ("ocf]", "task.t.ocf.agent: is missing"),
-        ("ocf]\nagent = 'heartbeat:../redis'", "'heartbeat:../redis' is no agent"),
-        ("ocf]\nagent = 'redis'\nparameters = { 'a b' = 'c' }", "'a b' is no name of a parameter"),
+        ("ocf]\nagent = 'heartbeat:../redis'", "'heartbeat:../redis' is not a valid resource agent name"),
+        ("ocf]\nagent = 'redis'\nparameters = { 'a b' = 'c' }", "'a b' is not a valid parameter name"),
         ("ocf]\nagent = 'redis'\ninterval = '8d'", "interval"),
     ] {
         let error = read(&with_table(table)).unwrap_err();
@@ -113,11 +125,11 @@ fn agents_that_are_not_for_muster_are_refused_by_name() {
     for (agent, message) in [
         ("IPaddr2", "use [service.task.vip]"),
         ("Filesystem", "requires_mount"),
-        ("galera", "needs Pacemaker to give roles"),
-        ("pingd", "tells others something"),
-        ("VirtualDomain", "has a hypervisor do the work"),
-        ("exportfs", "has the kernel do the work"),
-        ("aws-vpc-move-ip", "has another machine do the work"),
+        ("galera", "needs Pacemaker to assign roles"),
+        ("pingd", "only publishes attributes"),
+        ("VirtualDomain", "delegates its work to a hypervisor"),
+        ("exportfs", "delegates its work to the kernel"),
+        ("aws-vpc-move-ip", "delegates its work to another machine"),
     ] {
         assert!(judged(agent).contains(message), "{agent}: {}", judged(agent));
     }
@@ -175,22 +187,26 @@ fn a_container_is_read_and_printed() {
 fn a_container_that_can_not_be_run_is_named() {
     for (from, to, message) in [
         ("image = \"docker.io/library/redis:7\"", "", "task.t.container.image: is missing; add image"),
-        ("redis:7", "redis 7", "container.image: 'docker.io/library/redis 7' names no image"),
-        ("53:53/udp", "53", "container.ports: '53' is no pair of ports"),
-        ("53:53/udp", "127.0.0.1:6379:80", "container.ports: publish 6379 twice"),
-        ("\"bridge\"", "\"host\"", "container.ports: have no effect in this network"),
-        ("cache:/cache:ro", "/cache", "container.volumes: '/cache' is no volume"),
-        ("cache:/cache:ro", "../x:/cache", "container.volumes: '../x:/cache' is no volume"),
-        ("cache:/cache:ro", "cache:/cache:rx", "container.volumes: 'cache:/cache:rx' is no volume"),
-        ("redis_password =", "\"../a\" =", "container.secrets: '../a' is no name of a file"),
+        ("redis:7", "redis 7", "container.image: 'docker.io/library/redis 7' is not a valid image reference"),
+        ("53:53/udp", "53", "container.ports: '53' is not a valid port mapping"),
+        ("53:53/udp", "127.0.0.1:6379:80", "container.ports: publishes 6379 twice"),
+        ("\"bridge\"", "\"host\"", "container.ports: has no effect in this network mode"),
+        ("cache:/cache:ro", "/cache", "container.volumes: '/cache' is not a valid volume"),
+        ("cache:/cache:ro", "../x:/cache", "container.volumes: '../x:/cache' is not a valid volume"),
+        ("cache:/cache:ro", "cache:/cache:rx", "container.volumes: 'cache:/cache:rx' is not a valid volume"),
+        ("redis_password =", "\"../a\" =", "container.secrets: '../a' is not a valid file name"),
         (
             "\"UTC\"",
             "{ secret = \"tz\" }",
-            "container.env: TZ would be a secret that the container engine writes",
+            "container.env: TZ is a secret, and the container engine would write",
         ),
-        ("TZ =", "MUSTER_X =", "container.env: 'MUSTER_X' begins as Muster's own variables do"),
+        (
+            "TZ =",
+            "MUSTER_X =",
+            "container.env: 'MUSTER_X' starts with the prefix reserved for Muster's environment variables",
+        ),
         ("\"512M\"", "\"5M\"", "container.memory_max: is less than 6M"),
-        ("\"INT\"", "\"STOPP\"", "container.stop_signal: 'STOPP' is not a signal"),
+        ("\"INT\"", "\"STOPP\"", "container.stop_signal: 'STOPP' is not a supported stop signal"),
         ("\"docker\"", "\"crio\"", "unknown value 'crio' of engine"),
     ] {
         assert!(CONTAINER.contains(from), "{from}");

@@ -214,7 +214,7 @@ impl Guard {
             cgroup.kill();
         }
         let Some(number) = cleaner.cleans else { return };
-        self.tell_failure(number, "it was killed and is still there, as a process that waits for a disk is");
+        self.tell_failure(number, "it was killed but has not exited; it may be blocked on disk I/O");
         if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
             removal.given_up = true;
         }
@@ -244,7 +244,7 @@ impl Guard {
             return self.try_removal_now(number);
         }
         let Some(reason) = failure_of(&cleaner, timeout_ms) else { return self.removal_succeeded(number) };
-        let said = said.map(|line| format!(", its last line was: {line}"));
+        let said = said.map(|line| format!("; its last output line was: {line}"));
         self.removal_failed(number, &format!("{reason}{}", said.unwrap_or_default()));
     }
 
@@ -283,7 +283,11 @@ impl Guard {
     fn removal_succeeded(&mut self, number: u64) {
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.clean_up_failure().is_some() {
-            report!("task {} of {}: cleaned up at last", task.order.task, task.order.slot);
+            report!(
+                "task {} of {}: the clean-up command has now succeeded",
+                task.order.task,
+                task.order.slot
+            );
         }
         self.task_is_over(number);
     }
@@ -332,10 +336,10 @@ fn failure_of(cleaner: &Task, timeout_ms: u64) -> Option<String> {
         (None, Some(ExitHow::Code(0))) => None,
         // The moment to kill it is forgotten once it has come.
         (None, _) if cleaner.kill_at_ns.is_none() => {
-            Some(format!("it did not end within {timeout_ms} ms and was killed"))
+            Some(format!("it did not exit within {timeout_ms} ms and was killed"))
         }
         (None, Some(ExitHow::Code(code))) => Some(format!("it exited with status {code}")),
-        (None, Some(ExitHow::Signal(signal))) => Some(format!("signal {signal} ended it")),
+        (None, Some(ExitHow::Signal(signal))) => Some(format!("it was killed by signal {signal}")),
         (None, None) => Some("it was killed".to_owned()),
     }
 }

@@ -52,7 +52,7 @@ impl Guard {
             && let Some(session) = &mut self.session
         {
             session.lease.nothing_left(now);
-            report!("session {}: nothing exclusive is left", session.id());
+            report!("session {}: no exclusive tasks remain", session.id());
         }
     }
 
@@ -126,7 +126,7 @@ impl Guard {
         }
         if unclean.is_some() {
             report!(
-                "ends without a word to the voters: the next guard on this host goes on with the clean-up"
+                "exiting without notifying the voters: the next guard on this host continues the clean-up"
             );
         }
         let asked = stopping.asked.take();

@@ -161,9 +161,7 @@ impl Guard {
         if let Some(cgroup) = task.cgroup.take() {
             if let killed @ 1.. = cgroup.killed_for_memory() {
                 let (name, slot) = (&task.order.task, &task.order.slot);
-                report!(
-                    "task {name} of {slot}: the kernel killed {killed} of its processes for want of memory"
-                );
+                report!("task {name} of {slot}: the kernel killed {killed} of its processes (out of memory)");
             }
             cgroup.kill();
             cgroup.remove();
@@ -192,7 +190,7 @@ impl Guard {
         let (slot, generation) = (task.order.slot.clone(), task.order.generation);
         let (name, killed) = (task.order.task.clone(), task.killed.clone());
         if let Some(killed) = &killed {
-            report!("what was left of task {name} of {slot} was killed: {killed}");
+            report!("killed the remaining processes of task {name} of {slot}: {killed}");
         }
         let event = Event::TaskExited { slot, generation, task: name, how, at_boottime_ns, killed };
         if asked.is_some() || is_inherited {
@@ -291,7 +289,7 @@ impl Guard {
         let Some(bound) = self.shims.note_reaped(pid) else { return };
         let now = clock::now();
         let phase = self.session.as_mut().map(|session| session.phase(now));
-        report!("shim {pid} ended, lease phase {:?}", phase.unwrap_or(LeasePhase::None));
+        report!("shim {pid} exited, lease phase {:?}", phase.unwrap_or(LeasePhase::None));
         if let (true, Some(session)) = (bound, &mut self.session) {
             session.end_if_timer_fired(now);
         }

@@ -67,11 +67,11 @@ struct Restored {
 /// Why a saved state is of no use.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandoverError {
-    #[error("the state can't be read")]
+    #[error("cannot read the state")]
     Io(#[source] std::io::Error),
-    #[error("the state is not understood")]
+    #[error("cannot parse the state")]
     Content(#[source] serde_json::Error),
-    #[error("the state has form {0}, this binary knows forms {first} to {last}", first = FORMS.start(), last = FORMS.end())]
+    #[error("the state has format {0}, but this binary supports formats {first} to {last}", first = FORMS.start(), last = FORMS.end())]
     Form(u32),
 }
 
@@ -94,7 +94,7 @@ impl Guard {
             return Err(Refusal::Stopping);
         }
         if self.reload.is_some() {
-            return Err(Refusal::TooMany { what: "upgrades at a time".to_owned(), limit: 1 });
+            return Err(Refusal::TooMany { what: "concurrent upgrades".to_owned(), limit: 1 });
         }
         let refused = |error: std::io::Error| cannot(&exe, &error.to_string());
         let state = self.save().map_err(refused)?;
@@ -126,7 +126,7 @@ impl Guard {
         if let Some(reload) = self.reload.take_if(|reload| reload.give_up_at_ns <= now.boottime_ns) {
             // It is reaped like any other child.
             let _ended = kill(reload.pid(), Signal::SIGKILL);
-            self.no_upgrade(reload, "it did not answer in time");
+            self.no_upgrade(reload, "it did not respond in time");
         }
     }
 
@@ -134,7 +134,7 @@ impl Guard {
     pub(super) fn handover_tried(&mut self, pid: Pid, well: bool) {
         let Some(reload) = self.reload.take_if(|reload| reload.pid() == pid) else { return };
         if !well {
-            return self.no_upgrade(reload, "it does not understand this guard's state");
+            return self.no_upgrade(reload, "it cannot read this guard's state");
         }
         crate::notify::reloading();
         let exe = reload.exe.clone();
@@ -149,7 +149,7 @@ impl Guard {
     }
 
     fn no_upgrade(&mut self, reload: Reload, reason: &str) {
-        report!("no upgrade to {}: {reason}", reload.exe.display());
+        report!("cannot upgrade to {}: {reason}", reload.exe.display());
         self.answer(reload.asked, Err(cannot(&reload.exe, reason)));
     }
 
@@ -196,7 +196,7 @@ impl Guard {
         let inits = self.tasks.all.iter().filter(|task| task.is_alive()).filter_map(|task| task.init);
         let family = self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process);
         family.chain(inits).for_each(|process| priority::raise_to_own(process.pid()));
-        report!("goes on as version {}", crate::version::get());
+        report!("continuing as version {}", crate::version::get());
         crate::notify::ready();
         if let Some(reload) = self.reload.take() {
             self.answer(reload.asked, Ok(Reply::Ok));

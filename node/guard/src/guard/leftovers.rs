@@ -36,7 +36,7 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
     let mark = format!("{MARK}={}", name_of(data_dir));
     let mut clean = 0;
     while clean < CLEAN_ROUNDS {
-        let what = "whether anything runs that the guard before this one started";
+        let what = "whether processes of the previous guard are still running";
         let left = until_known(what, || find(mark.as_bytes(), cgroups));
         clean = if left.is_empty() { clean + 1 } else { 0 };
         // All at once first: while one is waited for, another could go on.
@@ -45,7 +45,7 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
         }
         for process in &left {
             process.kill_and_wait();
-            report!("killed process {}, which a guard before this one started", process.pid());
+            report!("killed process {}, which a previous guard started", process.pid());
         }
     }
     end_looks(data_dir);

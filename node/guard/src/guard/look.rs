@@ -20,14 +20,17 @@ impl Guard {
     /// Begins a look; its end answers the request.
     pub(super) fn look(&mut self, paths: &[HostPath], timeout_ms: u64, asked: Asked) -> Result<(), Refusal> {
         if paths.is_empty() || paths.len() > LOOK_PATHS_MAX {
-            return Err(bad_spec("paths", &format!("a look takes 1 to {LOOK_PATHS_MAX} of them")));
+            return Err(bad_spec("paths", &format!("a probe takes 1 to {LOOK_PATHS_MAX} paths")));
         }
         if self.tasks.cleaners.iter().filter(|cleaner| cleaner.cleans == Some(NO_TASK)).count() >= LOOKS_MAX {
-            return Err(Refusal::TooMany { what: "looks under way".to_owned(), limit: LOOKS_MAX as u64 });
+            return Err(Refusal::TooMany {
+                what: "concurrent path probes".to_owned(),
+                limit: LOOKS_MAX as u64,
+            });
         }
         let names = (ServiceName::new("muster"), TaskName::new("look"), serde_json::to_string(paths));
         let (Ok(service), Ok(task), Ok(paths)) = names else {
-            return Err(bad_spec("paths", "they can't be written down"));
+            return Err(bad_spec("paths", "they cannot be serialized"));
         };
         let exe = self.options.exe.display().to_string();
         let order = StartTask {

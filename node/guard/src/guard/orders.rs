@@ -139,7 +139,7 @@ impl Guard {
         }
         if self.prepared.is_none() {
             let key = SessionKey::random().map_err(|_| Refusal::StartFailed {
-                step: "get randomness for a key".to_owned(),
+                step: "generate a session key".to_owned(),
                 errno: nix::errno::Errno::EAGAIN as i32,
             })?;
             self.prepared = Some(PreparedKey(key));
@@ -167,7 +167,7 @@ impl Guard {
         }
         let (ttl_ms, kill_ms) = (grant.grant.ttl_ms, grant.grant.kill_budget_ms);
         if grant.grant.heartbeat_ms == 0 || ttl_ms <= kill_ms.saturating_add(grant.grant.heartbeat_ms) {
-            return bad("the times do not fit together");
+            return bad("the timing values are inconsistent");
         }
         let now = clock::now();
         if let Some(held) = &mut self.session {
@@ -289,7 +289,7 @@ impl Guard {
         let shim = self.shims.of_slot(slot).ok_or(Refusal::NoSuchTask)?;
         if shim.confirm_to.is_some() {
             return Err(Refusal::TooMany {
-                what: "changes of one slot's role at a time".to_owned(),
+                what: "concurrent role changes of one slot".to_owned(),
                 limit: 1,
             });
         }

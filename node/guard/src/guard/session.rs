@@ -81,7 +81,7 @@ impl Session {
     pub(crate) fn last_acks(&self, now: HostInstant) -> String {
         let told = |(voter, ago): (NodeId, Option<Duration>)| match ago {
             Some(ago) => format!("voter {voter} {} ms ago", ago.as_millis()),
-            None => format!("voter {voter} none for long"),
+            None => format!("voter {voter} none recently"),
         };
         self.lease.acked_ago(now).into_iter().map(told).collect::<Vec<_>>().join(", ")
     }

@@ -25,7 +25,7 @@ pub(super) fn check_argv(field: &str, argv: &[String]) -> Result<(), Refusal> {
 
 pub(super) fn check_signal(field: &str, signal: Option<i32>) -> Result<(), Refusal> {
     match signal.map(nix::sys::signal::Signal::try_from) {
-        Some(Err(_)) => Err(bad_spec(field, "there is no signal of this number")),
+        Some(Err(_)) => Err(bad_spec(field, "there is no signal with this number")),
         Some(Ok(_)) | None => Ok(()),
     }
 }
@@ -41,7 +41,7 @@ pub(super) fn check_spec(order: &StartTask) -> Result<(), Refusal> {
         .as_ref()
         .is_some_and(|log| !log.path.starts_with('/') || log.path.contains('\0') || log.keep > 1000)
     {
-        return Err(bad_spec("log", "it needs an absolute path, and keeps at most 1000 files"));
+        return Err(bad_spec("log", "it needs an absolute path, and may keep at most 1000 files"));
     }
     spec.clean_up.as_ref().map_or(Ok(()), check_clean_up)
 }
@@ -61,7 +61,7 @@ pub(super) fn check_clean_up(clean_up: &CleanUp) -> Result<(), Refusal> {
     check_argv("clean-up command", &clean_up.argv)?;
     check_env("clean-up environment", &clean_up.env)?;
     if clean_up.timeout_ms == 0 {
-        return Err(bad_spec("clean-up time", "a command that has no time can't succeed"));
+        return Err(bad_spec("clean-up time", "the timeout must be greater than 0"));
     }
     let argv = clean_up.argv.iter().map(String::len).sum::<usize>();
     let env = clean_up.env.iter().map(|(name, value)| name.len() + value.as_str().len()).sum::<usize>();

@@ -91,9 +91,9 @@ impl Guard {
             cgroup: cgroup.map(|cgroup| cgroup.path.to_string_lossy().into_owned()),
             name: format!("{} {}", order.slot, order.task),
         };
-        let file = launch.to_file().map_err(|_| failed("write down the task")(Errno::ENOMEM))?;
-        let (ours, theirs) = link::pair().map_err(failed("make a wire"))?;
-        link::with_credentials(&ours).map_err(failed("make a wire"))?;
+        let file = launch.to_file().map_err(|_| failed("serialize the task")(Errno::ENOMEM))?;
+        let (ours, theirs) = link::pair().map_err(failed("create a socket pair"))?;
+        link::with_credentials(&ours).map_err(failed("create a socket pair"))?;
         let spawn = ToShim::Spawn { isolation, leased };
         let kind = ShimKind::of(order.binding, &order.slot);
         let shim = self.shims.get_or_fork(&kind).map_err(failed("fork the shim"))?;
@@ -127,7 +127,7 @@ impl Guard {
         task.takes_deadline = takes_deadline;
         if let Err(errno) = pid.ok_or(Errno::ESRCH).and_then(|pid| task.note_init(pid)) {
             // It can't be watched, or is gone already. Without `Go` it never starts anything, and it ends with its wire.
-            task.refusal = Some(failed("take hold of the task's init")(errno));
+            task.refusal = Some(failed("get a handle on the task's init")(errno));
             task.wire = None;
             return self.task_ended(number);
         }
@@ -139,7 +139,7 @@ impl Guard {
             && takes_deadline
             && let Err(errno) = self.shims.show_timer(task)
         {
-            task.refusal = Some(failed("show the task's init its deadline")(errno));
+            task.refusal = Some(failed("share the deadline with the task's init")(errno));
             task.doomed = true;
         }
         if task.doomed {
@@ -155,8 +155,8 @@ impl Guard {
         let Some(task) = self.tasks.numbered(number) else { return };
         if let Err(error) = noted {
             // What is not in the note would be nobody's if this guard crashed. All else runs on: the old note names it.
-            report!("the note for a successor can't be written: {error}");
-            task.refusal = Some(failed("write the note for a successor")(errno_of(&error)));
+            report!("cannot write the crash recovery file: {error}");
+            task.refusal = Some(failed("write the crash recovery file")(errno_of(&error)));
             task.traces = Traces::None;
             return task.kill(now.boottime_ns);
         }

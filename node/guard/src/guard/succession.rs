@@ -79,18 +79,19 @@ impl Succession {
     pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>) {
         let path = run_dir.join(FILE);
         // Whoever knows that nothing is left may remove a note that can't be understood.
-        let what = format!("what the guard before this one left, which stands in {},", path.display());
+        let what = format!("the previous guard's processes from {}", path.display());
         let note = until_known(&what, || read(&path));
         for process in &note.processes {
             if process.kill_and_wait() {
-                report!("killed process {} of the guard before this one", process.pid());
+                report!("killed process {} of the previous guard", process.pid());
             }
         }
         let inherited = [note.fenced, note.fenced_once_clean].concat();
         for fenced in &inherited {
             let session = fenced.tenure.session;
             report!(
-                "session {session} of the guard before this one has ended here: its voters are told once nothing of it is left"
+                "session {session} of the previous guard is over on this host: its voters are notified once all its \
+                 processes have exited"
             );
         }
         (Self { path, written: Note::default(), inherited, next_send_ns: 0 }, note.unclean)
@@ -176,9 +177,7 @@ impl Guard {
     /// The same while nothing is being started: then the old note will do.
     pub(super) fn renew_note(&mut self) {
         if let Err(error) = self.note_for_successor() {
-            report!(
-                "the note for a successor can't be written, and nothing can be started meanwhile: {error}"
-            );
+            report!("cannot write the crash recovery file; no task can start until it is written: {error}");
         }
     }
 }

@@ -64,7 +64,7 @@ fn watch(launch: &Launch, socket: &str, others: usize) -> io::Result<()> {
     let outcome = if others < BESIDE_MAX {
         run(launch, &order, stdio, &caller)?
     } else {
-        let reason = format!("{BESIDE_MAX} commands run beside this task already");
+        let reason = format!("{BESIDE_MAX} exec sessions are already running in this task");
         Some(RunOutcome::Failed { reason, status: NOT_EXECUTABLE })
     };
     match outcome {

@@ -102,9 +102,9 @@ impl Command<'_> {
     fn become_task(&self) -> Result<std::convert::Infallible, Failure> {
         let spec = &self.launch.spec;
         if let Some(wire) = self.wire {
-            link::send_json(wire, &FromInit::Exec).map_err(Failure::at("tell the guard"))?;
+            link::send_json(wire, &FromInit::Exec).map_err(Failure::at("notify the guard"))?;
         }
-        nix::unistd::setsid().map_err(Failure::at("begin a session"))?;
+        nix::unistd::setsid().map_err(Failure::at("create a session"))?;
         self.connect_output().map_err(Failure::at("connect the output"))?;
         self.ordinary_priority()?;
         self.limits()?;
@@ -119,11 +119,11 @@ impl Command<'_> {
         }
         let is_check = self.wire.is_none();
         if let Some(signal) = spec.release_signal.filter(|_| !is_check) {
-            let signal = Signal::try_from(signal).map_err(Failure::at("choose the signal to let go"))?;
-            nix::sys::prctl::set_pdeathsig(signal).map_err(Failure::at("hear of the parent's death"))?;
+            let signal = Signal::try_from(signal).map_err(Failure::at("select the release signal"))?;
+            nix::sys::prctl::set_pdeathsig(signal).map_err(Failure::at("set the release signal"))?;
         } else if is_check || self.launch.isolation == Isolation::Nothing {
             // After the change of user, which clears it.
-            kernel::die_with_parent(None).map_err(Failure::at("die with the parent"))?;
+            kernel::die_with_parent(None).map_err(Failure::at("set the parent-death signal"))?;
         }
         let directory = spec.directory.as_deref().unwrap_or("/");
         nix::unistd::chdir(directory).map_err(Failure::at(ENTER_DIRECTORY))?;
@@ -145,7 +145,7 @@ impl Command<'_> {
                 Errno::EPERM,
             ));
         }
-        kernel::keep_low_ports_only().map_err(Failure::at("keep the right to low ports"))
+        kernel::keep_low_ports_only().map_err(Failure::at("keep the capability to bind low ports"))
     }
 
     fn connect_output(&self) -> nix::Result<()> {
@@ -202,7 +202,7 @@ pub(crate) fn environment(
 ) -> Result<BTreeMap<String, EnvText>, Failure> {
     let mut all = spec.env.clone();
     let from_files = env_file::read(&spec.env_files).map_err(|(path, error)| {
-        Failure::of("env_file", &format!("'{path}' can't be read: {error}"), errno_of(&error))
+        Failure::of("env_file", &format!("cannot read '{path}': {error}"), errno_of(&error))
     })?;
     // Muster's own variables say what is so.
     let is_the_tasks = |(name, _): &(String, String)| !name.starts_with("MUSTER_");
@@ -213,7 +213,7 @@ pub(crate) fn environment(
     ] {
         let Some(name) = name else { continue };
         let path = directories::provide(base, name, identity.map(Identity::ids), None).map_err(|error| {
-            let (key, fault) = (variable.to_lowercase(), format!("{base}/{name} can't be made: {error}"));
+            let (key, fault) = (variable.to_lowercase(), format!("cannot create {base}/{name}: {error}"));
             Failure::of(&key, &fault, errno_of(&error))
         })?;
         all.insert(variable.to_owned(), path.display().to_string().into());

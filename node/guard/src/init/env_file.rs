@@ -29,7 +29,7 @@ pub(super) fn read(paths: &[String]) -> Result<Vec<(String, String)>, (String, i
 fn read_text(path: &Path) -> io::Result<String> {
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > BYTES_MAX {
-        return Err(io::Error::other("it is no file of at most 1 MiB"));
+        return Err(io::Error::other("it is not a regular file of at most 1 MiB"));
     }
     let text = std::fs::read_to_string(path)?;
     Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n"))

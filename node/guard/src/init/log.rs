@@ -202,7 +202,7 @@ fn live(
     let _smaller = nix::fcntl::fcntl(&to_disk, nix::fcntl::FcntlArg::F_SETPIPE_SZ(WAITING_BYTES));
     kernel::set_nonblocking(to_disk.as_fd())?;
     if again {
-        nix::unistd::write(&to_disk, b"\n[muster: the log's process was ended; output may be missing]\n")?;
+        nix::unistd::write(&to_disk, b"\n[muster: the log process was killed; output may be missing]\n")?;
     }
     memory::give_back_program();
     let mut file = RotatedFile::new(spec, lines)?;

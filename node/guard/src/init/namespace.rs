@@ -39,9 +39,9 @@ pub(crate) fn take_mounts_of(pid: i32, isolation: Isolation) -> io::Result<()> {
 /// Mounts a /proc that shows the task's own PID namespace. The result is a note when that is refused, as it is
 /// in many containers: the task goes on with the host's /proc, which shows it foreign process ids.
 pub(crate) fn own_proc(isolation: Isolation) -> Option<String> {
-    let refused = |step: &str, errno: Errno| Some(format!("no /proc of its own: {step}: {errno}"));
+    let refused = |step: &str, errno: Errno| Some(format!("no private /proc: {step}: {errno}"));
     if isolation == Isolation::Nothing {
-        return Some("no namespaces: its processes are found and killed one by one".to_owned());
+        return Some("no namespaces: its processes are found and killed individually".to_owned());
     }
     // Slave, not private: what the host mounts later still appears in here.
     let slave = MsFlags::MS_REC | MsFlags::MS_SLAVE;
@@ -67,7 +67,7 @@ pub(crate) fn begin_pids_anywhere(isolation: Isolation) -> Option<String> {
     };
     // Without a namespace the host gives them out, which begins anew only with its boot.
     let refused = if isolation == Isolation::Nothing { None } else { begin().err() };
-    refused.map(|error: io::Error| format!("its process ids begin at 1 each time: {LAST_PID}: {error}"))
+    refused.map(|error: io::Error| format!("its process ids start at 1 each time: {LAST_PID}: {error}"))
 }
 
 /// In the lower half, so that they rarely come to the end and begin anew.

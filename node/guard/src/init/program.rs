@@ -61,13 +61,16 @@ pub(super) fn fault_after(path: &Path, errno: Errno) -> Option<String> {
     let interpreter = Interpreter::of(&head);
     match errno {
         Errno::ENOENT => Some(match interpreter {
-            Some(Interpreter { path: name, .. }) => missing(path, &name, "which does not exist here"),
+            Some(Interpreter { path: name, .. }) => missing(path, &name, "which does not exist on this host"),
             None => {
-                format!("'{}' was built for another system: its loader does not exist here", path.display())
+                format!(
+                    "'{}' was built for another system: its loader does not exist on this host",
+                    path.display()
+                )
             }
         }),
         Errno::EACCES if may_execute(path) => {
-            interpreter.map(|found| missing(path, &found.path, "which may not be executed"))
+            interpreter.map(|found| missing(path, &found.path, "which is not executable"))
         }
         Errno::ENOEXEC => Some(not_a_program(path, &head)),
         _ => None,
@@ -78,8 +81,8 @@ fn missing(path: &Path, interpreter: &str, why: &str) -> String {
     let path = path.display();
     match interpreter.strip_suffix('\r') {
         Some(name) => format!(
-            "'{path}' has the line ends of Windows (CR LF), which belong to the name of its interpreter '{name}' here: \
-             save it with those of Unix (LF)"
+            "'{path}' has Windows line endings (CR LF), so the CR becomes part of its interpreter's name '{name}': \
+             save it with Unix line endings (LF)"
         ),
         None => format!("the first line of '{path}' names the interpreter '{interpreter}', {why}"),
     }
@@ -94,9 +97,9 @@ fn not_a_program(path: &Path, head: &[u8]) -> String {
             "'{path}' begins with a byte order mark, which hides its first line: save it as UTF-8 without one"
         )
     } else if head.contains(&0) {
-        format!("'{path}' is no program for this kind of processor")
+        format!("'{path}' is not an executable for this CPU architecture")
     } else {
-        format!("'{path}' has no first line that names its interpreter, such as #!/bin/sh")
+        format!("'{path}' has no interpreter line, such as #!/bin/sh")
     }
 }
 
@@ -136,12 +139,12 @@ mod tests {
             (
                 b"#!/bin/sh\r\necho\r\n",
                 Errno::ENOENT,
-                "Windows (CR LF), which belong to the name of its interpreter '/bin/sh'",
+                "(CR LF), so the CR becomes part of its interpreter's name '/bin/sh'",
             ),
             (b"\x7fELF\x02\x01\x01\0", Errno::ENOENT, "its loader does not exist"),
-            (names_plain.as_bytes(), Errno::EACCES, "plain', which may not be executed"),
-            (b"\x7fELF\x02\x01\x01\0", Errno::ENOEXEC, "no program for this kind of processor"),
-            (b"echo hello\n", Errno::ENOEXEC, "no first line"),
+            (names_plain.as_bytes(), Errno::EACCES, "plain', which is not executable"),
+            (b"\x7fELF\x02\x01\x01\0", Errno::ENOEXEC, "not an executable for this CPU architecture"),
+            (b"echo hello\n", Errno::ENOEXEC, "no interpreter line"),
             (b"\xef\xbb\xbf#!/bin/sh\n", Errno::ENOEXEC, "byte order mark"),
             (b"\xff\xfe#\0!\0", Errno::ENOEXEC, "byte order mark"),
             (b"", Errno::ENOEXEC, "is empty"),

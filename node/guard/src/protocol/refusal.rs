@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// The versions do not overlap.
-    #[error("the guard speaks protocol versions {lowest} to {highest}")]
+    #[error("the guard supports protocol versions {lowest} to {highest}")]
     Version {
         /// Lowest version of the guard.
         lowest: u32,
@@ -16,7 +16,7 @@ pub enum Refusal {
         highest: u32,
     },
     /// The first request was not `Hello`.
-    #[error("say hello first")]
+    #[error("the first request must be Hello")]
     NoHello,
     /// Only the agent may ask this.
     #[error("only the agent may do this")]
@@ -43,13 +43,13 @@ pub enum Refusal {
         boot: BootId,
     },
     /// The session before this one is not at its end yet; it is being ended, try again.
-    #[error("session {session} is still ending")]
+    #[error("session {session} is still closing")]
     SessionEnding {
         /// The old session.
         session: SessionId,
     },
     /// The grant is not usable.
-    #[error("the session grant is not usable: {reason}")]
+    #[error("the session grant is invalid: {reason}")]
     BadGrant {
         /// Why.
         reason: String,
@@ -61,22 +61,22 @@ pub enum Refusal {
         revoked: Generation,
     },
     /// Another generation of the slot still runs, or this task does.
-    #[error("generation {running} of this slot still runs")]
+    #[error("generation {running} of this slot is still running")]
     SlotBusy {
         /// The generation that runs.
         running: Generation,
     },
     /// No such task runs.
-    #[error("no such task runs")]
+    #[error("no such task is running")]
     NoSuchTask,
     /// The task's init is of an older version.
-    #[error("the task was started by an older version, which does not do this; restart it")]
+    #[error("the task was started by an older version that does not support this; restart the task")]
     TaskTooOld,
     /// The task can't be bound to the lease later: it was not started as promotable.
     #[error("the task was not started as promotable")]
     NotPromotable,
     /// Limits of the guard itself.
-    #[error("the guard holds its limit of {limit} {what}")]
+    #[error("the guard has reached its limit of {limit} {what}")]
     TooMany {
         /// Of what.
         what: String,
@@ -84,7 +84,7 @@ pub enum Refusal {
         limit: u64,
     },
     /// The command is empty or contains a NUL byte.
-    #[error("the task's {field} is not usable: {reason}")]
+    #[error("the task's {field} is invalid: {reason}")]
     BadSpec {
         /// Which field.
         field: String,
@@ -92,43 +92,43 @@ pub enum Refusal {
         reason: String,
     },
     /// The command does not exist.
-    #[error("there is no command '{path}'")]
+    #[error("command '{path}' not found")]
     CommandNotFound {
         /// The command.
         path: String,
     },
     /// The command may not be executed.
-    #[error("'{path}' may not be executed")]
+    #[error("'{path}' is not executable")]
     CommandNotExecutable {
         /// The command.
         path: String,
     },
     /// The user does not exist.
-    #[error("there is no user '{user}'")]
+    #[error("user '{user}' does not exist")]
     NoSuchUser {
         /// The user.
         user: String,
     },
     /// The group does not exist.
-    #[error("there is no group '{group}'")]
+    #[error("group '{group}' does not exist")]
     NoSuchGroup {
         /// The group.
         group: String,
     },
     /// The working directory does not exist or can't be entered.
-    #[error("the directory '{path}' can't be entered")]
+    #[error("cannot change to directory '{path}'")]
     NoSuchDirectory {
         /// The directory.
         path: String,
     },
     /// This guard is not allowed to change users.
-    #[error("the guard runs without the privilege to become user '{user}'")]
+    #[error("the guard lacks the privilege to switch to user '{user}'")]
     MayNotBecome {
         /// The user.
         user: String,
     },
     /// Any other step of the start failed.
-    #[error("{step} failed: errno {errno}")]
+    #[error("cannot {step}: errno {errno}")]
     StartFailed {
         /// The step, as a verb phrase.
         step: String,
@@ -136,10 +136,10 @@ pub enum Refusal {
         errno: i32,
     },
     /// The task was killed while it was being started.
-    #[error("killed while it was being started")]
+    #[error("killed during start-up")]
     KilledAtStart,
     /// The new binary did not pass `--check-handover`, or can't be executed.
-    #[error("'{exe}' can't take over: {reason}")]
+    #[error("'{exe}' cannot take over: {reason}")]
     CannotTakeOver {
         /// The binary.
         exe: String,

@@ -249,7 +249,7 @@ fn a_clean_up_that_hangs_is_killed() -> TestResult {
     })?;
     assert_eq!(scheduling(init)?[2], "0", "no lease depends on it");
     let failure = wait_for_failure(&mut host)?;
-    assert!(failure.contains("did not end within 1000 ms"), "{failure}");
+    assert!(failure.contains("did not exit within 1000 ms"), "{failure}");
     let pids: Vec<i32> = pids.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect();
     assert!(pids.len() == 2 && !pids.into_iter().any(runs));
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. })).map(drop)

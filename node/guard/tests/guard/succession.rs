@@ -37,7 +37,7 @@ fn nothing_starts_that_is_not_in_the_note() -> TestResult {
     let order = host.order("b", 5, Binding::Exclusive, shell(&script));
     let refusal = host.refusal(order.clone())?;
     assert!(
-        matches!(&refusal, Refusal::StartFailed { step, .. } if step.contains("note for a successor")),
+        matches!(&refusal, Refusal::StartFailed { step, .. } if step.contains("crash recovery file")),
         "{refusal}"
     );
     assert!(!ran.exists());

@@ -66,7 +66,7 @@ fn the_journal_gets_bare_lines() -> TestResult {
     let host = Host::start_through(
         ["/bin/sh", "-c", script, &journal.path().to_string_lossy()].map(str::to_owned).into(),
     )?;
-    assert!(std::fs::read_to_string(&journal)?.starts_with("starts: boot "));
+    assert!(std::fs::read_to_string(&journal)?.starts_with("starting: boot "));
     let file = std::fs::read_to_string(format!("/proc/{}/fdinfo/2", host.pid()))?;
     let flags = file.lines().find_map(|line| line.strip_prefix("flags:\t")).ok_or("no flags")?;
     assert_ne!(i32::from_str_radix(flags, 8)? & libc::O_NONBLOCK, 0);

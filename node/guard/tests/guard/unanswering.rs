@@ -97,7 +97,7 @@ fn a_clean_up_that_hangs() -> TestResult {
         Ok(Reply::Tasks(tasks)) => tasks.into_iter().find_map(|task| task.clean_up_failure),
         _ => None,
     })?;
-    assert!(failure.contains("was killed and is still there"), "{failure}");
+    assert!(failure.contains("was killed but has not exited"), "{failure}");
     let init = parent_of(stuck)?;
     assert!(descendants(host.pid(), "muster-init").contains(&init), "the guard does not wait for it");
     // Even if it has to, since somebody ended the init, that takes no time from the lease.

@@ -61,17 +61,17 @@ fn nothing_is_the_default() {
 fn what_is_wrong_has_its_line_path_and_remedy() {
     for (text, line, path, expected) in [
         ("\ntext = 2024-01-31", 2, "text", "write \"2024-01-31\""),
-        ("number = \"3\"", 1, "number", "a number has no quotes: write 3"),
-        ("number = \"two\"", 1, "number", "\"two\" is no whole number from 0 to 4294967295"),
-        ("small = 300", 1, "small", "300 is no whole number from -128 to 127"),
-        ("number = 1.5", 1, "number", "1.5 is no whole number"),
+        ("number = \"3\"", 1, "number", "write the number without quotes: 3"),
+        ("number = \"two\"", 1, "number", "\"two\" is not an integer from 0 to 4294967295"),
+        ("small = 300", 1, "small", "300 is not an integer from -128 to 127"),
+        ("number = 1.5", 1, "number", "1.5 is not an integer"),
         ("yes = \"true\"", 1, "yes", "write one of them, without quotes"),
         ("list = \"a b\"", 1, "list", "expected a list: write [\"a b\"]"),
-        ("list = 3", 1, "list", "is one value, expected a list: write [3]"),
+        ("list = 3", 1, "list", "is a single value, expected a list: write [3]"),
         ("table = \"a\"", 1, "table", "is \"a\", expected a map"),
         ("table = [\"A=b\"]", 1, "table", "expected a table: write { A = \"…\" }"),
         ("[[more]]\n[more.table]\nA = []", 3, "more.#1.table.A", "is a list, expected a string"),
-        ("[[more]]\n[more.more]", 2, "more.#1.more", "there may be several: write [[more.more]]"),
+        ("[[more]]\n[more.more]", 2, "more.#1.more", "expected a list of tables: write [[more.more]]"),
         ("one_of = \"that\"", 1, "one_of", "unknown variant `that`"),
         ("address = \"web:1\"", 1, "address", "\"web:1\": invalid socket address syntax"),
         ("\nnothing = 1", 2, "", "unknown field `nothing`"),
@@ -80,7 +80,7 @@ fn what_is_wrong_has_its_line_path_and_remedy() {
         assert_eq!((wrong.line, wrong.path.join(".").as_str()), (line, path), "{text}: {wrong}");
         assert!(wrong.problem.contains(expected), "{text}: {wrong}");
     }
-    assert!(wrong("more: {yes: true}", Syntax::Yaml).problem.contains("begin its first line with '- '"));
+    assert!(wrong("more: {yes: true}", Syntax::Yaml).problem.contains("start its first line with '- '"));
     assert!(wrong("table: [A=b]", Syntax::Yaml).problem.contains("write A: \"…\""));
     assert!(wrong("{\"more\": {}}", Syntax::Json).problem.contains("put it in brackets"));
 }

@@ -72,15 +72,15 @@ impl Trouble {
             (Cause::Said(problem), _) => problem.clone(),
             (Cause::OneTable, Syntax::Toml) => {
                 format!(
-                    "is one table, and there may be several: write [[{}]]",
+                    "is a table, expected a list of tables: write [[{}]]",
                     keys.collect::<Vec<_>>().join(".")
                 )
             }
             (Cause::OneTable, Syntax::Yaml) => {
-                "is one table, and there may be several: begin its first line with '- '".to_owned()
+                "is a table, expected a list of tables: start its first line with '- '".to_owned()
             }
             (Cause::OneTable, Syntax::Json) => {
-                "is one table, and there may be several: put it in brackets, [{ … }]".to_owned()
+                "is a table, expected a list of tables: put it in brackets, [{ … }]".to_owned()
             }
             (Cause::Pair(key), Syntax::Toml) => {
                 format!("is a list, expected a table: write {{ {key} = \"…\" }}")

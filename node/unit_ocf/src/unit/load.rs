@@ -45,9 +45,8 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     let is_own = |path: &PathBuf| path.exists() && !is_mask(path);
     let mut candidates = names.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
     let main = if is_file { Some(path.to_owned()) } else { candidates.find(is_own) };
-    let main = main.ok_or_else(|| {
-        io::Error::new(io::ErrorKind::NotFound, "there is neither such a file nor such a unit on this host")
-    })?;
+    let main = main
+        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file or unit exists on this host"))?;
     let mut files = vec![(main.clone(), std::fs::read_to_string(&main)?)];
     // By another name it is the same unit, and what changes it may be with either.
     let real = main.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned());

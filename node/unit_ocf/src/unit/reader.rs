@@ -17,11 +17,7 @@ impl Reader {
         if left.is_empty() {
             return Ok(value);
         }
-        Err(Unfit::new(
-            key,
-            text,
-            "Muster does not know this specifier: write out what it stands for in a drop-in",
-        ))
+        Err(Unfit::new(key, text, "this specifier is not supported: replace it with its value in a drop-in"))
     }
 
     pub fn all(&mut self, key: &str) -> Result<Vec<String>, Unfit> {
@@ -49,7 +45,7 @@ impl Reader {
             Some(text) if text == "infinity" => Ok(None),
             Some(text) => match values::time(&text) {
                 Some(time) => Ok(Some(time).filter(|time| !time.is_zero())),
-                None => Err(Unfit::new(key, &text, "this is no time")),
+                None => Err(Unfit::new(key, &text, "not a valid time span")),
             },
         }
     }
@@ -58,11 +54,11 @@ impl Reader {
     pub fn mode(&mut self, key: &str) -> Result<Option<u32>, Unfit> {
         let Some(text) = self.one(key)? else { return Ok(None) };
         let mode = u32::from_str_radix(&text, 8).ok().filter(|mode| *mode <= 0o7777);
-        mode.map(Some).ok_or_else(|| Unfit::new(key, &text, "this is no mode in octal digits"))
+        mode.map(Some).ok_or_else(|| Unfit::new(key, &text, "not a valid octal mode"))
     }
 
     pub fn number(&mut self, key: &str) -> Result<Option<i32>, Unfit> {
         let Some(text) = self.one(key)? else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| Unfit::new(key, &text, "this is no number"))
+        text.parse().map(Some).map_err(|_| Unfit::new(key, &text, "not a number"))
     }
 }

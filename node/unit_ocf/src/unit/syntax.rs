@@ -27,7 +27,7 @@ pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
             return Err((at, format!("'{line}' is neither a [Section] nor KEY=VALUE")));
         };
         if section.is_empty() {
-            return Err((at, format!("'{}' stands before the first [Section]", key.trim())));
+            return Err((at, format!("'{}' appears before the first [Section]", key.trim())));
         }
         let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
         all.push(Setting { section: section.clone(), key, value });

@@ -159,10 +159,11 @@ impl Work {
             return Err(Unfit::new("ExecStart", "", "it runs no program"));
         }
         if start.len() > 1 && kind != Kind::Oneshot {
-            return Err(Unfit::new("ExecStart", "", "only a unit with Type=oneshot may have several"));
+            return Err(Unfit::new("ExecStart", "", "only a unit with Type=oneshot may have more than one"));
         }
         if start.iter().all(|line| STAND_INS.contains(&line.program.as_str())) {
-            let why = "it only stands for others, such as postgresql@15-main.service: name one of these";
+            let why =
+                "the unit only groups other units, such as postgresql@15-main.service: use one of those";
             return Err(Unfit::new("ExecStart", "/bin/true", why));
         }
         let reload_signal = reader.one("ReloadSignal")?.unwrap_or_else(|| "SIGHUP".to_owned());
@@ -226,7 +227,7 @@ impl Work {
         match self.left_out.split_at_checked(MOST_NAMED) {
             Some((first, more)) if more.len() > 1 => {
                 format!(
-                    "{} and {} more that 'musterctl service validate' names",
+                    "{} and {} more, listed by 'musterctl service validate'",
                     first.join(", "),
                     more.len()
                 )
@@ -256,11 +257,11 @@ fn kind(reader: &mut Reader) -> Result<(Kind, bool), Unfit> {
         Some("forking") => (Kind::Forking, false),
         Some("oneshot") => (Kind::Oneshot, false),
         None | Some("dbus") => {
-            let why = "it is up when it has its name on the D-Bus, which Muster does not follow; in a drop-in write \
-                       Type=simple, or Type=notify if the program can";
+            let why = "the unit is ready once it acquires its D-Bus name, which Muster does not monitor; set \
+                Type=simple in a drop-in, or Type=notify if the program supports it";
             return Err(Unfit::new(KEY, "dbus", why));
         }
-        Some(other) => return Err(Unfit::new(KEY, other, "Muster does not know this type")),
+        Some(other) => return Err(Unfit::new(KEY, other, "this type is not supported")),
     })
 }
 
@@ -269,7 +270,7 @@ fn kill_mode(reader: &mut Reader) -> Result<KillMode, Unfit> {
         None | Some("control-group") => KillMode::All,
         Some("mixed" | "process") => KillMode::Main,
         Some("none") => KillMode::Nobody,
-        Some(other) => return Err(Unfit::new("KillMode", other, "Muster does not know this mode")),
+        Some(other) => return Err(Unfit::new("KillMode", other, "this mode is not supported")),
     })
 }
 
@@ -300,7 +301,7 @@ fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unfit> {
                 || bare.starts_with('/')
                 || bare.split('/').any(|part| matches!(part, "." | ".."))
             {
-                return Err(Unfit::new(key, &name, "this is no name of a directory"));
+                return Err(Unfit::new(key, &name, "not a valid directory name"));
             }
             all.push(Directory { variable, base, name: bare.to_owned(), mode, outlasts });
         }
@@ -313,7 +314,7 @@ fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unfit> {
     for key in LIMITS {
         let Some(text) = reader.one(key)? else { continue };
         let number = |text: &str| match values::size(text) {
-            None if text != "infinity" => Err(Unfit::new(key, text, "this is no number")),
+            None if text != "infinity" => Err(Unfit::new(key, text, "not a number")),
             number => Ok(number),
         };
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));

@@ -137,10 +137,10 @@ fn what_is_malformed_is_named() {
     };
     for (command, expected) in [
         (Wire::ChangeNode(v1::ChangeNode::default()), "change_node.change is missing"),
-        (Wire::RemoveService(v1::ServiceName::default()), "remove_service.service is not legal"),
+        (Wire::RemoveService(v1::ServiceName::default()), "remove_service.service is invalid"),
         (
             Wire::Observe(unknown_state),
-            "instance state has the value 99, which this version of Muster does not know",
+            "instance state has the value 99, which this version of Muster does not support",
         ),
         (Wire::PutSecret(too_large), "secret.sealed has 32833 bytes instead of 32832"),
         (Wire::Observe(v1::Observe::default()), "observe.slot is missing"),

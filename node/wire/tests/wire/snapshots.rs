@@ -145,14 +145,14 @@ fn what_is_named_must_be_there() {
         let kept = all.iter().filter(|r| !r.record.as_ref().is_some_and(left_out)).cloned();
         read(kept).expect_err("something is missing").to_string()
     };
-    let missing = "which the snapshot does not have";
-    assert_eq!(without(|r| matches!(r, Record::Node(_))), format!("session 2 names node 1, {missing}"));
+    let missing = "which is missing from the snapshot";
+    assert_eq!(without(|r| matches!(r, Record::Node(_))), format!("session 2 refers to node 1, {missing}"));
     assert_eq!(
         without(|r| matches!(r, Record::Session(_))),
-        format!("node n1 names session 2 of node 1, {missing}")
+        format!("node n1 refers to session 2 of node 1, {missing}")
     );
     assert_eq!(
         without(|r| matches!(r, Record::Service(_))),
-        format!("slot db/0 names service db, {missing}")
+        format!("slot db/0 refers to service db, {missing}")
     );
 }

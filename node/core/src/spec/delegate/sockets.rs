@@ -27,8 +27,8 @@ pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError
     };
     Err(refusal(
         format!("{at}.volumes"),
-        &format!("'{source}' lets the container have {daemon}"),
-        "remove the volume; or, if the container starts nothing through it or you fence what it starts, set \
+        &format!("'{source}' lets the container delegate work to {daemon}"),
+        "remove the volume; or, if the container starts nothing through it or you fence that work yourself, set \
          fenced_by_operator = true",
     ))
 }

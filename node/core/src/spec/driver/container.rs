@@ -139,7 +139,7 @@ impl DriverTable for ContainerSpec {
         let is_local = |volume: &&String| !volume.starts_with('/');
         let volume = self.volumes.iter().find(is_local)?.split(':').next()?;
         Some(format!(
-            "{at}.volumes: each host has a '{volume}' of its own; the data does not move with the service"
+            "{at}.volumes: each host has its own '{volume}'; the data does not move with the service"
         ))
     }
 
@@ -148,22 +148,22 @@ impl DriverTable for ContainerSpec {
     }
 
     fn meaning(&self, status: i32) -> Option<String> {
-        let silent = |engine: &str| format!("{engine} on its host does not answer");
+        let silent = |engine: &str| format!("{engine} on its host does not respond");
         match status {
             NO_ENGINE => Some(match self.engine {
-                Engine::Docker => "its host has no Docker that listens".to_owned(),
-                Engine::Podman => "its host has no podman that listens: systemctl enable --now podman.socket".to_owned(),
+                Engine::Docker => "Docker is not listening on its host".to_owned(),
+                Engine::Podman => "podman is not listening on its host; run: systemctl enable --now podman.socket".to_owned(),
                 Engine::Auto => {
-                    "its host has neither podman nor Docker that listens: systemctl enable --now podman.socket".to_owned()
+                    "neither podman nor Docker is listening on its host; run: systemctl enable --now podman.socket".to_owned()
                 }
             }),
             PODMAN_SILENT => Some(silent("podman")),
             DOCKER_SILENT => Some(silent("Docker")),
-            REFUSED => Some("the container engine refused it: 'musterctl service logs' tells why".to_owned()),
-            NOT_PREPARED => Some("its container could not be set up: 'musterctl service logs' tells why".to_owned()),
+            REFUSED => Some("the container engine rejected it; see 'musterctl service logs' for the reason".to_owned()),
+            NOT_PREPARED => Some("its container could not be set up; see 'musterctl service logs' for the reason".to_owned()),
             NO_IMAGE => Some(format!("its host has no image {}", self.image)),
             NO_RUNTIME => Some(
-                "Docker on its host does not know the runtime 'muster': name it in /etc/docker/daemon.json".to_owned(),
+                "Docker on its host has no runtime named 'muster'; add it to /etc/docker/daemon.json".to_owned(),
             ),
             _ => None,
         }

@@ -70,21 +70,26 @@ impl Obstacle {
     pub fn describe(self, device: &str, path: &str, kind: &str) -> String {
         match self {
             Self::NoDevice => format!("the host has no {device}"),
-            Self::NoPath => format!("the host has no directory {path} to mount {device} at"),
-            Self::OtherType => format!("{device} holds no {kind}; 'lsblk -f {device}' tells what it holds"),
+            Self::NoPath => format!("the host has no directory {path} to mount {device} on"),
+            Self::OtherType => format!(
+                "{device} contains no {kind} file system; check its contents with 'lsblk -f {device}'"
+            ),
             Self::InUseHere => {
-                format!("{device} is in use on the host: mounted already, or part of something else")
+                format!("{device} is in use on the host: it is already mounted, or is part of another device")
             }
             Self::InUseElsewhere => format!("another host has {device} mounted"),
             Self::Unprotected => format!(
-                "nothing keeps another host from mounting {device}: give it mmp (tune2fs -O mmp {device}), or say \
+                "nothing prevents another host from mounting {device}: enable mmp (tune2fs -O mmp {device}), or set \
                  local = true if only this host can reach it"
             ),
             Self::Damaged => format!("{device} is not clean; repair it: fsck -t {kind} {device}"),
-            Self::NotAllowed => "the guard may not mount: it does not run as root with all rights".to_owned(),
+            Self::NotAllowed => {
+                "the guard may not mount file systems: it does not run as root with full capabilities"
+                    .to_owned()
+            }
             Self::Refused => {
                 format!(
-                    "{device} can't be mounted at {path} as {kind}; 'musterctl service logs' has the reason"
+                    "cannot mount {device} at {path} as {kind}; see 'musterctl service logs' for the reason"
                 )
             }
         }

@@ -63,8 +63,9 @@ table!(
 impl OcfEntry {
     /// What it declares; `path`: where it stands.
     pub(in crate::spec) fn read(self, path: &str) -> Result<OcfSpec, SpecError> {
-        let missing =
-            || missing(format!("{path}.agent"), "add the name of an agent: agent = \"heartbeat:redis\"");
+        let missing = || {
+            missing(format!("{path}.agent"), "add the name of a resource agent: agent = \"heartbeat:redis\"")
+        };
         let agent = self.agent.ok_or_else(missing)?;
         // As Pacemaker's tools write it, too.
         let agent = agent.replace("::", ":");
@@ -124,22 +125,26 @@ impl DriverTable for OcfSpec {
         };
         if !self.agent.split_once(':').is_some_and(|(provider, kind)| is_name(provider) && is_name(kind)) {
             let remedy = "write it as PROVIDER:AGENT, such as \"heartbeat:redis\"";
-            return Err(wrong(format!("{at}.agent"), format!("'{}' is no agent", self.agent), remedy));
+            return Err(wrong(
+                format!("{at}.agent"),
+                format!("'{}' is not a valid resource agent name", self.agent),
+                remedy,
+            ));
         }
         let is_variable = |name: &String| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
         };
         if let Some(name) = self.parameters.keys().find(|name| !is_variable(name)) {
-            let remedy = "write it as the agent's meta-data do";
+            let remedy = "use the name from the agent's meta-data";
             return Err(wrong(
                 format!("{at}.parameters"),
-                format!("'{name}' is no name of a parameter"),
+                format!("'{name}' is not a valid parameter name"),
                 remedy,
             ));
         }
         let bytes = self.parameters.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
         if bytes > MAX_PARAMETER_BYTES || self.parameters.values().any(|value| value.contains('\0')) {
-            let problem = "are longer than 64 KiB or have a NUL";
+            let problem = "is longer than 64 KiB or contains a NUL character";
             return Err(wrong(format!("{at}.parameters"), problem, "use a file"));
         }
         if self.interval.is_some_and(|time| time.is_zero() || time > MAX_DURATION) {
@@ -150,7 +155,7 @@ impl DriverTable for OcfSpec {
 
     fn check_use(&self, at: &str, task: &TaskSpec, _mode: Mode) -> Result<(), SpecError> {
         if task.restart == Restart::Once {
-            return Err(wrong(at, "is watched and never done", "remove once = true"));
+            return Err(wrong(at, "is monitored continuously and never finishes", "remove once = true"));
         }
         Ok(())
     }
@@ -168,8 +173,8 @@ impl DriverTable for OcfSpec {
         let Some(to) = unsuited::delegate(self.kind()) else { return Ok(()) };
         Err(delegate::refusal(
             format!("{at}.agent"),
-            &format!("{} has {to}", self.agent),
-            "have a task run the program itself; or, if you fence what the agent starts, say so with fenced_by_operator = true",
+            &format!("{} delegates its work to {to}", self.agent),
+            "run the program directly in a task; or, if you fence the agent's work yourself, set fenced_by_operator = true",
         ))
     }
 
@@ -199,10 +204,10 @@ impl DriverTable for OcfSpec {
 
     fn meaning(&self, status: i32) -> Option<String> {
         let why = match status {
-            UNFIT => "can't be used as it is declared",
+            UNFIT => "cannot be used as configured",
             NOT_UP => "did not start",
             _ => return None,
         };
-        Some(format!("{} {why}: 'musterctl service logs' tells what is in the way", self.agent))
+        Some(format!("{} {why}; see 'musterctl service logs' for the reason", self.agent))
     }
 }

@@ -130,9 +130,9 @@ impl DriverTable for UnitSpec {
         {
             return Err(wrong(
                 format!("{at}.name"),
-                format!("'{}' is no service unit", self.name),
-                "write it as systemctl does, such as \"redis-server.service\" or \"postgresql@15-main.service\", or as the path of \
-                 its file",
+                format!("'{}' is not a service unit", self.name),
+                "use the name that systemctl uses, such as \"redis-server.service\" or \
+                 \"postgresql@15-main.service\", or the path of the unit file",
             ));
         }
         Ok(())
@@ -140,7 +140,11 @@ impl DriverTable for UnitSpec {
 
     fn check_own_work(&self, at: &str) -> Result<(), SpecError> {
         let Some(to) = delegate_of(&self.name) else { return Ok(()) };
-        Err(delegate::refusal(format!("{at}.name"), &format!("{} has {to}", self.name), OUTLIVES_REMEDY))
+        Err(delegate::refusal(
+            format!("{at}.name"),
+            &format!("{} delegates its work to {to}", self.name),
+            OUTLIVES_REMEDY,
+        ))
     }
 
     fn needs(&self) -> &[HostPath] {
@@ -157,10 +161,10 @@ impl DriverTable for UnitSpec {
 
     fn meaning(&self, status: i32) -> Option<String> {
         let why = match status {
-            UNFIT => "can't be run without systemd",
-            NOT_UP => "did not come up",
+            UNFIT => "cannot run without systemd",
+            NOT_UP => "did not start",
             _ => return None,
         };
-        Some(format!("{} {why}: 'musterctl service logs' tells what is in the way", self.name))
+        Some(format!("{} {why}; see 'musterctl service logs' for the reason", self.name))
     }
 }

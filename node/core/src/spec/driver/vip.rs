@@ -69,12 +69,12 @@ impl VipEntry {
     pub(in crate::spec) fn read(self, path: &str) -> Result<VipSpec, SpecError> {
         let at = format!("{path}.address");
         let text = self.address.ok_or_else(|| missing(&*at, "add address = \"10.0.0.50\""))?;
-        let remedy = "write it alone, such as \"10.0.0.50\"";
+        let remedy = "write only the address, such as \"10.0.0.50\"";
         let parse = |key: &str, text: &str, remedy: &'static str| {
             text.parse::<IpAddr>()
-                .map_err(|_| wrong(format!("{path}.{key}"), format!("'{text}' is no address"), remedy))
+                .map_err(|_| wrong(format!("{path}.{key}"), format!("'{text}' is not an IP address"), remedy))
         };
-        let with_prefix = "write it alone; a prefix length goes into prefix_length";
+        let with_prefix = "write only the address; set the prefix length with prefix_length";
         Ok(VipSpec {
             address: parse("address", &text, if text.contains('/') { with_prefix } else { remedy })?,
             interface: self.interface,
@@ -168,8 +168,9 @@ impl DriverTable for VipSpec {
 
     fn check(&self, at: &str) -> Result<(), SpecError> {
         if !self.is_usable() {
-            let problem = format!("{} is no address that others reach a host at", self.address);
-            return Err(wrong(format!("{at}.address"), problem, "use a free one of the hosts' network"));
+            let problem =
+                format!("{} is not an address at which other machines can reach a host", self.address);
+            return Err(wrong(format!("{at}.address"), problem, "use a free address in the hosts' network"));
         }
         self.check_prefix_length(at)?;
         self.check_gateway(at)?;
@@ -180,8 +181,8 @@ impl DriverTable for VipSpec {
         match self.interface.as_deref().filter(|name| !is_name(name)) {
             Some(name) => Err(wrong(
                 format!("{at}.interface"),
-                format!("'{name}' is no name of an interface"),
-                "write it as 'ip link' does, or leave it out",
+                format!("'{name}' is not a valid interface name"),
+                "use the name that 'ip link' shows, or omit the key",
             )),
             None => Ok(()),
         }
@@ -189,11 +190,15 @@ impl DriverTable for VipSpec {
 
     fn check_use(&self, at: &str, task: &TaskSpec, mode: Mode) -> Result<(), SpecError> {
         if !mode.is_exclusive() {
-            let remedy = "give it to an exclusive service, which may be placed with = [\"...\"] this one";
-            return Err(wrong(at, "is for exclusive services: an address has one host at a time", remedy));
+            let remedy = "move it to an exclusive service, which can be colocated with this one using with = [\"...\"]";
+            return Err(wrong(
+                at,
+                "requires an exclusive service: a virtual IP is on one host at a time",
+                remedy,
+            ));
         }
         if task.restart == Restart::Once {
-            return Err(wrong(at, "is held and never done", "remove once = true"));
+            return Err(wrong(at, "is held continuously and never finishes", "remove once = true"));
         }
         Ok(())
     }
@@ -208,15 +213,15 @@ impl DriverTable for VipSpec {
         let interface = self.interface.clone().unwrap_or_else(|| format!("the interface of {address}"));
         match status {
             TAKEN => Some(format!(
-                "another machine has {address}: 'musterctl service logs' tells which; if the network answers for a \
-                 failed host, set conflict_check = false"
+                "another machine has {address}; see 'musterctl service logs' for which one; if the network answers on \
+                 behalf of a failed host, set conflict_check = false"
             )),
             DOWN => Some(format!("{interface} is down")),
             NO_CARRIER => Some(format!("{interface} has no carrier")),
             NO_ROUTE => Some(format!("the host has no route to the subnet of {address}; set prefix_length")),
             NO_IPV6 => Some(format!("IPv6 is disabled on {interface}")),
             NO_GATEWAY => {
-                self.gateway.map(|gateway| format!("the gateway {gateway} does not answer on {interface}"))
+                self.gateway.map(|gateway| format!("the gateway {gateway} does not respond on {interface}"))
             }
             NO_TUN => Some("the host cannot create a TUN device; it needs /dev/net/tun".to_owned()),
             NOT_PERMITTED => Some(
@@ -224,10 +229,11 @@ impl DriverTable for VipSpec {
             ),
             NO_NETWORK => Some(match &self.interface {
                 Some(name) => format!("the host has no interface {name} with a hardware address"),
-                None => format!("the host is in no network with {address}"),
+                None => format!("the host is not on a network that contains {address}"),
             }),
             OWN => Some(format!(
-                "the host itself has {address}, use a free one: 'musterctl service logs' tells on which interface"
+                "{address} is already configured on the host; use a free address ('musterctl service logs' shows the \
+                 interface)"
             )),
             _ => None,
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Why a text is no amount.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' is no {what}")]
+#[error("'{text}' is not a valid {what}")]
 pub struct AmountError {
     text: String,
     what: &'static str,
@@ -53,7 +53,7 @@ impl FromStr for Percent {
     fn from_str(text: &str) -> Result<Self, AmountError> {
         let digits =
             text.strip_suffix('%').filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));
-        let wrong = || AmountError { text: text.to_owned(), what: "share of a core: write it as \"150%\"" };
+        let wrong = || AmountError { text: text.to_owned(), what: "CPU share: write it as \"150%\"" };
         digits.and_then(|digits| digits.parse().ok()).map(Self).ok_or_else(wrong)
     }
 }

@@ -27,7 +27,7 @@ impl<'de> Deserialize<'de> for CommandEntry {
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<CommandEntry, E> {
-                Err(E::custom(format!("'{text}' is one text, expected a list: write {}", as_list(text))))
+                Err(E::custom(format!("'{text}' is a string, expected a list: write {}", as_list(text))))
             }
 
             fn visit_seq<A: de::SeqAccess<'de>>(self, words: A) -> Result<CommandEntry, A::Error> {
@@ -61,7 +61,7 @@ mod tests {
         }
         let error = serde_json::from_str::<CommandEntry>("\"/bin/true\"").unwrap_err().to_string();
         assert!(
-            error.starts_with("'/bin/true' is one text, expected a list: write [\"/bin/true\"]"),
+            error.starts_with("'/bin/true' is a string, expected a list: write [\"/bin/true\"]"),
             "{error}"
         );
     }

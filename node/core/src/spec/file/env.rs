@@ -11,7 +11,7 @@ use crate::id::SecretName;
 
 table!(
     /// `{ secret = "NAME" }`.
-    SecretEntry, "variable of env" {
+    SecretEntry, "variable in env" {
         /// Must be there.
         secret: Option<SecretName>,
     }
@@ -42,7 +42,7 @@ impl<'de> Deserialize<'de> for EnvEntry {
             type Value = EnvEntry;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text, or { secret = \"NAME\" }")
+                f.write_str("a string, or { secret = \"NAME\" }")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<EnvEntry, E> {

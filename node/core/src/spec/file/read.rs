@@ -91,7 +91,7 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
     if let Some((key, _)) = only_exclusive.iter().find(|(_, is_there)| *is_there && !mode.is_exclusive()) {
         return Err(wrong(
             *key,
-            "has an effect only on exclusive services",
+            "applies only to exclusive services",
             "remove it, or use mode = \"exclusive\"",
         ));
     }
@@ -146,8 +146,8 @@ fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
         (false, restart) => restart.map_or(Restart::Always, |choice| choice.0),
         (true, None) => Restart::Once,
         (true, Some(_)) => {
-            let remedy = "remove restart: it is tried again until it has succeeded";
-            return Err(wrong(format!("task.{name}.restart"), "has no effect beside once = true", remedy));
+            let remedy = "remove restart: the task is retried until it succeeds";
+            return Err(wrong(format!("task.{name}.restart"), "has no effect with once = true", remedy));
         }
     };
     let exist = entry.requires_path.0.into_iter().map(HostPath::Exists);
@@ -168,7 +168,7 @@ fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec,
         (None, None, None, false) => {
             return Err(wrong(path, "has no check", "add one of tcp, http, exec and notify"));
         }
-        _ => return Err(wrong(path, "has several checks", "keep one of tcp, http, exec and notify")),
+        _ => return Err(wrong(path, "has more than one check", "keep one of tcp, http, exec and notify")),
     };
     let (interval, timeout) = match check {
         Check::Exec(_) => (driver.command_check_time(), driver.command_check_time()),

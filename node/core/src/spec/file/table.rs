@@ -32,7 +32,7 @@ macro_rules! table {
                     type Value = $name;
 
                     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                        f.write_str(concat!("the table of a ", $what))
+                        f.write_str(concat!("a table for a ", $what))
                     }
 
                     fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<$name, A::Error> {
@@ -151,7 +151,7 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
     if let Some((_, driver)) = DRIVER_ALIASES.iter().find(|(alias, _)| of == "task" && *alias == found) {
         let drivers = Driver::NAMES.join(", ");
         return format!(
-            "there is no driver '{found}': use [service.task.{driver}]; the drivers are: {drivers}"
+            "unknown driver '{found}': use [service.task.{driver}]; available drivers: {drivers}"
         );
     }
     if let Some((_, _, what)) = LATER.iter().find(|(table, later, _)| *table == of && later.contains(&found))
@@ -160,12 +160,14 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
             "check" => "tcp, http, exec, notify".to_owned(),
             _ => known.join(", "),
         };
-        return format!("the {what} '{found}' is not part of this version; available: {available}");
+        return format!("the {what} '{found}' is not supported in this version; available: {available}");
     }
     let list = known.join(", ");
     match nearest_known_key(found, known) {
-        Some(near) => format!("unknown {kind} '{found}' of {of}: did you mean '{near}'? known are: {list}"),
-        None => format!("unknown {kind} '{found}' of {of}; known are: {list}"),
+        Some(near) => {
+            format!("unknown {kind} '{found}' of {of}: did you mean '{near}'? expected one of: {list}")
+        }
+        None => format!("unknown {kind} '{found}' of {of}; expected one of: {list}"),
     }
 }
 

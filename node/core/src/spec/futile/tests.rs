@@ -84,6 +84,6 @@ fn variables_that_nobody_replaces_are_refused_or_doubted() {
 #[test]
 fn a_variables_name_has_no_space() {
     let refused = refusal(&service(&["/a"], &["A "], None)).unwrap();
-    assert_eq!(refused, "task.main.exec.env: the name 'A ' has a space in it; remove the space");
+    assert_eq!(refused, "task.main.exec.env: the name 'A ' contains a space; remove the space");
     assert_eq!(refusal(&service(&["/a"], &["spring.port", "A-B"], None)), None);
 }

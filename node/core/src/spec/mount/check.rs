@@ -24,8 +24,8 @@ pub(in crate::spec) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
                 continue;
             }
             if let Some(other) = known.iter().find(|other| collide(other, mount)) {
-                let problem = format!("{} is mounted in two ways", shared_part(other, mount));
-                return Err(wrong(at, problem, "write it the same for each task that uses it"));
+                let problem = format!("{} is mounted with two different settings", shared_part(other, mount));
+                return Err(wrong(at, problem, "use the same settings in every task that mounts it"));
             }
             known.push(mount);
         }
@@ -48,31 +48,43 @@ fn check_one(mount: &Mount, at: &str) -> Result<(), SpecError> {
     let (path, device) = (mount.path.as_str(), mount.device.as_str());
     let is_plain = path.starts_with('/') && !path.split('/').any(|part| part == "." || part == "..");
     if !is_plain || path.ends_with('/') && path != "/" {
-        let problem = format!("'{path}' is no plain absolute path");
-        return Err(wrong(at, problem, "write it from / on, without .. and a / at its end"));
+        let problem = format!("'{path}' is not a normalized absolute path");
+        return Err(wrong(at, problem, "start it with /, without .. or a trailing /"));
     }
     if NOT_COVERED.contains(&path) {
-        return Err(wrong(at, format!("'{path}' would be covered"), "mount it elsewhere"));
+        return Err(wrong(
+            at,
+            format!("'{path}' is a system directory that a mount must not hide"),
+            "mount it elsewhere",
+        ));
     }
     let texts = [path, device, &mount.options];
     if texts.iter().any(|text| text.len() > MAX_PATH_BYTES || text.contains('\0')) {
-        return Err(wrong(at, "has a text that is longer than 1024 bytes or has a NUL", "use a shorter one"));
+        return Err(wrong(
+            at,
+            "has a value that is longer than 1024 bytes or contains a NUL character",
+            "use a shorter value",
+        ));
     }
     let is_type = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if mount.kind.is_empty() || mount.kind == "auto" || !mount.kind.chars().all(is_type) {
-        let problem = format!("'{}' is no type of file systems", mount.kind);
-        return Err(wrong(at, problem, "write it as 'lsblk -f' does, or \"nfs\", \"bind\" or \"tmpfs\""));
+        let problem = format!("'{}' is not a valid file system type", mount.kind);
+        return Err(wrong(
+            at,
+            problem,
+            "use the type that 'lsblk -f' shows, or \"nfs\", \"bind\" or \"tmpfs\"",
+        ));
     }
     match &mount.device {
         Device::Other(tag) if tag.is_empty() || TAGS.iter().any(|known| tag.starts_with(known)) => {
-            let problem = format!("'{tag}' names no device");
+            let problem = format!("'{tag}' is not a device path");
             Err(wrong(at, problem, "write its path, such as \"/dev/disk/by-uuid/...\""))
         }
         Device::Other(_) if mount.kind == BIND => {
-            Err(wrong(at, format!("'{device}' is no directory"), "write it from / on"))
+            Err(wrong(at, format!("'{device}' is not an absolute directory path"), "start it with /"))
         }
         Device::OfHost(_) if mount.kind == TMPFS => {
-            Err(wrong(at, "tmpfs is in memory and on no device", "remove device"))
+            Err(wrong(at, "tmpfs is in memory and has no device", "remove device"))
         }
         Device::Other(_) | Device::OfHost(_) => Ok(()),
     }
@@ -82,36 +94,38 @@ fn check_one(mount: &Mount, at: &str) -> Result<(), SpecError> {
 fn check_protection(mount: &Mount, at: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
     let device = mount.device.as_str();
     if mount.is_shared() && !spec.mode.is_exclusive() {
-        let problem = format!("{device} would be mounted by several hosts at once, which destroys it");
+        let problem = format!("{device} would be mounted by several hosts at once, which corrupts it");
         return Err(wrong(
             at,
             problem,
-            "say local = true if each host has its own, or use mode = \"exclusive\"",
+            "set local = true if each host has its own device, or use mode = \"exclusive\"",
         ));
     }
     if mount.is_shared() && mount.kind != GUARDED_TYPE && !spec.fenced_by_operator {
-        let problem = format!("nothing keeps another host from mounting {device}: {} can't tell", mount.kind);
-        let remedy = "use ext4 with mmp; say local = true if only its host can reach it, or fenced_by_operator = true \
-                      if your storage shuts out hosts that lost it";
+        let problem = format!(
+            "nothing prevents another host from mounting {device}: {} has no multi-mount protection",
+            mount.kind
+        );
+        let remedy = "use ext4 with mmp; set local = true if only one host can reach it, or fenced_by_operator = true \
+            if your storage fences hosts that lost their lease";
         return Err(wrong(at, problem, remedy));
     }
     if mount.is_shared() && mount.has_option(READ_ONLY) && !spec.fenced_by_operator {
-        let problem = format!("with 'ro' nobody looks whether another host has {device} mounted");
-        return Err(wrong(at, problem, "remove 'ro' from its options, and have the tasks only read"));
+        let problem = format!("with 'ro' there is no check whether another host has {device} mounted");
+        return Err(wrong(at, problem, "remove 'ro' from its options, and configure the tasks not to write"));
     }
     if mount.is_served() && spec.mode.is_exclusive() && !mount.has_option(SYNC) && !spec.fenced_by_operator {
-        let problem =
-            format!("a host that is cut off may still send {device} what its ended tasks have written");
-        let remedy = "add 'sync' to its options, so that nothing is held back; or say fenced_by_operator = true if \
-                      the server shuts out hosts that lost it";
+        let problem = format!("a partitioned host may still flush writes of its stopped tasks to {device}");
+        let remedy = "add 'sync' to its options, so that no writes are cached; or set fenced_by_operator = true if \
+            the server fences hosts that lost their lease";
         return Err(wrong(at, problem, remedy));
     }
     if spec.mode.is_exclusive() && mount.enforcement() < spec.enforcement {
         let problem = format!(
-            "{device} has enforcement \"{}\": a process of Muster's ends what is written to it, not the kernel",
+            "{device} has enforcement \"{}\": a Muster process, not the kernel, stops writes to it",
             Enforcement::User.as_str()
         );
-        return Err(wrong(at, problem, "accept that for this service: enforcement = \"user\""));
+        return Err(wrong(at, problem, "to accept that for this service, set enforcement = \"user\""));
     }
     Ok(())
 }
@@ -120,20 +134,24 @@ fn check_protection(mount: &Mount, at: &str, spec: &ServiceSpec) -> Result<(), S
 fn check_task(task: &TaskSpec, mounts: &[&Mount]) -> Result<(), SpecError> {
     let number = task.name.as_str().strip_prefix(HOLDER);
     if number.is_some_and(|number| number.parse::<usize>().is_ok()) {
-        let problem = format!("'{}' is what a task is called that holds one of its mounts", task.name);
+        let problem =
+            format!("'{}' is reserved for the task that holds one of the service's mounts", task.name);
         return Err(wrong("task.name", problem, "use another name"));
     }
     let has_colon = |mount: &&Mount| mount.path.contains(':') && task.lends_mounts();
     if let Some(mount) = task.mounts.iter().find(has_colon) {
-        let problem = format!("an engine takes the ':' in {} for the end of a path", mount.path);
+        let problem = format!("container engines treat the ':' in {} as a path separator", mount.path);
         return Err(wrong(format!("task.{}.mounts", task.name), problem, "mount it elsewhere"));
     }
     let is_inside = |path: &str| mounts.iter().any(|mount| mount.covers(path));
     match task.needs.iter().find(|need| is_inside(need.path())) {
         Some(need) => Err(wrong(
             format!("task.{}", task.name),
-            format!("requires {}, which the host has not: it is on a mount of this service", need.path()),
-            "remove it: no task starts before what it mounts is there",
+            format!(
+                "requires {}, which is on a mount of this service and so does not exist on the host",
+                need.path()
+            ),
+            "remove it: tasks start only after their mounts are ready",
         )),
         None => Ok(()),
     }
@@ -149,7 +167,7 @@ pub(in crate::spec) fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecError
                 mounts.find_map(|mount| Some((mount, misses(task, volume, mount)?)))
             {
                 let problem = format!(
-                    "'{volume}' leads to the host's own disk, not to what is mounted at {}",
+                    "'{volume}' refers to the host's own disk, not to the file system mounted at {}",
                     mount.path
                 );
                 return Err(wrong(format!("task.{}.container.volumes", task.name), problem, remedy));
@@ -168,10 +186,10 @@ fn misses(task: &TaskSpec, volume: &str, mount: &Mount) -> Option<&'static str> 
     } else if !task.mounts.contains(mount) {
         mount.covers(source).then_some("give this task the same mounts")
     } else if target == path {
-        Some("remove the volume: the container has the mount there")
+        Some("remove the volume: the container already has the mount at that path")
     } else {
         let is_above = path.starts_with(source) && target != Path::new(source);
         (is_above || Path::new(source).starts_with(path))
-            .then_some("begin the volume with the path of the mount")
+            .then_some("start the volume with the path of the mount")
     }
 }

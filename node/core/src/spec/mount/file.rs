@@ -29,7 +29,7 @@ impl MountEntry {
         let device = self.device.or_else(|| (kind == TMPFS).then(|| TMPFS.to_owned()));
         Ok(Mount {
             device: Device::new(device.ok_or_else(|| missing("device", "add device = \"/dev/...\""))?),
-            path: self.path.ok_or_else(|| missing("path", "add the directory where its tasks see it"))?,
+            path: self.path.ok_or_else(|| missing("path", "add the directory to mount it at"))?,
             kind,
             options: self.options.unwrap_or_default(),
             is_local: self.local,

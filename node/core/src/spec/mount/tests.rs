@@ -25,7 +25,7 @@ fn a_file_system_is_held_before_the_first_task_that_names_it() {
     assert_eq!(run.tasks[1].needs, [needed].into());
     assert_eq!(
         run.tasks[1].driver.meaning(104).unwrap(),
-        "/dev/sdb1 is in use on the host: mounted already, or part of something else"
+        "/dev/sdb1 is in use on the host: it is already mounted, or is part of another device"
     );
     assert!(run.tasks[3].needs.is_empty());
     assert_eq!((spec.features(), futile::check(&spec)), (features::DRIVERS, Ok(())));
@@ -64,31 +64,35 @@ fn what_can_not_be_mounted_is_named() {
         ("device = '/dev/sdb1', ", "", "task.server.mounts.device: is missing"),
         ("path = '/srv/db', ", "", "task.server.mounts.path: is missing"),
         ("options", "option", "unknown key 'option' of mount: did you mean 'options'?"),
-        ("/srv/db", "srv", "'srv' is no plain absolute path"),
-        ("/srv/db", "/srv/../etc", "no plain absolute path"),
-        ("/srv/db", "/srv/", "no plain absolute path"),
-        ("/srv/db", "/proc", "'/proc' would be covered"),
-        ("'ext4'", "'auto'", "'auto' is no type of file systems"),
-        ("'ext4'", "'xfs'", "nothing keeps another host from mounting /dev/sdb1: xfs can't tell"),
-        ("/dev/sdb1", "UUID=1", "'UUID=1' names no device; write its path"),
-        ("'noatime' }]", "'rw,ro' }]", "with 'ro' nobody looks whether another host has /dev/sdb1 mounted"),
-        ("/dev/sdb1", "nas:/db", "may still send nas:/db what its ended tasks have written"),
+        ("/srv/db", "srv", "'srv' is not a normalized absolute path"),
+        ("/srv/db", "/srv/../etc", "not a normalized absolute path"),
+        ("/srv/db", "/srv/", "not a normalized absolute path"),
+        ("/srv/db", "/proc", "'/proc' is a system directory that a mount must not hide"),
+        ("'ext4'", "'auto'", "'auto' is not a valid file system type"),
+        (
+            "'ext4'",
+            "'xfs'",
+            "nothing prevents another host from mounting /dev/sdb1: xfs has no multi-mount protection",
+        ),
+        ("/dev/sdb1", "UUID=1", "'UUID=1' is not a device path; write its path"),
+        (
+            "'noatime' }]",
+            "'rw,ro' }]",
+            "with 'ro' there is no check whether another host has /dev/sdb1 mounted",
+        ),
+        ("/dev/sdb1", "nas:/db", "may still flush writes of its stopped tasks to nas:/db"),
         ("'ext4'", "'tmpfs'", "tmpfs is in memory"),
-        ("'noatime' }]", "'sync' }]", "/srv/db is mounted in two ways"),
-        ("path = '/srv/db'", "path = '/srv/d'", "/dev/sdb1 is mounted in two ways"),
-        ("'prepare'", "'mount-1'", "is what a task is called that holds"),
+        ("'noatime' }]", "'sync' }]", "/srv/db is mounted with two different settings"),
+        ("path = '/srv/db'", "path = '/srv/d'", "/dev/sdb1 is mounted with two different settings"),
+        ("'prepare'", "'mount-1'", "is reserved for the task that holds"),
         (
             "name = 'server'",
             "name = 'server'\nrequires_mount = '/srv/db'",
-            "requires /srv/db, which the host has not",
+            "requires /srv/db, which is on a mount of this service",
         ),
         ("name = 'server'", "name = 'server'\nrequires_path = '/srv/db/a'", "requires /srv/db/a"),
         ("enforcement = 'user'", "mode = 'replicated'", "would be mounted by several hosts at once"),
-        (
-            "name = 'server'",
-            "name = 'server'\nrestart = 'never'\non_failure = 'move'",
-            "has no effect beside",
-        ),
+        ("name = 'server'", "name = 'server'\nrestart = 'never'\non_failure = 'move'", "has no effect with"),
     ] {
         let error = read(&DATABASE.replacen(from, to, 1)).unwrap_err();
         assert!(error.contains(message), "{to}: {error}");
@@ -133,7 +137,7 @@ fn a_volume_on_a_mount_of_its_container_is_not_looked_for_on_the_host() {
     let spec = read(&text).unwrap();
     assert_eq!(spec.features(), features::CONTAINER_MOUNTS);
     assert_eq!(spec.tasks[1].all_needs(), [HostPath::Exists("/srv/dbx".to_owned())].into());
-    assert!(read(&text.replace("'/srv/db'", "'/srv/d:b'")).unwrap_err().contains("takes the ':'"));
+    assert!(read(&text.replace("'/srv/db'", "'/srv/d:b'")).unwrap_err().contains("treat the ':'"));
 }
 
 #[test]
@@ -142,9 +146,9 @@ fn a_volume_that_misses_a_mount_is_refused() {
     for (task, volume, remedy) in [
         ("a", "/srv/db/x:/data", Some("give this task the same mounts")),
         ("a", "/srv:/data", None),
-        ("b", "data:/srv/db/", Some("remove the volume: the container has the mount there")),
-        ("b", "/srv:/data", Some("begin the volume with the path of the mount")),
-        ("b", "/srv//db:/data", Some("begin the volume with the path of the mount")),
+        ("b", "data:/srv/db/", Some("remove the volume: the container already has the mount at that path")),
+        ("b", "/srv:/data", Some("start the volume with the path of the mount")),
+        ("b", "/srv//db:/data", Some("start the volume with the path of the mount")),
         ("b", "/srv:/srv", None),
         ("b", "/srv/db/x:/srv/db", None),
         ("b", "/etc/db.conf:/srv/db/db.conf", None),

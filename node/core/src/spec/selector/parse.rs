@@ -90,7 +90,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, SelectorError> {
     while let Some((at, c)) = chars.next() {
         let mut equals = |token| match chars.next_if(|(_, next)| *next == '=') {
             Some(_) => Ok(token),
-            None => Err(error_at(text, at, format!("'{c}' alone means nothing: use == or !="))),
+            None => Err(error_at(text, at, format!("'{c}' is not an operator: use == or !="))),
         };
         let token = match c {
             c if c.is_whitespace() => continue,
@@ -104,7 +104,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, SelectorError> {
                 Token::Word(word.ok_or_else(|| error_at(text, at, "the quote is not closed"))?)
             }
             c if is_bare(c) => bare_word(&mut chars, c),
-            c => return Err(error_at(text, at, format!("'{c}' may stand only within quotes"))),
+            c => return Err(error_at(text, at, format!("'{c}' is allowed only within quotes"))),
         };
         tokens.push((at, token));
     }
@@ -240,15 +240,15 @@ mod tests {
     fn errors_name_the_column_and_the_grammar() {
         for (text, column, problem) in [
             ("", 1, "expected a label, 'has' or 'not has', found the end"),
-            ("disk = ssd", 6, "'=' alone means nothing: use == or !="),
+            ("disk = ssd", 6, "'=' is not an operator: use == or !="),
             ("disk ==", 8, "expected a value, found the end"),
             ("disk ssd", 6, "expected ==, !=, 'in' or 'not in', found 'ssd'"),
             ("zone in a", 9, "expected '(', found 'a'"),
             ("zone in ()", 10, "expected a value, found ')'"),
             ("zone in (a b)", 12, "expected ',' or ')', found 'b'"),
-            ("zone == a && disk == ssd", 11, "'&' may stand only within quotes"),
+            ("zone == a && disk == ssd", 11, "'&' is allowed only within quotes"),
             ("zone == a has disk", 11, "expected the end, found 'has'"),
-            ("zöne == 'a", 2, "'ö' may stand only within quotes"),
+            ("zöne == 'a", 2, "'ö' is allowed only within quotes"),
             ("zone == 'a", 9, "the quote is not closed"),
         ] {
             let error = text.parse::<Requirement>().unwrap_err();

@@ -11,8 +11,8 @@ pub const MAX_PATH_BYTES: usize = 1024;
 pub(super) fn check(task: &TaskSpec) -> Result<(), SpecError> {
     let at = |key: &str| format!("task.{}.{key}", task.name);
     if task.needs.len() > MAX_TASK_PATHS {
-        let problem = format!("needs {} paths with requires_path and requires_mount", task.needs.len());
-        return Err(wrong(format!("task.{}", task.name), problem, "name at most 8"));
+        let problem = format!("requires {} paths with requires_path and requires_mount", task.needs.len());
+        return Err(wrong(format!("task.{}", task.name), problem, "list at most 8"));
     }
     for need in &task.needs {
         let path = need.path();
@@ -24,18 +24,18 @@ pub(super) fn check(task: &TaskSpec) -> Result<(), SpecError> {
             })
         };
         if !path.starts_with('/') {
-            return Err(wrong(key(), format!("'{path}' is no absolute path"), "write it from / on"));
+            return Err(wrong(key(), format!("'{path}' is not an absolute path"), "start it with /"));
         }
         if path.len() > MAX_PATH_BYTES || path.contains('\0') {
-            return Err(wrong(key(), "is longer than 1024 bytes or has a NUL", "use a shorter path"));
+            return Err(wrong(
+                key(),
+                "is longer than 1024 bytes or contains a NUL character",
+                "use a shorter path",
+            ));
         }
     }
     if task.restart == Restart::Never && task.on_failure != OnTaskFailure::Restart {
-        return Err(wrong(
-            at("on_failure"),
-            "has no effect beside restart = \"never\"",
-            "remove one of them",
-        ));
+        return Err(wrong(at("on_failure"), "has no effect with restart = \"never\"", "remove one of them"));
     }
     if task.restart != Restart::Once {
         return Ok(());
@@ -48,7 +48,7 @@ pub(super) fn check(task: &TaskSpec) -> Result<(), SpecError> {
         ));
     }
     if task.driver.clean_up().is_some() {
-        let problem = "would undo at once what a task that runs once has set";
+        let problem = "would immediately undo the work of a task that runs once";
         return Err(wrong(
             at(&format!("{}.clean_up", task.driver.name())),
             problem,

@@ -33,9 +33,9 @@ impl State {
             return Err(Refusal::Limit { what: "bytes of a CA's certificate", limit: MAX_AUTHORITY_BYTES });
         }
         let message = if self.authorities.is_empty() {
-            "the cluster has a CA"
+            "the cluster CA was created"
         } else {
-            "a new CA signs; the old one is still trusted"
+            "a new CA now signs certificates; the old one is still trusted"
         };
         let authority = Authority {
             id: self.here(),
@@ -61,7 +61,7 @@ impl State {
         let left = if holders.is_empty() {
             String::new()
         } else {
-            format!("; without a certificate now: {}", holders.join(", "))
+            format!("; now without a valid certificate: {}", holders.join(", "))
         };
         events
             .push(self.event(EventKind::AuthorityRetired, format!("the old CA is no longer trusted{left}")));
@@ -91,7 +91,7 @@ impl State {
                 let created = known.as_ref().map_or(self.now, |user| user.created);
                 let user = User { name: name.clone(), role: *role, created, certificates };
                 self.users.insert(name.clone(), user);
-                let message = format!("user {name} has a certificate as {}", role.as_str());
+                let message = format!("user {name} was issued a certificate with role {}", role.as_str());
                 events.push(self.event(EventKind::CertificateIssued, message));
                 Ok(Effect::CHANGED)
             }

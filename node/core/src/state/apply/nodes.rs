@@ -31,7 +31,7 @@ impl State {
         // Lower levels were never in force: a state that began with one is like a state of a version that knew none.
         self.features =
             Some(bootstrap.node.features.1).filter(|level| *level >= features::EDGES).unwrap_or(0);
-        events.push(self.event(EventKind::ClusterCreated, format!("cluster {} was made", bootstrap.name)));
+        events.push(self.event(EventKind::ClusterCreated, format!("cluster {} was created", bootstrap.name)));
         self.insert_node(NodeId(1), bootstrap.node_name.clone(), Role::Auto, bootstrap.node.clone(), events);
         Ok(Effect::TOPOLOGY.with(ReplyValue::Node(NodeId(1))))
     }
@@ -123,7 +123,7 @@ impl State {
             self.addresses = self.revision;
         }
         self.edit_node(id, |node| node.description = description.clone());
-        let message = format!("agent {} described its host", description.version);
+        let message = format!("agent {} registered its host", description.version);
         events.push(self.node_event(EventKind::NodeChanged, id, message));
         Ok(Effect::TOPOLOGY)
     }
@@ -151,7 +151,7 @@ impl State {
             }
             NodeChange::Undrain => {
                 node.drain = None;
-                (EventKind::DrainEnded, "is no longer drained".to_owned())
+                (EventKind::DrainEnded, "is no longer being drained".to_owned())
             }
             NodeChange::Label { key, value } => {
                 match value {
@@ -221,14 +221,16 @@ impl State {
             for (node, label, value) in self.vouch_for_labels() {
                 let name = self.name_of(node);
                 let message =
-                    format!("label {label} = {value} of worker {name} counts as an operator's from now on");
+                    format!("label {label} = {value} of worker {name} now counts as set by an operator");
                 events.push(self.node_event(EventKind::NodeChanged, node, message));
             }
         }
         self.features = to;
         // What older rules left behind.
         self.finish_removals(events);
-        let message = format!("all agents speak feature level {to}: older ones can't join any more");
+        let message = format!(
+            "all agents support feature level {to}, which is now active: older agents can no longer join"
+        );
         events.push(self.event(EventKind::FeaturesRaised, message));
         Ok(Effect::TOPOLOGY)
     }

@@ -35,7 +35,7 @@ impl State {
         let mut occupancy = self.occupancy_of_targets(plan, assigned);
         for action in &plan.actions {
             if let Err(why) = self.run_action(action, &mut occupancy, events) {
-                let message = format!("a step for instance {} was refused: {why}", action.slot);
+                let message = format!("a plan step for instance {} was rejected: {why}", action.slot);
                 let event = self.service_event(EventKind::PlanRefused, &action.slot.service, message);
                 events.push(Event { instance: Some(action.slot.clone()), ..event });
             }
@@ -134,24 +134,26 @@ impl State {
         }
         let session = target.session.and_then(|e| self.sessions.get(&e)).ok_or("the session is not open")?;
         if session.node != target.node {
-            return Err("the session is another node's".into());
+            return Err("the session belongs to another node".into());
         }
         let held = self.slots.get(slot).map_or(&[][..], |s| &s.placements);
         let refused = match service.spec.mode {
-            Mode::Exclusive if slot.index != 0 => "an exclusive service has one slot",
-            Mode::Exclusive if !held.is_empty() => "the slot is held",
+            Mode::Exclusive if slot.index != 0 => "an exclusive service has only one slot",
+            Mode::Exclusive if !held.is_empty() => "the slot is occupied",
             Mode::Exclusive if !service.spec.is_enforced_by(session.enforcement) => {
-                "the node cannot enforce its lease by the kernel"
+                "the node has no kernel enforcement of its lease"
             }
-            Mode::Replicated { count } if slot.index >= u64::from(count) => "the slot is surplus",
-            Mode::Everywhere if slot.index != target.node.0 => "the slot is another node's",
+            Mode::Replicated { count } if slot.index >= u64::from(count) => {
+                "the slot exceeds the service's instance count"
+            }
+            Mode::Everywhere if slot.index != target.node.0 => "the slot belongs to another node",
             Mode::Replicated { .. } | Mode::Everywhere if held.iter().any(|p| p.node == target.node) => {
-                "the slot is held by that node already"
+                "the slot is already placed on that node"
             }
             Mode::Replicated { .. } | Mode::Everywhere
                 if held.iter().any(|p| p.generation.0 == self.revision.0) =>
             {
-                "the slot was placed by this plan already"
+                "the slot was already placed by this plan"
             }
             Mode::Exclusive | Mode::Replicated { .. } | Mode::Everywhere => return Ok(()),
         };
@@ -229,11 +231,11 @@ impl State {
         });
         let message = match target {
             Some(t) => format!(
-                "instance {slot} moves from {} to {}: {reason}",
+                "instance {slot} is moving from {} to {}: {reason}",
                 self.name_of(node),
                 self.name_of(t.node)
             ),
-            None => format!("instance {slot} is to stop on {}: {reason}", self.name_of(node)),
+            None => format!("instance {slot} is being stopped on {}: {reason}", self.name_of(node)),
         };
         events.push(self.instance_event(EventKind::InstanceRevoked, slot, node, message));
         Ok(())
@@ -248,7 +250,7 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Judged {
         if self.is_exclusive(&slot.service) {
-            return Err("an exclusive slot has one placement at most".into());
+            return Err("an exclusive slot has at most one placement".into());
         }
         self.held(slot, generation)?;
         let others: Vec<_> = self.slots.get(slot).map_or_else(Vec::new, |s| {
@@ -288,8 +290,8 @@ impl State {
             let revoked = self.revoke(slot, placement.generation, target, "an operator asked for it", events);
             debug_assert!(revoked.is_ok(), "the placement was read from the slot");
         }
-        let whither = to.map_or_else(|| "elsewhere".to_owned(), |id| format!("on {}", self.name_of(id)));
-        let message = format!("instance {slot} is to run {whither}");
+        let whither = to.map_or_else(|| "elsewhere".to_owned(), |id| format!("to {}", self.name_of(id)));
+        let message = format!("instance {slot} was requested to move {whither}");
         let event = self.service_event(EventKind::MoveRequested, &slot.service, message);
         events.push(Event { instance: Some(slot.clone()), ..event });
         Ok(Effect::TOPOLOGY)

@@ -69,14 +69,14 @@ impl State {
         self.existing_service_mut(name)?.former.remove(place);
         self.declare((*target.spec).clone(), runs_since);
         self.restore_pins(name, target.pins);
-        let mut message = format!("service {name} went back to its former declaration");
+        let mut message = format!("service {name} was rolled back to its previous version");
         if self.has_features(features::PROGRAMS) {
             let service = self.existing_service_mut(name)?;
             // The way back needs no look first.
             service.progress.approved = true;
             if target.made.0 > 0 {
                 service.made = target.made;
-                message = format!("service {name} went back to its declaration of revision {}", target.made);
+                message = format!("service {name} was rolled back to revision {}", target.made);
             }
             if !target.left {
                 // Whatever is newer, the one that was in force just now included.

@@ -137,7 +137,7 @@ impl State {
         }
         // Where the new declaration failed it may be tried again.
         self.forget_failures(name);
-        let message = format!("the rollout of service {name} goes on");
+        let message = format!("the rollout of service {name} was resumed");
         events.push(self.service_event(EventKind::RolloutResumed, name, message));
         self.judge_needs_of(name, events);
         Ok(Effect::TOPOLOGY)
@@ -175,7 +175,7 @@ impl State {
         service.progress = Progress { halt, ..Progress::default() };
         self.forget_failures(name);
         let because = why.map(|why| format!(": {why}")).unwrap_or_default();
-        let message = format!("service {name} went back to the declaration before{because}");
+        let message = format!("service {name} was reverted to its previous version{because}");
         events.push(self.service_event(EventKind::ServiceRolledBack, name, message));
         Ok(Effect::TOPOLOGY)
     }

@@ -47,7 +47,7 @@ impl State {
         }
         if !known.counts && membership.is_majority(|voter| known.holders.contains(&voter)) {
             known.counts = true;
-            let message = format!("secrets are encrypted with the key {key}");
+            let message = format!("secrets are now encrypted with key {key}");
             events.push(self.event(EventKind::SecretKeyChanged, message));
             self.forget_unused_secret_keys();
         }
@@ -75,10 +75,10 @@ impl State {
         self.secrets.insert(put.name.clone(), Arc::new(secret));
         match put.how {
             SecretWrite::Create => {
-                events.push(self.event(EventKind::SecretCreated, format!("secret {} was made", put.name)));
+                events.push(self.event(EventKind::SecretCreated, format!("secret {} was created", put.name)));
             }
             SecretWrite::Set => {
-                let message = format!("secret {} has another value", put.name);
+                let message = format!("secret {} was updated", put.name);
                 events.push(self.event(EventKind::SecretChanged, message));
             }
             SecretWrite::Reseal { .. } => {}
@@ -109,7 +109,7 @@ impl State {
         let left = if users.is_empty() {
             String::new()
         } else {
-            format!("; services that can't start anew without it: {}", users.join(", "))
+            format!("; services that cannot restart without it: {}", users.join(", "))
         };
         events.push(self.event(EventKind::SecretRemoved, format!("secret {name} was removed{left}")));
         self.forget_unused_secret_keys();

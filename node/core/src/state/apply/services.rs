@@ -228,7 +228,7 @@ impl State {
         if !wanted {
             self.drop_vacant_slots(name);
         }
-        events.push(self.service_event(kind, name, format!("service {name} is to be {verb}")));
+        events.push(self.service_event(kind, name, format!("service {name} is being {verb}")));
         Ok(Effect::TOPOLOGY)
     }
 
@@ -244,7 +244,7 @@ impl State {
         events.push(self.service_event(
             EventKind::ServiceRestarted,
             name,
-            format!("service {name} is to be started anew"),
+            format!("service {name} is being restarted"),
         ));
         self.judge_needs_of(name, events);
         Ok(Effect::TOPOLOGY)

@@ -128,8 +128,10 @@ impl State {
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
         session.reopens = to;
         let node = session.node;
-        let message =
-            format!("node {} was taken back: only a minority of voters missed it", self.name_of(node));
+        let message = format!(
+            "node {} was reinstated: only a minority of voters missed its heartbeats",
+            self.name_of(node)
+        );
         events.push(self.node_event(EventKind::NodeTakenBack, node, message));
         Ok(Effect::TOPOLOGY)
     }
@@ -153,9 +155,9 @@ impl State {
         let node = session.node;
         let name = self.name_of(node);
         events.push(if gone {
-            let how = if deaf { "can't follow the log" } else { "is gone" };
+            let how = if deaf { "is not replicating the log" } else { "is gone" };
             let message =
-                format!("the agent of {name} {how}: what runs there goes on, nothing new is placed there");
+                format!("the agent of {name} {how}: its tasks keep running, and nothing new is placed there");
             self.node_event(EventKind::AgentGone, node, message)
         } else {
             self.node_event(EventKind::AgentBack, node, format!("the agent of {name} is back"))
@@ -193,7 +195,7 @@ impl State {
         let back = lacked
             .iter()
             .filter(|path| !is_in(missing, path))
-            .map(|path| format!("{name} lacks {} no more, or nobody needs it", path.path()));
+            .map(|path| format!("{} is now available on {name}, or is no longer required", path.path()));
         let told: Vec<String> = gone.chain(back).take(PATHS_TOLD).collect();
         if !told.is_empty() {
             events.push(self.node_event(EventKind::NodeChanged, node, told.join("; ")));
@@ -235,8 +237,8 @@ impl State {
             n.lost = Some(Lost { since: now, cause });
         });
         let how = match cause {
-            LostCause::Fenced => "ended its lease in order",
-            LostCause::Joining | LostCause::Silent => "is lost: a majority of voters gave it up",
+            LostCause::Fenced => "released its lease cleanly",
+            LostCause::Joining | LostCause::Silent => "is lost: its lease expired on a majority of voters",
         };
         let message = format!("node {} {how} (session {id})", self.name_of(node));
         events.push(self.node_event(EventKind::NodeLost, node, message));

@@ -163,7 +163,7 @@ impl Cluster {
         let action = |(slot, kind)| Action { slot, kind, reason: "a test wants it".to_owned() };
         let actions = steps.into_iter().map(action).collect();
         let outcome = self.must(Command::ApplyPlan(Plan { base: self.state.topology, actions }));
-        let why = |event: &Event| event.message.split_once(" was refused: ").map(|(_, why)| why.to_owned());
+        let why = |event: &Event| event.message.split_once(" was rejected: ").map(|(_, why)| why.to_owned());
         outcome.events.iter().filter_map(why).collect()
     }
 

@@ -25,7 +25,7 @@ impl State {
             return Err(Refusal::Limit { what: "join tokens", limit: MAX_TOKENS });
         }
         self.tokens.insert(grant.id.clone(), grant.clone());
-        events.push(self.event(EventKind::TokenCreated, format!("join token {} was made", grant.id)));
+        events.push(self.event(EventKind::TokenCreated, format!("join token {} was created", grant.id)));
         Ok(Effect::CHANGED)
     }
 

@@ -52,7 +52,7 @@ pub(super) fn read(reader: &mut Reader, key: &'static str) -> Result<Vec<Line>, 
 fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Result<Line, Unfit> {
     let prefixes = prefixes(words);
     if prefixes.contains('|') {
-        return Err(Unfit::new(key, value, "Muster runs no command in its user's shell ('|')"));
+        return Err(Unfit::new(key, value, "running a command in the user's shell ('|') is not supported"));
     }
     let expanded = |word: &Word| reader.expanded(key, &word.text);
     let typed = words.first().map(expanded).transpose()?.unwrap_or_default();
@@ -61,7 +61,7 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
     // With '@' the second word is what the program calls itself.
     let name = if skipped > 1 { words.get(1).map(expanded).transpose()? } else { Some(program.clone()) };
     let Some(name) = name.filter(|_| !program.is_empty()) else {
-        return Err(Unfit::new(key, value, "it names no program"));
+        return Err(Unfit::new(key, value, "no program is given"));
     };
     let arguments = words.iter().skip(skipped).map(expanded).collect::<Result<Vec<_>, _>>()?;
     Ok(Line {

@@ -81,7 +81,7 @@ fn of_many_settings_that_are_left_out_the_first_are_told() {
     let text = "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateUsers=yes\nProtectHome=yes\nProtectClock=yes\n\
                 RemoveIPC=yes\nRestrictRealtime=yes\nMemoryMax=1G\nRuntimeDirectory=a\nRuntimeDirectoryPreserve=restart\n";
     let work = read("a.service", text).unwrap();
-    let told = "MemoryMax, PrivateTmp, PrivateUsers, ProtectHome, ProtectClock and 2 more that";
+    let told = "MemoryMax, PrivateTmp, PrivateUsers, ProtectHome, ProtectClock and 2 more, listed by";
     assert!(work.left_out_in_short().starts_with(told), "{}", work.left_out_in_short());
     assert!(!work.reloads() && work.directories.iter().all(|directory| directory.outlasts));
 }
@@ -122,25 +122,25 @@ fn a_drop_in_takes_back_what_was_said() {
 #[test]
 fn what_needs_systemd_is_refused_by_its_key() {
     for (lines, told) in [
-        ("Type=dbus", "Type=dbus: it is up when it has its name on the D-Bus"),
+        ("Type=dbus", "Type=dbus: the unit is ready once it acquires its D-Bus name"),
         ("BusName=org.a", "Type=dbus: "),
-        ("Type=new", "Type=new: Muster does not know this type"),
-        ("Sockets=a.socket", "Sockets=a.socket: systemd opens its sockets"),
-        ("DynamicUser=yes", "DynamicUser=yes: systemd makes its user up"),
+        ("Type=new", "Type=new: this type is not supported"),
+        ("Sockets=a.socket", "Sockets=a.socket: socket activation is not supported"),
+        ("DynamicUser=yes", "DynamicUser=yes: dynamic users are not supported"),
         ("LoadCredential=a:/b", "LoadCredential=a:/b: "),
         ("StandardInput=socket", "StandardInput=socket: "),
         ("RootDirectory=/srv", "RootDirectory=/srv: "),
-        ("User=%o", "User=%o: Muster does not know this specifier"),
+        ("User=%o", "User=%o: this specifier is not supported"),
         ("UMask=9", "UMask=9: "),
         ("RuntimeDirectory=../etc", "RuntimeDirectory=../etc: "),
-        ("RuntimeDirectory=.", "RuntimeDirectory=.: this is no name"),
-        ("RuntimeDirectory=./", "RuntimeDirectory=./: this is no name"),
-        ("TimeoutStopSec=soon", "TimeoutStopSec=soon: this is no time"),
+        ("RuntimeDirectory=.", "RuntimeDirectory=.: not a valid directory name"),
+        ("RuntimeDirectory=./", "RuntimeDirectory=./: not a valid directory name"),
+        ("TimeoutStopSec=soon", "TimeoutStopSec=soon: not a valid time span"),
         ("ExecStart=/bin/b", "ExecStart=: only a unit with Type=oneshot"),
         ("ExecStop=|/bin/b", "ExecStop=|/bin/b: "),
         (
             "[Unit]\nRequires=a.target docker.socket",
-            "Requires=a.target docker.socket: systemd opens its sockets",
+            "Requires=a.target docker.socket: socket activation is not supported",
         ),
         ("nonsense", "/etc/systemd/system/a.service:3: 'nonsense' is neither"),
     ] {
@@ -148,7 +148,10 @@ fn what_needs_systemd_is_refused_by_its_key() {
         assert!(said.starts_with(told), "{lines}: {said}");
     }
     assert!(refusal("[Service]\n").starts_with("ExecStart=: it runs no program"));
-    assert!(refusal("[Service]\nType=oneshot\nExecStart=/bin/true\n").contains("it only stands for others"));
+    assert!(
+        refusal("[Service]\nType=oneshot\nExecStart=/bin/true\n")
+            .contains("the unit only groups other units")
+    );
     for fine in ["DynamicUser=no", "StandardInput=null", "TimeoutStopSec=0", "[Unit]\nRequires=a.target"] {
         assert!(read("a.service", &format!("[Service]\nExecStart=/bin/a\n{fine}\n")).is_ok(), "{fine}");
     }

@@ -26,14 +26,11 @@ impl Unfit {
     }
 }
 
-const SOCKET: &str = "systemd opens its sockets for it, which Muster does not: have the program listen by itself, and take this \
-                      out in a drop-in";
-const CREDENTIAL: &str =
-    "systemd hands out its credentials: put them into files of the host, and take this out in a drop-in";
-const OTHER_ROOT: &str = "the program is in another root directory, which Muster does not enter: run it as a container, or with \
-                          chroot";
-const OWN_USER: &str =
-    "systemd makes its user up: make one on every host, and name it in a drop-in (User=NAME, DynamicUser=no)";
+const SOCKET: &str = "socket activation is not supported: configure the program to open its own sockets, and remove this setting in a drop-in";
+const CREDENTIAL: &str = "systemd credentials are not supported: store them in files on the host, and remove this setting in a drop-in";
+const OTHER_ROOT: &str =
+    "a separate root directory is not supported: run the program as a container, or with chroot";
+const OWN_USER: &str = "dynamic users are not supported: create a user on every host, and set it in a drop-in (User=NAME, DynamicUser=no)";
 
 /// Settings without which the program can't work.
 const IMPOSSIBLE: [(&str, &str); 11] = [
@@ -49,7 +46,7 @@ const IMPOSSIBLE: [(&str, &str); 11] = [
     ("RootHash", OTHER_ROOT),
     (
         "PAMName",
-        "Muster opens no session for a user: take this out in a drop-in if the program can do without",
+        "Muster does not open PAM sessions: remove this setting in a drop-in if the program does not need one",
     ),
 ];
 
@@ -124,7 +121,11 @@ pub(super) fn check(reader: &mut Reader) -> Result<(), Unfit> {
         return Err(Unfit::new("DynamicUser", &value, OWN_USER));
     }
     if let Some(value) = reader.one("StandardInput")?.filter(|value| value != "null") {
-        return Err(Unfit::new("StandardInput", &value, "a task has no input: take this out in a drop-in"));
+        return Err(Unfit::new(
+            "StandardInput",
+            &value,
+            "a task has no standard input: remove this setting in a drop-in",
+        ));
     }
     for key in ["Requires", "BindsTo", "Requisite"] {
         let values = reader.settings.all("Unit", key);

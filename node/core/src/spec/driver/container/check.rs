@@ -24,11 +24,19 @@ pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError
     };
     if !is_name(&container.image) {
         let remedy = "write it as \"docker.io/library/redis:7\"";
-        return Err(wrong(key("image"), format!("'{}' names no image", container.image), remedy));
+        return Err(wrong(
+            key("image"),
+            format!("'{}' is not a valid image reference", container.image),
+            remedy,
+        ));
     }
     for (name, text) in [("network", &container.network), ("user", &container.user)] {
         if let Some(text) = text.as_ref().filter(|text| !is_name(text)) {
-            return Err(wrong(key(name), format!("'{text}' is no name"), "write it as the engine knows it"));
+            return Err(wrong(
+                key(name),
+                format!("'{text}' is not a valid name"),
+                "use a name that the container engine accepts",
+            ));
         }
     }
     if container.directory.as_ref().is_some_and(|path| !path.starts_with('/')) {
@@ -46,7 +54,7 @@ pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError
     match &container.stop_signal {
         Some(name) if !STOP_SIGNALS.contains(&bare(name).as_str()) => {
             let remedy = "use TERM, INT, QUIT, HUP, KILL, USR1, USR2 or WINCH";
-            Err(wrong(key("stop_signal"), format!("'{name}' is not a signal to stop with"), remedy))
+            Err(wrong(key("stop_signal"), format!("'{name}' is not a supported stop signal"), remedy))
         }
         _ => Ok(()),
     }
@@ -64,13 +72,13 @@ fn check_texts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
         return Err(wrong(at, "contains a NUL character", "remove it"));
     }
     if let Some(name) = container.env.keys().find(|name| name.starts_with(OWN_VARIABLES)) {
-        let problem = format!("'{name}' begins as Muster's own variables do");
+        let problem = format!("'{name}' starts with the prefix reserved for Muster's environment variables");
         return Err(wrong(format!("{at}.env"), problem, "use another name"));
     }
     match container.env.keys().find(|name| name.is_empty() || name.contains('=')) {
         Some(name) => Err(wrong(
             format!("{at}.env"),
-            format!("'{name}' is not a variable name"),
+            format!("'{name}' is not a valid environment variable name"),
             "use NAME = \"value\"",
         )),
         None => Ok(()),
@@ -84,12 +92,12 @@ fn check_parts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
         ("secrets", container.secrets.len()),
     ];
     if let Some((key, count)) = counts.into_iter().find(|(_, count)| *count > MAX_PARTS) {
-        return Err(wrong(format!("{at}.{key}"), format!("are {count}"), "declare at most 32"));
+        return Err(wrong(format!("{at}.{key}"), format!("has {count} entries"), "declare at most 32"));
     }
     if let Some(volume) = container.volumes.iter().find(|volume| !is_volume(volume)) {
         let remedy =
-            "write \"/path/on/host:/path/inside\" or \"name:/path/inside\", with :ro behind it to read only";
-        return Err(wrong(format!("{at}.volumes"), format!("'{volume}' is no volume"), remedy));
+            "write \"/path/on/host:/path/inside\" or \"name:/path/inside\"; append :ro for read-only";
+        return Err(wrong(format!("{at}.volumes"), format!("'{volume}' is not a valid volume"), remedy));
     }
     let is_file = |name: &str| {
         (1..=MAX_NAME_BYTES / 2).contains(&name.len())
@@ -99,20 +107,22 @@ fn check_parts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
     if let Some(name) = container.secrets.keys().find(|name| !is_file(name)) {
         let remedy =
             "use letters, digits, '.', '_' and '-': db_password = \"NAME\" is /run/secrets/db_password";
-        return Err(wrong(format!("{at}.secrets"), format!("'{name}' is no name of a file"), remedy));
+        return Err(wrong(format!("{at}.secrets"), format!("'{name}' is not a valid file name"), remedy));
     }
     if !container.ports.is_empty() && matches!(container.network.as_deref(), Some("host" | "none")) {
-        let remedy = "remove ports: on the host's network it listens there itself";
-        return Err(wrong(format!("{at}.ports"), "have no effect in this network", remedy));
+        let remedy = "remove ports: on the host network the container listens on the host's ports directly";
+        return Err(wrong(format!("{at}.ports"), "has no effect in this network mode", remedy));
     }
     let place = |port: &PublishedPort| (port.outside, port.protocol.as_str(), port.address);
     let is_twice = |(index, port): &(usize, &PublishedPort)| {
         container.ports[..*index].iter().any(|other| place(other) == place(port))
     };
     match container.ports.iter().enumerate().find(is_twice) {
-        Some((_, port)) => {
-            Err(wrong(format!("{at}.ports"), format!("publish {} twice", port.outside), "remove one of them"))
-        }
+        Some((_, port)) => Err(wrong(
+            format!("{at}.ports"),
+            format!("publishes {} twice", port.outside),
+            "remove one of them",
+        )),
         None => Ok(()),
     }
 }

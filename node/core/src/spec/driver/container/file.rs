@@ -65,9 +65,10 @@ impl ContainerEntry {
             .image
             .ok_or_else(|| missing(format!("{path}.image"), "add image = \"docker.io/library/redis:7\""))?;
         let port = |text: String| {
-            let remedy = "write the host's port and the container's: \"8080:80\", \"127.0.0.1:8080:80\" or \"53:53/udp\"";
-            text.parse()
-                .map_err(|_| wrong(format!("{path}.ports"), format!("'{text}' is no pair of ports"), remedy))
+            let remedy = "write the host port and the container port: \"8080:80\", \"127.0.0.1:8080:80\" or \"53:53/udp\"";
+            text.parse().map_err(|_| {
+                wrong(format!("{path}.ports"), format!("'{text}' is not a valid port mapping"), remedy)
+            })
         };
         Ok(ContainerSpec {
             image,
@@ -99,8 +100,8 @@ fn text(path: &str, name: String, value: EnvEntry) -> Result<(String, String), S
     match value {
         EnvEntry::Text(text) => Ok((name, text)),
         EnvEntry::Secret(_) => {
-            let problem = format!("{name} would be a secret that the container engine writes to its disk");
-            let remedy = "name it in secrets, which is a file below /run/secrets; many images read its path from NAME_FILE";
+            let problem = format!("{name} is a secret, and the container engine would write it to disk");
+            let remedy = "list it in secrets, which provides it as a file in /run/secrets; many images read that path from NAME_FILE";
             Err(wrong(format!("{path}.env"), problem, remedy))
         }
     }

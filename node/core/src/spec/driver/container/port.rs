@@ -40,7 +40,7 @@ impl Protocol {
 
 /// A text is no published port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no published port")]
+#[error("not a valid port mapping")]
 pub struct PortError;
 
 impl FromStr for PublishedPort {

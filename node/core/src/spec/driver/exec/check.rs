@@ -58,8 +58,12 @@ fn check_surroundings(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     for (key, name) in own.iter().filter_map(|(key, name)| Some((key, name.as_ref()?))) {
         let is_fine = |part: &str| !part.is_empty() && part != "." && part != ".." && !part.contains('\0');
         if !name.split('/').all(is_fine) || name.len() > MAX_DIRECTORY_BYTES {
-            let remedy = "write a name without / before it: \"orders\" is /run/orders or /var/lib/orders";
-            return Err(wrong(format!("{at}.{key}"), format!("'{name}' is no name of a directory"), remedy));
+            let remedy = "write a name without a leading /: \"orders\" is /run/orders or /var/lib/orders";
+            return Err(wrong(
+                format!("{at}.{key}"),
+                format!("'{name}' is not a valid directory name"),
+                remedy,
+            ));
         }
     }
     if exec.limits.memory_max_bytes.is_some_and(|bytes| bytes < MIN_MEMORY_MAX) {
@@ -85,7 +89,7 @@ fn check_clean_up(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
         let remedy = "write it as command = [\"/path/program\", \"argument\"]";
         return Err(wrong(
             format!("{at}.command"),
-            "does not begin with the absolute path of a program",
+            "does not start with the absolute path of a program",
             remedy,
         ));
     }
@@ -101,21 +105,25 @@ fn check_clean_up(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 fn check_env(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     let mut names = exec.env.keys().chain(exec.secrets.keys());
     if let Some(key) = names.find(|k| k.is_empty() || k.contains('=')) {
-        return Err(wrong(at, format!("'{key}' is not a variable name"), "use NAME = \"value\""));
+        return Err(wrong(
+            at,
+            format!("'{key}' is not a valid environment variable name"),
+            "use NAME = \"value\"",
+        ));
     }
     if let Some(key) = exec.secrets.keys().find(|k| exec.env.contains_key(*k)) {
-        return Err(wrong(at, format!("'{key}' is both a text and a secret"), "keep one of them"));
+        return Err(wrong(at, format!("'{key}' is set to both a string and a secret"), "keep one of them"));
     }
     let is_absolute = |path: &String| path.strip_prefix('-').unwrap_or(path).starts_with('/');
     if let Some(path) = exec.env_files.iter().find(|path| !is_absolute(path) || path.contains('\0')) {
-        let remedy = "write it from / on; with - before it the file may be missing";
-        return Err(wrong(format!("{at}_file"), format!("'{path}' is no absolute path"), remedy));
+        let remedy = "start it with /, or with -/ if the file is optional";
+        return Err(wrong(format!("{at}_file"), format!("'{path}' is not an absolute path"), remedy));
     }
     if exec.env_files.len() > MAX_ENV_FILES {
-        return Err(wrong(format!("{at}_file"), format!("{} files", exec.env_files.len()), "name at most 8"));
+        return Err(wrong(format!("{at}_file"), format!("{} files", exec.env_files.len()), "list at most 8"));
     }
     if exec.secrets.len() > MAX_TASK_SECRETS {
-        return Err(wrong(at, format!("{} secrets", exec.secrets.len()), "name at most 16 in one task"));
+        return Err(wrong(at, format!("{} secrets", exec.secrets.len()), "use at most 16 in one task"));
     }
     Ok(())
 }
@@ -123,5 +131,9 @@ fn check_env(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 fn check_stop_signal(exec: &ExecSpec) -> Result<(), String> {
     let Some(name) = &exec.stop_signal else { return Ok(()) };
     let bare = name.strip_prefix("SIG").unwrap_or(name);
-    if STOP_SIGNALS.contains(&bare) { Ok(()) } else { Err(format!("'{name}' is not a signal to stop with")) }
+    if STOP_SIGNALS.contains(&bare) {
+        Ok(())
+    } else {
+        Err(format!("'{name}' is not a supported stop signal"))
+    }
 }

@@ -144,7 +144,7 @@ fn umask(path: &str, text: &str) -> Result<u32, SpecError> {
     umask.ok_or_else(|| {
         wrong(
             format!("{path}.umask"),
-            format!("'{text}' is no umask"),
+            format!("'{text}' is not a valid umask"),
             "write octal digits, such as \"0027\"",
         )
     })

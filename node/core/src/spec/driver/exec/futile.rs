@@ -17,8 +17,8 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     if let Some((word, name)) = unreplaced(exec).filter(|(word, name)| is_only(word, name)) {
         return Err(wrong(
             format!("{at}.command"),
-            format!("the program gets '{word}' as it stands, not the value of {name}"),
-            "have a shell replace it: [\"/bin/sh\", \"-c\", \"exec /path/program \\\"$NAME\\\"\"]",
+            format!("the program receives '{word}' literally, not the value of {name}"),
+            "use a shell to expand it: [\"/bin/sh\", \"-c\", \"exec /path/program \\\"$NAME\\\"\"]",
         ));
     }
     if let Some(user) = exec.user.as_ref().filter(|user| user.contains(':')) {
@@ -32,7 +32,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     if let Some(name) = names.find(|name| name.contains(|c: char| c.is_whitespace() || c.is_control())) {
         return Err(wrong(
             format!("{at}.env"),
-            format!("the name '{name}' has a space in it"),
+            format!("the name '{name}' contains a space"),
             "remove the space",
         ));
     }
@@ -46,8 +46,8 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 pub(super) fn doubt(exec: &ExecSpec, at: &str) -> Option<String> {
     let (word, name) = unreplaced(exec)?;
     Some(format!(
-        "{at}.command: nothing replaces ${name} in '{word}' unless the program does; a shell would: [\"/bin/sh\", \
-         \"-c\", \"exec …\"]"
+        "{at}.command: ${name} in '{word}' is not expanded unless the program expands it; to expand it, use a shell: \
+         [\"/bin/sh\", \"-c\", \"exec …\"]"
     ))
 }
 

@@ -20,7 +20,7 @@ impl de::Visitor<'_> for Value {
     type Value = Parameter;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text or a whole number")
+        f.write_str("a string or an integer")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Parameter, E> {

@@ -2,17 +2,17 @@
 //! does the work.
 
 const ADDRESS: (&str, &str) =
-    ("Muster holds addresses itself, and they end with the lease", "use [service.task.vip]");
+    ("Muster manages virtual IPs itself and releases them when the lease expires", "use [service.task.vip]");
 const MOUNT: (&str, &str) = (
-    "its mount would be seen by no other task, and could outlive the lease",
-    "use the task's mounts, or mount it on the hosts and name it with requires_mount",
+    "its mount would not be visible to other tasks, and could outlive the lease",
+    "use the task's mounts, or mount it on the hosts and list it in requires_mount",
 );
 const TELLS: (&str, &str) = (
-    "it only tells others something of the host",
-    "remove the task; labels ('musterctl node label') say what hosts have",
+    "it only publishes attributes of the host",
+    "remove the task; describe hosts with labels ('musterctl node label')",
 );
 const ROLES: (&str, &str) =
-    ("it needs Pacemaker to give roles to its instances", "run its program with another driver");
+    ("it needs Pacemaker to assign roles to its instances", "run its program with another driver");
 
 /// Why an agent would be run in vain, and what to do.
 pub(super) fn in_vain(kind: &str) -> Option<(&'static str, &'static str)> {
@@ -45,7 +45,7 @@ pub(super) fn delegate(kind: &str) -> Option<&'static str> {
     ];
     Some(match kind {
         "docker" | "docker-compose" | "podman" | "podman-etcd" | "rkt" => "a container engine",
-        "SAPDatabase" | "SAPInstance" | "Xinetd" | "oraasm" => "a daemon outside of the task",
+        "SAPDatabase" | "SAPInstance" | "Xinetd" | "oraasm" => "a daemon outside the task",
         "ManageVE" | "VirtualDomain" | "Xen" | "lxc" | "vmware" => "a hypervisor",
         "AoEtarget" | "EvmsSCC" | "IPsrcaddr" | "LVM" | "LVM-activate" | "LinuxSCSI" | "ManageRAID"
         | "Raid1" | "Route" | "ZFS" | "clvm" | "crypt" | "exportfs" | "iSCSILogicalUnit" | "iSCSITarget"

@@ -23,7 +23,7 @@ fn an_assignment_needs_a_wanted_service_and_the_open_session_of_its_node() {
     assert_eq!(cluster.assign(&id, one), ["the service is stopped"]);
     cluster.must(wanted(true));
     let others = ActionKind::Assign(Target { node: one, session: cluster.session(two) });
-    assert_eq!(cluster.plan(vec![(id.clone(), others)]), ["the session is another node's"]);
+    assert_eq!(cluster.plan(vec![(id.clone(), others)]), ["the session belongs to another node"]);
     cluster.lose(two);
     assert_eq!(cluster.assign(&id, two), ["the session is not open"]);
     cluster.place(&id, one);
@@ -34,9 +34,9 @@ fn an_exclusive_service_has_one_slot_that_is_held_once() {
     let mut cluster = Cluster::new(2);
     cluster.put(spec("db", Mode::Exclusive));
     let [one, two] = [cluster.nodes[0], cluster.nodes[1]];
-    assert_eq!(cluster.assign(&slot("db", 1), one), ["an exclusive service has one slot"]);
+    assert_eq!(cluster.assign(&slot("db", 1), one), ["an exclusive service has only one slot"]);
     cluster.place(&slot("db", 0), one);
-    assert_eq!(cluster.assign(&slot("db", 0), two), ["the slot is held"]);
+    assert_eq!(cluster.assign(&slot("db", 0), two), ["the slot is occupied"]);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_guard_that_can_not_end_tasks_by_the_kernel_gets_what_does_not_ask_for_it() 
     cluster.put(ServiceSpec { enforcement: Enforcement::User, ..spec("modest", Mode::Exclusive) });
     cluster.put(spec("web", Mode::Replicated { count: 1 }));
     let refused = cluster.assign(&slot("db", 0), two);
-    assert_eq!(refused, ["the node cannot enforce its lease by the kernel"]);
+    assert_eq!(refused, ["the node has no kernel enforcement of its lease"]);
     cluster.place(&slot("modest", 0), two);
     cluster.place(&slot("web", 0), two);
     cluster.place(&slot("db", 0), one);
@@ -60,15 +60,15 @@ fn replicas_keep_to_their_count_and_everywhere_to_its_nodes() {
     let mut cluster = Cluster::new(3);
     let [one, two, three] = cluster.nodes[..] else { panic!("three nodes") };
     cluster.put(spec("web", Mode::Replicated { count: 2 }));
-    assert_eq!(cluster.assign(&slot("web", 2), one), ["the slot is surplus"]);
+    assert_eq!(cluster.assign(&slot("web", 2), one), ["the slot exceeds the service's instance count"]);
     let last = slot("web", 1);
     cluster.place(&last, one);
-    assert_eq!(cluster.assign(&last, one), ["the slot is held by that node already"]);
+    assert_eq!(cluster.assign(&last, one), ["the slot is already placed on that node"]);
     let twice = vec![assign(&cluster, &last, two), assign(&cluster, &last, three)];
-    assert_eq!(cluster.plan(twice), ["the slot was placed by this plan already"]);
+    assert_eq!(cluster.plan(twice), ["the slot was already placed by this plan"]);
     assert_eq!(cluster.homes(&last), [one, two]);
     cluster.put(spec("log", Mode::Everywhere));
-    assert_eq!(cluster.assign(&slot("log", one.0), two), ["the slot is another node's"]);
+    assert_eq!(cluster.assign(&slot("log", one.0), two), ["the slot belongs to another node"]);
     cluster.place(&slot("log", two.0), two);
 }
 
@@ -80,7 +80,7 @@ fn a_step_that_is_refused_is_told_of_its_instance() {
     let action = Action { slot: step.0, kind: step.1, reason: String::new() };
     let told =
         cluster.tells(Command::ApplyPlan(Plan { base: cluster.state.topology, actions: vec![action] }));
-    let message = "a step for instance db/1 was refused: an exclusive service has one slot";
+    let message = "a plan step for instance db/1 was rejected: an exclusive service has only one slot";
     assert_eq!(told, [format!("PlanRefused - db db/1: {message}")]);
 }
 
@@ -180,7 +180,7 @@ fn a_placement_that_is_to_go_already_is_told_once_and_may_get_another_target() {
         assert_eq!(cluster.current(&id).phase, Phase::Revoking { target: Some(cluster.target(to)), since });
         cluster.wait(1);
     }
-    let last = "InstanceRevoked n1 db db/0: instance db/0 moves from n1 to n3: a test wants it";
+    let last = "InstanceRevoked n1 db db/0: instance db/0 is moving from n1 to n3: a test wants it";
     assert_eq!(events.last().map(String::as_str), Some(last));
 }
 
@@ -231,7 +231,7 @@ fn an_operator_s_wish_revokes_what_is_exclusive_and_waits_for_what_is_not() {
         cluster.place(&id, one);
         assert!(!cluster.changes(wish(Some(one))), "it is there");
         let told = cluster.tells(wish(Some(two)));
-        let last = format!("MoveRequested - {service} {id}: instance {id} is to run on n2");
+        let last = format!("MoveRequested - {service} {id}: instance {id} was requested to move to n2");
         assert_eq!(told.last(), Some(&last));
         assert_eq!(cluster.state.slots[&id].wish, Some(two));
         assert_eq!(cluster.current(&id).is_revoking(), mode.is_exclusive());

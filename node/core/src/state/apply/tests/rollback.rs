@@ -39,7 +39,7 @@ fn a_rollback_goes_one_declaration_back_each_time_and_ends_at_the_oldest() {
     assert_eq!(cluster.refuses(back()), Refusal::NothingToRollBack(name("web")));
     // What was left is still there, for whoever names it.
     let told = cluster.tells(back_to(made[3]));
-    let message = format!("service web went back to its declaration of revision {}", made[3]);
+    let message = format!("service web was rolled back to revision {}", made[3]);
     assert_eq!(told, [format!("ServiceRolledBack - web -: {message}")]);
     assert_eq!(in_force(&cluster), 4);
     cluster.must(back());
@@ -123,6 +123,6 @@ fn what_was_declared_before_every_agent_knew_it_is_gone_back_to_without_its_revi
     cluster.must(Command::DescribeNode { node, description });
     cluster.must(Command::RaiseFeatures { to: features::HIGHEST });
     let told = cluster.tells(back());
-    assert_eq!(told, ["ServiceRolledBack - web -: service web went back to its former declaration"]);
+    assert_eq!(told, ["ServiceRolledBack - web -: service web was rolled back to its previous version"]);
     assert_eq!((in_force(&cluster), cluster.state.services[&name("web")].made), (1, cluster.state.revision));
 }

@@ -71,9 +71,9 @@ fn what_is_so_already_changes_nothing() {
     let mut cluster = Cluster::new(1);
     cluster.put(spec("db", Mode::Exclusive));
     assert!(!cluster.changes(wanted(true)));
-    assert_eq!(cluster.tells(wanted(false)), ["ServiceStopped - db -: service db is to be stopped"]);
+    assert_eq!(cluster.tells(wanted(false)), ["ServiceStopped - db -: service db is being stopped"]);
     assert!(!cluster.changes(wanted(false)));
-    assert_eq!(cluster.tells(wanted(true)), ["ServiceStarted - db -: service db is to be started"]);
+    assert_eq!(cluster.tells(wanted(true)), ["ServiceStarted - db -: service db is being started"]);
     assert!(!cluster.changes(Command::ClearFailures { service: db() }));
 }
 

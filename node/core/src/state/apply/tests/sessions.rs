@@ -22,8 +22,9 @@ fn a_session_ends_by_the_promises_of_a_majority_and_not_by_fewer() {
     };
     assert!(matches!(cluster.refuses(close(&cluster, 1)), Refusal::CloseRefused { .. }));
     let told = cluster.tells(close(&cluster, 2));
-    let lost =
-        format!("NodeLost n4 - -: node n4 is lost: a majority of voters gave it up (session {session})");
+    let lost = format!(
+        "NodeLost n4 - -: node n4 is lost: its lease expired on a majority of voters (session {session})"
+    );
     assert_eq!(told, [lost]);
     assert_eq!(cluster.session(node), None);
     assert!(!cluster.state.sessions.contains_key(&session));
@@ -34,7 +35,10 @@ fn a_session_that_is_taken_back_voids_the_promises_about_it() {
     let mut cluster = Cluster::new(3);
     let session = cluster.session(cluster.nodes[2]).expect("a session");
     let told = cluster.tells(Command::Reopen { session, to: Reopens(1) });
-    assert_eq!(told, ["NodeTakenBack n3 - -: node n3 was taken back: only a minority of voters missed it"]);
+    assert_eq!(
+        told,
+        ["NodeTakenBack n3 - -: node n3 was reinstated: only a minority of voters missed its heartbeats"]
+    );
     assert_eq!(cluster.state.sessions[&session].reopens, Reopens(1));
     let again = cluster.refuses(Command::Reopen { session, to: Reopens(1) });
     assert!(matches!(again, Refusal::ReopenRefused { .. }), "{again:?}");
@@ -45,7 +49,7 @@ fn only_an_open_session_is_ended_by_its_guard() {
     let mut cluster = Cluster::new(1);
     let session = cluster.session(cluster.nodes[0]).expect("a session");
     let told = cluster.lose(cluster.nodes[0]);
-    assert_eq!(told, [format!("NodeLost n1 - -: node n1 ended its lease in order (session {session})")]);
+    assert_eq!(told, [format!("NodeLost n1 - -: node n1 released its lease cleanly (session {session})")]);
     let again = cluster.refuses(Command::Fenced { session, plan: Plan::default() });
     assert_eq!(again, Refusal::NoSuchSession(session));
 }

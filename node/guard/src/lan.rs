@@ -103,19 +103,16 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
 fn hear_neighbours_only(socket: &OwnedFd) -> io::Result<()> {
     const NEXT_HEADER: u32 = 20;
     const ICMP_TYPE: u32 = 54;
-    const ICMPV6: u32 = 58;
-    const SOLICITATION: u32 = 135;
-    const ADVERTISEMENT: u32 = 136;
     const LOAD_BYTE: u16 = 0x30;
     const IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
     let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let mut steps = [
         step(LOAD_BYTE, 0, 0, NEXT_HEADER),
-        step(IF_EQUAL, 0, 4, ICMPV6),
+        step(IF_EQUAL, 0, 4, frame::ICMPV6.into()),
         step(LOAD_BYTE, 0, 0, ICMP_TYPE),
-        step(IF_EQUAL, 1, 0, SOLICITATION),
-        step(IF_EQUAL, 0, 1, ADVERTISEMENT),
+        step(IF_EQUAL, 1, 0, frame::SOLICITATION.into()),
+        step(IF_EQUAL, 0, 1, frame::ADVERTISEMENT.into()),
         step(RETURN, 0, 0, u32::MAX),
         step(RETURN, 0, 0, 0),
     ];

@@ -16,11 +16,11 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 const ARP_HEAD: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
-const ICMPV6: u8 = 58;
+pub(super) const ICMPV6: u8 = 58;
 /// Others are not from the same link.
 const HOPS: u8 = 255;
-const SOLICITATION: u8 = 135;
-const ADVERTISEMENT: u8 = 136;
+pub(super) const SOLICITATION: u8 = 135;
+pub(super) const ADVERTISEMENT: u8 = 136;
 /// Of an advertisement: it is an answer, and it replaces what was known.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;

@@ -47,7 +47,7 @@ number_id!(
     BootId
 );
 number_id!(
-    /// The cluster's incarnation; a restore or `muster recover` makes a higher one.
+    /// The cluster's incarnation. `muster init` sets it to 1, and no command changes it.
     Incarnation
 );
 number_id!(

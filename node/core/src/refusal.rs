@@ -1,4 +1,7 @@
 //! Why a command was refused: typed, with a stable code and a remedy.
+//!
+//! `apply` stores the text of a refusal in the audit trail and in the client table. Replicas of different versions must
+//! stay equal, so the text of a refusal that `apply` can return must not change without a feature level.
 
 use crate::id::{NodeId, NodeName, Revision, SecretName, ServiceName, SessionId, SlotId, UserName};
 use crate::lease::close::{CloseRefusal, ReopenRefusal, VoterUpRefusal};

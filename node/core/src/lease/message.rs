@@ -24,7 +24,7 @@ pub const MAX_LISTED: usize = 2 * MAX_VOTERS;
 pub struct Tenure {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its incarnation; a restore or `muster recover` makes a higher one (R12).
+    /// Its incarnation. A datagram of another incarnation is dropped (R12).
     pub incarnation: Incarnation,
     /// The node whose guard holds the session.
     pub node: NodeId,

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One of them. Its text is what a host is said to be like that lacks it.
+/// One of them. Its text describes a host that lacks it. `apply` stores that text as the reason of a paused rollout, so
+/// it must not change without a feature level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HostPath {

@@ -4,14 +4,12 @@
 //!            ┌─ tidy ─ place ─ retarget ─ drain ─ wishes ─ violations ─ rollout ─┐
 //!   State ─▶ Desk (a working copy, judged by apply) ◀── until nothing changes ───┘ ─▶ failback ─▶ Plan
 //! ```
-//! Each pass asks a [`question`](question::Question): filters refuse nodes and say why, scores decide between the
+//! Each pass asks a [`query`](placement_query::Question): filters refuse nodes and say why, scores decide between the
 //! rest. Same state and time, same plan. A plan that was applied leaves nothing to plan, with one exception: what was
 //! placed beside a service that moves in the same plan follows it in the next.
 
-mod agenda;
 mod backoff;
 mod budget;
-mod desk;
 mod drain;
 mod explain;
 mod filter;
@@ -24,8 +22,9 @@ mod moves;
 mod occupancy;
 mod pending;
 mod place;
+mod placement_query;
+mod plan_context;
 mod preempt;
-mod question;
 mod rebalance;
 mod refused;
 mod residents;
@@ -35,6 +34,7 @@ mod simulate;
 mod survive;
 mod tidy;
 mod wakeup;
+mod work_queue;
 
 pub(crate) use crate::plan;
 
@@ -42,12 +42,12 @@ use crate::id::SessionId;
 use crate::plan::Plan;
 use crate::state::State;
 use crate::time::Stamp;
-use desk::Desk;
+use plan_context::PlanContext;
 
-pub(crate) use desk::is_brake_on;
 pub(crate) use fit::Fit;
 pub(crate) use group::named_by;
 pub(crate) use occupancy::{Occupancy, carriers};
+pub(crate) use plan_context::is_brake_on;
 
 pub use budget::{Budget, MAX_DETAILS_BYTES};
 pub use explain::{
@@ -56,7 +56,7 @@ pub use explain::{
 pub use item::{Item, ItemAction, NodeVerdict, items_of_plan};
 pub use losses::Losses;
 pub use misplaced::{Misplaced, misplaced};
-pub use question::Candidate;
+pub use placement_query::Candidate;
 pub use rebalance::rebalance;
 pub use refused::{Refused, Resource, ago, span};
 pub use simulate::{drain_preview, keeps_quorum, plan_for_services, rebalance_items, reports, simulate};
@@ -68,9 +68,9 @@ const MAX_PASSES: usize = 64;
 /// What is to be done now. Empty when all is as it should be, or has to wait: see [`next_wakeup`].
 #[must_use]
 pub fn plan(state: &State, now: Stamp) -> Plan {
-    let mut desk = Desk::new(state, now);
-    run_passes(&mut desk);
-    desk.into_plan(state.topology)
+    let mut context = PlanContext::new(state, now);
+    run_passes(&mut context);
+    context.into_plan(state.topology)
 }
 
 /// The plan that goes with the close of a session: see [`Losses::plan`].
@@ -86,54 +86,54 @@ pub fn next_wakeup(state: &State, now: Stamp) -> Option<Stamp> {
     wakeup::next(state, now)
 }
 
-fn run_passes(desk: &mut Desk<'_>) {
+fn run_passes(context: &mut PlanContext<'_>) {
     // After how many steps nothing needful was left.
     let mut settled_at = None;
-    let mut needful = |desk: &mut Desk<'_>| {
-        let before = desk.steps();
+    let mut needful = |context: &mut PlanContext<'_>| {
+        let before = context.steps();
         if settled_at != Some(before) {
-            needful(desk);
-            settled_at = Some(before).filter(|before| desk.steps() == *before);
+            needful(context);
+            settled_at = Some(before).filter(|before| context.steps() == *before);
         }
     };
-    until_settled(desk, &mut needful);
+    until_settled(context, &mut needful);
     // Improvements come last: what is needful has the first choice.
-    until_settled(desk, |desk| {
-        moves::fail_back(desk);
-        needful(desk);
+    until_settled(context, |context| {
+        moves::fail_back(context);
+        needful(context);
     });
 }
 
 /// One pass for who knows that all was at rest but what is on the agenda: nobody else is looked at.
-fn run_agenda(desk: &mut Desk<'_>) {
-    urgent(desk);
-    restarts(desk);
+fn run_agenda(context: &mut PlanContext<'_>) {
+    urgent(context);
+    restarts(context);
 }
 
-fn needful(desk: &mut Desk<'_>) {
-    urgent(desk);
-    moves::leave_violated(desk);
-    restarts(desk);
+fn needful(context: &mut PlanContext<'_>) {
+    urgent(context);
+    moves::leave_violated(context);
+    restarts(context);
 }
 
-fn urgent(desk: &mut Desk<'_>) {
-    tidy::tidy(desk);
-    place::place_vacant(desk);
-    moves::retarget(desk);
-    drain::drain(desk);
-    moves::grant_wishes(desk);
+fn urgent(context: &mut PlanContext<'_>) {
+    tidy::tidy(context);
+    place::place_vacant(context);
+    moves::retarget(context);
+    drain::drain(context);
+    moves::move_to_requested_nodes(context);
 }
 
-fn restarts(desk: &mut Desk<'_>) {
-    moves::leave_missing(desk);
-    rollout::roll_out(desk);
+fn restarts(context: &mut PlanContext<'_>) {
+    moves::leave_missing(context);
+    rollout::roll_out(context);
 }
 
-fn until_settled(desk: &mut Desk<'_>, mut pass: impl FnMut(&mut Desk<'_>)) {
+fn until_settled(context: &mut PlanContext<'_>, mut pass: impl FnMut(&mut PlanContext<'_>)) {
     for _ in 0..MAX_PASSES {
-        let before = desk.steps();
-        pass(desk);
-        if desk.steps() == before {
+        let before = context.steps();
+        pass(context);
+        if context.steps() == before {
             return;
         }
     }

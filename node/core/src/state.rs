@@ -7,12 +7,12 @@ pub mod client;
 pub mod features;
 pub mod image;
 pub mod labels;
+pub mod modified_revision;
 pub mod node;
 pub mod secret;
 pub mod service;
 pub mod session;
 pub mod slot;
-pub mod touched;
 pub mod trust;
 
 use std::sync::Arc;
@@ -29,12 +29,12 @@ use crate::lease::{VoterAddresses, VoterList};
 use crate::spec::Mode;
 use crate::time::{Stamp, Timing};
 use client::ClientTable;
+use modified_revision::ModifiedRevisions;
 use node::Node;
 use secret::{Secret, SecretKey};
 use service::Service;
 use session::Session;
 use slot::Slot;
-use touched::Touched;
 use trust::{Authority, User};
 
 /// The whole replicated state.
@@ -48,7 +48,7 @@ pub struct State {
     /// The last revision that changed what agents observed of instances.
     pub observed: Revision,
     /// What of the topology changed when.
-    pub touched: Touched,
+    pub modified_revision: ModifiedRevisions,
     /// The last revision that changed an address of a node: part of the version of the voters' list.
     pub addresses: Revision,
     /// The stamp of the last command. It runs backwards only at `clock_corrected`.

@@ -9,20 +9,20 @@
 
 mod calls;
 mod cgroup;
+mod children;
 mod clean_up;
 mod client;
+mod crash_recovery;
 mod ending;
-mod family;
 pub(crate) mod handover;
 mod leftovers;
-mod look;
 mod network;
 mod orders;
+mod probe_paths;
 mod session;
 mod shims;
 mod spec;
 pub(crate) mod starting;
-mod succession;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -44,18 +44,18 @@ use crate::handle::Handle;
 use crate::kernel;
 use crate::key::SessionKey;
 use crate::launch::{Isolation, Ordinary};
-use crate::notify::Pulse;
+use crate::notify::WatchdogPing;
 use crate::options::Options;
 use crate::protocol::{Enforcement, Event, GuardFrame, LeasePhase, LeaseStatus};
 use crate::report::report;
 use cgroup::Cgroups;
 use client::{CLIENTS_MAX, Client};
+use crash_recovery::CrashRecovery;
 use ending::Stopping;
 use handover::Reload;
 use network::Network;
 use session::Session;
 use shims::Shims;
-use succession::Succession;
 use tasks::Tasks;
 use watch::Watch;
 
@@ -85,7 +85,7 @@ pub(crate) struct Guard {
     #[serde(skip)]
     awaits_clean_up: bool,
     cgroups: Cgroups,
-    succession: Succession,
+    crash_recovery: CrashRecovery,
     stopping: Option<Stopping>,
     reload: Option<Reload>,
     #[serde(skip)]
@@ -93,7 +93,7 @@ pub(crate) struct Guard {
     #[serde(skip)]
     watch: Watch<Source>,
     #[serde(skip)]
-    pulse: Pulse,
+    watchdog_ping: WatchdogPing,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -125,7 +125,7 @@ impl Guard {
     /// A new guard. Returns only after everything of its predecessor is gone.
     pub(crate) fn new(foundation: Foundation) -> Self {
         let Foundation { options, boot, isolation, ordinary, realtime, locks, listener } = foundation;
-        let (succession, unclean) = Succession::enter(&options.run_dir);
+        let (crash_recovery, unclean) = CrashRecovery::enter(&options.run_dir);
         let cgroups = Cgroups::find(&options.data_dir, crate::notify::is_wanted());
         leftovers::end(&options.data_dir, &cgroups);
         cgroups.remove();
@@ -146,12 +146,12 @@ impl Guard {
             shims: Shims::default(),
             tasks: Tasks::inherited(unclean),
             awaits_clean_up: false,
-            succession,
+            crash_recovery,
             stopping: None,
             reload: None,
             signals: None,
             watch: Watch::default(),
-            pulse: Pulse::default(),
+            watchdog_ping: WatchdogPing::default(),
         }
     }
 
@@ -163,7 +163,7 @@ impl Guard {
             self.keep_lease(now);
             self.tend_tasks(now);
             if self.inherited_end_due_ns().is_some() {
-                self.succession.send_due(now, &self.network);
+                self.crash_recovery.send_due(now, &self.network);
             }
             if self.tend_stopping(now) {
                 return Ok(());
@@ -172,7 +172,7 @@ impl Guard {
                 .stopping
                 .is_some()
                 .then(|| self.tasks.with_cleaners().any(tasks::Task::has_time_to_stop));
-            self.pulse.beat(now.boottime_ns, stops);
+            self.watchdog_ping.beat(now.boottime_ns, stops);
             self.forget_gone_clients();
             self.list_sources();
             let timeout = self.next_look(clock::now());
@@ -262,10 +262,10 @@ impl Guard {
     }
 
     fn hear_voters(&mut self) {
-        let Self { network, session, succession, .. } = self;
+        let Self { network, session, crash_recovery, .. } = self;
         let (mut renewed, mut kill, mut adopted, mut release) = (false, false, false, false);
         network.receive(|bytes| {
-            succession.receive(bytes);
+            crash_recovery.receive(bytes);
             if let Some(session) = session {
                 let effect = session.receive(bytes);
                 renewed |= effect.renewed;
@@ -352,14 +352,14 @@ impl Guard {
         sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
         sooner(self.stopping.as_ref().map(|_| KILLING_LOOK));
-        sooner(self.pulse.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
+        sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILLING_LOOK));
         next
     }
 
     /// When the end of a predecessor's session is told next: not before all that hung on it is cleaned up.
     fn inherited_end_due_ns(&self) -> Option<u64> {
-        self.succession.due_at_ns().filter(|_| !self.tasks.hold_a_lease())
+        self.crash_recovery.due_at_ns().filter(|_| !self.tasks.hold_a_lease())
     }
 
     fn accept(&mut self) {

@@ -6,12 +6,12 @@
 //! disk, and no lock that a fork takes.
 
 mod alarm;
-mod beside;
 mod calls;
 mod checks;
 pub(crate) mod child;
 pub(crate) mod directories;
 mod env_file;
+mod exec_session;
 pub(crate) mod identity;
 mod log;
 pub(crate) mod namespace;

@@ -14,9 +14,9 @@ const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// profile, since nothing exclusive is left to be lost then, and longer than a machine is usually paused.
 const SILENCE_US: u64 = 60_000_000;
 /// How often the guard says something, in nanoseconds.
-const PULSE_NS: u64 = 20_000_000_000;
+const PING_INTERVAL_NS: u64 = 20_000_000_000;
 /// How soon a guard that stops looks again whether tasks have time left. Until then only the unit's own time counts.
-const STOPPING_PULSE_NS: u64 = 1_000_000_000;
+const STOPPING_PING_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// Whether systemd waits for messages of this process.
 pub(crate) fn is_wanted() -> bool {
@@ -42,20 +42,20 @@ pub(crate) fn stopping() {
 /// Whether a task of a guard that stops has time left to end in order.
 type HasTime = bool;
 
-/// What is said again and again.
+/// The periodic notification to systemd: a watchdog ping, or a request for more time to stop.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct WatchdogPing {
     is_wanted: bool,
     next_ns: u64,
 }
 
-impl Default for Pulse {
+impl Default for WatchdogPing {
     fn default() -> Self {
         Self { is_wanted: is_wanted(), next_ns: 0 }
     }
 }
 
-impl Pulse {
+impl WatchdogPing {
     /// When something is to be said, by `CLOCK_BOOTTIME`.
     pub(crate) fn due_at_ns(&self) -> Option<u64> {
         self.is_wanted.then_some(self.next_ns)
@@ -73,7 +73,8 @@ impl Pulse {
         if self.due_at_ns().is_none_or(|at_ns| now_ns < at_ns) {
             return None;
         }
-        self.next_ns = now_ns + if stops == Some(false) { STOPPING_PULSE_NS } else { PULSE_NS };
+        self.next_ns =
+            now_ns + if stops == Some(false) { STOPPING_PING_INTERVAL_NS } else { PING_INTERVAL_NS };
         match stops {
             None => Some("WATCHDOG=1".to_owned()),
             Some(has_time) => has_time.then(|| format!("EXTEND_TIMEOUT_USEC={SILENCE_US}")),
@@ -114,15 +115,18 @@ mod tests {
 
     #[test]
     fn systemd_hears_of_the_guard_thrice_in_the_time_that_it_waits() {
-        let mut pulse = Pulse { is_wanted: true, next_ns: 0 };
-        assert_eq!(pulse.message(1, None).as_deref(), Some("WATCHDOG=1"));
-        assert_eq!(pulse.message(PULSE_NS, None), None);
-        assert_eq!(pulse.message(PULSE_NS + 1, Some(true)).as_deref(), Some("EXTEND_TIMEOUT_USEC=60000000"));
-        assert_eq!(pulse.message(2 * PULSE_NS + 1, Some(false)), None);
-        let soon_ns = 2 * PULSE_NS + 1 + STOPPING_PULSE_NS;
-        assert!(pulse.message(soon_ns, Some(true)).is_some(), "the next task's time has begun");
-        const { assert!(3 * PULSE_NS / 1000 <= SILENCE_US) };
-        let mut unwanted = Pulse { is_wanted: false, next_ns: 0 };
+        let mut watchdog_ping = WatchdogPing { is_wanted: true, next_ns: 0 };
+        assert_eq!(watchdog_ping.message(1, None).as_deref(), Some("WATCHDOG=1"));
+        assert_eq!(watchdog_ping.message(PING_INTERVAL_NS, None), None);
+        assert_eq!(
+            watchdog_ping.message(PING_INTERVAL_NS + 1, Some(true)).as_deref(),
+            Some("EXTEND_TIMEOUT_USEC=60000000")
+        );
+        assert_eq!(watchdog_ping.message(2 * PING_INTERVAL_NS + 1, Some(false)), None);
+        let soon_ns = 2 * PING_INTERVAL_NS + 1 + STOPPING_PING_INTERVAL_NS;
+        assert!(watchdog_ping.message(soon_ns, Some(true)).is_some(), "the next task's time has begun");
+        const { assert!(3 * PING_INTERVAL_NS / 1000 <= SILENCE_US) };
+        let mut unwanted = WatchdogPing { is_wanted: false, next_ns: 0 };
         assert_eq!((unwanted.due_at_ns(), unwanted.message(1, None)), (None, None));
     }
 }

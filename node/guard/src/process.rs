@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::kernel;
-use crate::patience::until_known;
+use crate::retry::until_known;
 
 /// How long a killed process may take before it is said that somebody waits for it, in milliseconds.
 const ENDS_WITHIN_MS: i32 = 1000;

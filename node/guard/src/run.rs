@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
         Some(Role::Resume(fd)) => resume(fd),
         Some(Role::CheckHandover(fd)) => return check_handover(fd),
         Some(Role::Upgrade(run_dir)) => return crate::upgrade::run(&run_dir),
-        Some(Role::Look(paths)) => return ExitCode::from(crate::look::missing(&paths)),
+        Some(Role::Look(paths)) => return ExitCode::from(crate::probe_paths::missing(&paths)),
         None => {
             report!("{USAGE}");
             return ExitCode::from(64);

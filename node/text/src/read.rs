@@ -2,7 +2,7 @@
 //! with its line and the keys that lead there.
 
 mod access;
-mod trouble;
+mod decode_error;
 
 use std::fmt::Display;
 
@@ -11,13 +11,13 @@ use serde::de::{Deserialize, Deserializer, Expected, IntoDeserializer, Visitor};
 use super::tree::{Node, Value};
 use super::{Syntax, Wrong, quoted};
 use access::{Items, Members};
-use trouble::{Cause, Trouble};
+use decode_error::{Cause, DecodeError};
 
 /// Longer texts are not repeated in messages.
 const MAX_REPEATED_BYTES: usize = 80;
 
 pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) -> Result<T, Wrong> {
-    T::deserialize(Reader(root)).map_err(|trouble| trouble.at(root.line).told(syntax))
+    T::deserialize(Reader(root)).map_err(|error| error.at(root.line).told(syntax))
 }
 
 /// Reads one value.
@@ -25,11 +25,11 @@ pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) ->
 struct Reader<'de>(&'de Node);
 
 impl Reader<'_> {
-    fn trouble(self, problem: impl Into<String>) -> Trouble {
-        Trouble::new(Cause::Said(problem.into())).at(self.0.line)
+    fn error(self, problem: impl Into<String>) -> DecodeError {
+        DecodeError::new(Cause::Said(problem.into())).at(self.0.line)
     }
 
-    fn unexpected(self, expected: &dyn Expected) -> Trouble {
+    fn unexpected(self, expected: &dyn Expected) -> DecodeError {
         let found = match &self.0.value {
             Value::Nothing(_) => "nothing",
             Value::Plain(text) | Value::Unclear(text) => text,
@@ -37,29 +37,29 @@ impl Reader<'_> {
             Value::List(_) => "a list",
             Value::Table(_) => "a table",
         };
-        self.trouble(format!("is {found}, expected {expected}"))
+        self.error(format!("is {found}, expected {expected}"))
     }
 
     /// A whole number of that type.
-    fn number<T: TryFrom<i128>>(self, range: impl Display) -> Result<T, Trouble> {
+    fn number<T: TryFrom<i128>>(self, range: impl Display) -> Result<T, DecodeError> {
         let found = match &self.0.value {
             Value::Plain(text) | Value::Unclear(text) => {
                 let number = whole(text).and_then(|number| T::try_from(number).ok());
-                return number.ok_or_else(|| self.trouble(format!("{text} is not an integer from {range}")));
+                return number.ok_or_else(|| self.error(format!("{text} is not an integer from {range}")));
             }
             Value::Text(text) if whole(text).is_some() => {
-                return Err(self.trouble(format!(
+                return Err(self.error(format!(
                     "{} is a string; write the number without quotes: {text}",
                     quoted(text)
                 )));
             }
             // As if the key wasn't there.
-            Value::Nothing(_) => return T::try_from(0).map_err(|_| self.trouble("has no value")),
+            Value::Nothing(_) => return T::try_from(0).map_err(|_| self.error("has no value")),
             Value::Text(text) => quoted(text),
             Value::List(_) => "a list".to_owned(),
             Value::Table(_) => "a table".to_owned(),
         };
-        Err(self.trouble(format!("{found} is not an integer from {range}")))
+        Err(self.error(format!("{found} is not an integer from {range}")))
     }
 }
 
@@ -83,53 +83,52 @@ fn whole(text: &str) -> Option<i128> {
 
 macro_rules! numbers {
     ($($method:ident $visit:ident $type:ty,)*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
             visitor.$visit(self.number::<$type>(format_args!("{} to {}", <$type>::MIN, <$type>::MAX))?)
         }
     )*};
 }
 
 impl<'de> Deserializer<'de> for Reader<'de> {
-    type Error = Trouble;
+    type Error = DecodeError;
 
     /// Whoever takes anything gets the text of what could be one.
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.0.value {
-            Value::Nothing(_) => Err(self.trouble("has no value; write \"\" for an empty string")),
+            Value::Nothing(_) => Err(self.error("has no value; write \"\" for an empty string")),
             Value::Plain(_) | Value::Text(_) | Value::Unclear(_) => self.deserialize_str(visitor),
             Value::List(items) => visitor.visit_seq(Items::of(items)),
             Value::Table(members) => visitor.visit_map(Members::of(members)),
         }
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.0.value {
             Value::Plain(text) | Value::Text(text) => {
-                let named = |trouble: Trouble| trouble.naming(text, MAX_REPEATED_BYTES);
+                let named = |error: DecodeError| error.naming(text, MAX_REPEATED_BYTES);
                 visitor.visit_borrowed_str(text).map_err(named)
             }
             Value::Nothing(text) if !text.is_empty() => visitor.visit_borrowed_str(text),
             Value::Unclear(text) => {
-                Err(self
-                    .trouble(format!("{text} is not a string unless it is quoted; write {}", quoted(text))))
+                Err(self.error(format!("{text} is not a string unless it is quoted; write {}", quoted(text))))
             }
             Value::Nothing(_) | Value::List(_) | Value::Table(_) => Err(self.unexpected(&visitor)),
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.0.value {
             Value::Plain(text) if matches!(text.as_str(), "true" | "True" | "TRUE") => {
                 visitor.visit_bool(true)
@@ -138,7 +137,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
                 visitor.visit_bool(false)
             }
             Value::Nothing(_) => visitor.visit_bool(false),
-            _ => Err(self.trouble("is neither true nor false; write one of them, without quotes")),
+            _ => Err(self.error("is neither true nor false; write one of them, without quotes")),
         }
     }
 
@@ -153,7 +152,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         deserialize_u64 visit_u64 u64,
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         if matches!(self.0.value, Value::Nothing(_)) {
             visitor.visit_none()
         } else {
@@ -165,25 +164,25 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Trouble> {
+    ) -> Result<V::Value, DecodeError> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.0.value {
             Value::List(items) => visitor.visit_seq(Items::of(items)),
             Value::Nothing(_) => visitor.visit_seq(Items::of(&[])),
-            Value::Table(_) => Err(Trouble::new(Cause::OneTable).at(self.0.line)),
+            Value::Table(_) => Err(DecodeError::new(Cause::OneTable).at(self.0.line)),
             Value::Plain(text) | Value::Unclear(text) => {
-                Err(self.trouble(format!("is a single value, expected a list: write [{text}]")))
+                Err(self.error(format!("is a single value, expected a list: write [{text}]")))
             }
             Value::Text(text) => {
-                Err(self.trouble(format!("is a string, expected a list: write [{}]", quoted(text))))
+                Err(self.error(format!("is a string, expected a list: write [{}]", quoted(text))))
             }
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_seq(visitor)
     }
 
@@ -192,17 +191,17 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         _: &'static str,
         _: usize,
         visitor: V,
-    ) -> Result<V::Value, Trouble> {
+    ) -> Result<V::Value, DecodeError> {
         self.deserialize_seq(visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let name = |item: &Node| Some(item.text()?.split_once('=')?.0.to_owned());
         match &self.0.value {
             Value::Table(members) => visitor.visit_map(Members::of(members)),
             Value::Nothing(_) => visitor.visit_map(Members::of(&[])),
             Value::List(items) => match items.iter().find_map(name) {
-                Some(name) => Err(Trouble::new(Cause::Pair(name)).at(self.0.line)),
+                Some(name) => Err(DecodeError::new(Cause::Pair(name)).at(self.0.line)),
                 None => Err(self.unexpected(&visitor)),
             },
             Value::Plain(_) | Value::Unclear(_) | Value::Text(_) => Err(self.unexpected(&visitor)),
@@ -214,7 +213,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Trouble> {
+    ) -> Result<V::Value, DecodeError> {
         self.deserialize_map(visitor)
     }
 
@@ -224,14 +223,14 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Trouble> {
+    ) -> Result<V::Value, DecodeError> {
         match self.0.text() {
             Some(name) => visitor.visit_enum(name.into_deserializer()),
             None => Err(self.unexpected(&visitor)),
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Trouble> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_unit()
     }
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::desk::Desk;
 use super::moves::{ask, relocate, settled};
-use super::question::Purpose;
+use super::placement_query::Purpose;
+use super::plan_context::PlanContext;
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::spec::Mode;
 use crate::state::node::Node;
@@ -18,57 +18,61 @@ pub(super) fn deadline(node: &Node) -> Option<Stamp> {
     Some(drain.since.plus(drain.wish.deadline?))
 }
 
-pub(super) fn drain(desk: &mut Desk<'_>) {
+pub(super) fn drain(context: &mut PlanContext<'_>) {
     let draining =
-        desk.state.nodes.values().filter(|n| n.drain.is_some() && n.session.is_some() && !n.maintenance);
+        context.state.nodes.values().filter(|n| n.drain.is_some() && n.session.is_some() && !n.maintenance);
     for node in draining.map(|n| n.id).collect::<Vec<_>>() {
-        drain_node(desk, node);
+        drain_node(context, node);
     }
 }
 
-fn drain_node(desk: &mut Desk<'_>, node: NodeId) {
-    let overdue = desk.node(node).and_then(deadline).is_some_and(|at| at <= desk.now);
-    let here = placements(desk, node);
-    let everywhere = |id: &SlotId| desk.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
+fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
+    let overdue = context.node(node).and_then(deadline).is_some_and(|at| at <= context.now);
+    let here = placements(context, node);
+    let everywhere =
+        |id: &SlotId| context.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
     let (last, first): (Vec<_>, Vec<_>) = here.into_iter().partition(|(id, _)| everywhere(id));
     for (slot, generation) in &first {
-        if has_room_for_a_move(desk, node) || overdue {
-            empty(desk, node, slot, *generation, overdue);
+        if has_room_for_a_move(context, node) || overdue {
+            empty(context, node, slot, *generation, overdue);
         }
     }
     let is_empty = first.is_empty();
     for (slot, generation) in &last {
-        let may_end = overdue || (is_empty && has_room_for_a_move(desk, node));
-        if may_end && is_active(desk, slot, *generation) {
-            desk.revoke(slot, *generation, &format!("{} is being drained", desk.name(node)));
+        let may_end = overdue || (is_empty && has_room_for_a_move(context, node));
+        if may_end && is_active(context, slot, *generation) {
+            context.revoke(slot, *generation, &format!("{} is being drained", context.name(node)));
         }
     }
 }
 
 /// Everything on a node that is being drained is on the agenda.
-fn placements_on<'a>(desk: &'a Desk<'_>, node: NodeId) -> impl Iterator<Item = (&'a SlotId, &'a Placement)> {
-    let held = desk.agenda.held.iter().filter_map(|id| Some((id, desk.slot(id)?)));
+fn placements_on<'a>(
+    context: &'a PlanContext<'_>,
+    node: NodeId,
+) -> impl Iterator<Item = (&'a SlotId, &'a Placement)> {
+    let held = context.work_queue.held.iter().filter_map(|id| Some((id, context.slot(id)?)));
     held.flat_map(move |(id, slot)| {
         slot.placements.iter().filter(move |p| p.node == node).map(move |p| (id, p))
     })
 }
 
 /// What is on the node: what others wait for first, so that they follow once it runs again; then by importance.
-fn placements(desk: &Desk<'_>, node: NodeId) -> Vec<(SlotId, Generation)> {
-    let mut here: Vec<_> = placements_on(desk, node).map(|(id, p)| (id.clone(), p.generation)).collect();
+fn placements(context: &PlanContext<'_>, node: NodeId) -> Vec<(SlotId, Generation)> {
+    let mut here: Vec<_> = placements_on(context, node).map(|(id, p)| (id.clone(), p.generation)).collect();
     here.sort_by_cached_key(|(id, _)| {
-        let priority = desk.service(&id.service).map_or(0, |s| s.spec.priority);
-        (awaited(desk, &id.service), std::cmp::Reverse(priority))
+        let priority = context.service(&id.service).map_or(0, |s| s.spec.priority);
+        (awaited(context, &id.service), std::cmp::Reverse(priority))
     });
     here
 }
 
 /// How many services have to run before this one, directly or through others.
-fn awaited(desk: &Desk<'_>, service: &ServiceName) -> usize {
+fn awaited(context: &PlanContext<'_>, service: &ServiceName) -> usize {
     let mut seen = BTreeSet::new();
     let mut open = vec![service.clone()];
     while let Some(name) = open.pop() {
-        let Some(service) = desk.service(&name) else { continue };
+        let Some(service) = context.service(&name) else { continue };
         for before in &service.spec.placement.after {
             if seen.insert(before.clone()) {
                 open.push(before.clone());
@@ -78,33 +82,33 @@ fn awaited(desk: &Desk<'_>, service: &ServiceName) -> usize {
     seen.len()
 }
 
-fn empty(desk: &mut Desk<'_>, node: NodeId, slot: &SlotId, generation: Generation, overdue: bool) {
-    let why = format!("{} is being drained", desk.name(node));
-    let from = settled(desk, slot).filter(|p| p.generation == generation);
-    if let Some((from, choice)) = from.zip(ask(desk, slot, Purpose::Leave(node))) {
-        relocate(desk, slot, &from, &choice, &why);
+fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation: Generation, overdue: bool) {
+    let why = format!("{} is being drained", context.name(node));
+    let from = settled(context, slot).filter(|p| p.generation == generation);
+    if let Some((from, choice)) = from.zip(ask(context, slot, Purpose::Leave(node))) {
+        relocate(context, slot, &from, &choice, &why);
     }
-    if overdue && is_active(desk, slot, generation) {
-        desk.revoke(slot, generation, &format!("{why}, and the deadline has passed"));
+    if overdue && is_active(context, slot, generation) {
+        context.revoke(slot, generation, &format!("{why}, and the deadline has passed"));
     }
 }
 
-fn is_active(desk: &Desk<'_>, slot: &SlotId, generation: Generation) -> bool {
-    let placement = desk.slot(slot).and_then(|s| s.placement(generation));
+fn is_active(context: &PlanContext<'_>, slot: &SlotId, generation: Generation) -> bool {
+    let placement = context.slot(slot).and_then(|s| s.placement(generation));
     placement.is_some_and(|p| matches!(p.phase, Phase::Active))
 }
 
 /// Whether the drain may begin another move.
-fn has_room_for_a_move(desk: &Desk<'_>, node: NodeId) -> bool {
-    let limit = desk.node(node).and_then(|n| n.drain).map_or(0, |d| d.wish.max_parallel);
+fn has_room_for_a_move(context: &PlanContext<'_>, node: NodeId) -> bool {
+    let limit = context.node(node).and_then(|n| n.drain).map_or(0, |d| d.wish.max_parallel);
     if limit == 0 {
         return true;
     }
     let on_its_way = |(id, p): &(&SlotId, &Placement)| {
         let superseded =
-            desk.slot(id).and_then(|s| s.current()).is_some_and(|c| c.generation != p.generation);
+            context.slot(id).and_then(|s| s.current()).is_some_and(|c| c.generation != p.generation);
         superseded || p.is_revoking()
     };
-    let under_way = placements_on(desk, node).filter(on_its_way).count();
+    let under_way = placements_on(context, node).filter(on_its_way).count();
     u32::try_from(under_way).is_ok_and(|n| n < limit)
 }

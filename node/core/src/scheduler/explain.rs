@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::backoff;
 use super::budget::Budget;
-use super::desk::Desk;
 use super::item::{Item, ItemAction, NodeVerdict, of_action};
-use super::moves::grievance;
+use super::moves::violated_constraint;
 use super::place::is_like_others;
+use super::placement_query::{Candidate, PlacementQuery, Purpose};
 use super::plan;
-use super::question::{Candidate, Purpose, Question};
+use super::plan_context::PlanContext;
 use super::refused::{Refused, ago, span};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{ActionKind, Plan};
@@ -41,7 +41,7 @@ pub struct Explanation {
 /// Explains one instance.
 #[must_use]
 pub fn explain(state: &State, slot: &SlotId, now: Stamp) -> Explanation {
-    explain_with(&Desk::to_look_at(state, now), &plan(state, now), slot)
+    explain_with(&PlanContext::to_look_at(state, now), &plan(state, now), slot)
 }
 
 /// Explains all instances of a service, or `only` one of them, as lines.
@@ -56,16 +56,16 @@ pub fn explain_service(
     budget: &Budget<'_>,
 ) -> Result<Vec<Item>, Refusal> {
     let declared = state.services.get(service).ok_or_else(|| Refusal::NoSuchService(service.clone()))?;
-    let desk = Desk::to_look_at(state, now);
+    let context = PlanContext::to_look_at(state, now);
     let plan = plan(state, now);
-    let mut slots = desk.wanted_slots(declared);
+    let mut slots = context.wanted_slots(declared);
     slots.extend(state.slots_of(service).map(|(id, _)| id.clone()));
     slots.sort();
     slots.dedup();
     slots.retain(|slot| only.is_none_or(|only| slot == only));
     // Those that are nowhere and go nowhere differ in their numbers only.
     let is_idle = |slot: &SlotId| {
-        is_like_others(&desk, declared, slot)
+        is_like_others(&context, declared, slot)
             && state.wants(slot)
             && plan.actions.iter().all(|action| action.slot != *slot)
     };
@@ -84,7 +84,7 @@ pub fn explain_service(
             }
         }
         _ => {
-            let item = line(&desk, &plan, &slot);
+            let item = line(&context, &plan, &slot);
             let refusals = budget.told(&item.refusals);
             if is_idle(&slot) {
                 idle = Some(item.clone());
@@ -95,10 +95,11 @@ pub fn explain_service(
     Ok(told.collect())
 }
 
-fn line(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Item {
-    let explanation = explain_with(desk, plan, slot);
-    let refusals = explanation.candidates.iter().map(|c| NodeVerdict::of(&desk.state, c)).collect();
-    let planned = plan.actions.iter().find(|a| a.slot == *slot).map(|action| of_action(&desk.state, action));
+fn line(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Item {
+    let explanation = explain_with(context, plan, slot);
+    let refusals = explanation.candidates.iter().map(|c| NodeVerdict::of(&context.state, c)).collect();
+    let planned =
+        plan.actions.iter().find(|a| a.slot == *slot).map(|action| of_action(&context.state, action));
     let action = match (&planned, explanation.current) {
         (Some(item), _) => item.action,
         (None, Some(_)) => ItemAction::Keep,
@@ -107,16 +108,16 @@ fn line(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Item {
     Item {
         service: slot.service.clone(),
         instance: Some(slot.clone()),
-        node: explanation.current.map(|n| desk.name(n)),
-        to: explanation.chosen.map(|n| desk.name(n)),
+        node: explanation.current.map(|n| context.name(n)),
+        to: explanation.chosen.map(|n| context.name(n)),
         action,
         reason: explanation.reason,
         refusals,
     }
 }
 
-fn explain_with(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Explanation {
-    let placement = desk.slot(slot).and_then(|s| s.current());
+fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explanation {
+    let placement = context.slot(slot).and_then(|s| s.current());
     let planned = plan.actions.iter().find(|a| a.slot == *slot);
     let on_its_way = placement.and_then(|p| match p.phase {
         Phase::Revoking { target, .. } => target.map(|t| t.node),
@@ -129,10 +130,10 @@ fn explain_with(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Explanation {
     });
     let reason = match (planned, placement) {
         (Some(action), _) => action.reason.clone(),
-        (None, Some(p)) => why_kept(desk, slot, p),
-        (None, None) => why_unplaced(desk, slot),
+        (None, Some(p)) => why_kept(context, slot, p),
+        (None, None) => why_unplaced(context, slot),
     };
-    let weakly = desk.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
+    let weakly = context.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
     let told = if weakly {
         "; enforcement \"user\": a Muster process, not the kernel alone, stops it before the lease expires"
     } else {
@@ -143,7 +144,7 @@ fn explain_with(desk: &Desk<'_>, plan: &Plan, slot: &SlotId) -> Explanation {
         current: placement.map(|p| p.node),
         chosen,
         reason: reason + told,
-        candidates: candidates(desk, slot),
+        candidates: candidates(context, slot),
     }
 }
 
@@ -153,21 +154,21 @@ fn is_weakly_enforced(spec: &ServiceSpec) -> bool {
 }
 
 /// Every node that comes into question for a slot, as for a vacant one, or as for one that could stay.
-pub(super) fn candidates(desk: &Desk<'_>, slot: &SlotId) -> Vec<Candidate> {
-    let placement = desk.slot(slot).and_then(|s| s.current()).filter(|p| !p.is_adrift());
+pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candidate> {
+    let placement = context.slot(slot).and_then(|s| s.current()).filter(|p| !p.is_adrift());
     let purpose = placement.map_or(Purpose::Place, |p| Purpose::Stay(p.node));
-    Question::new(desk, slot, purpose).map_or_else(Vec::new, |q| q.candidates())
+    PlacementQuery::new(context, slot, purpose).map_or_else(Vec::new, |q| q.candidates())
 }
 
-fn why_kept(desk: &Desk<'_>, slot: &SlotId, placement: &crate::state::slot::Placement) -> String {
-    let drained = desk.is_draining(placement.node);
+fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::slot::Placement) -> String {
+    let drained = context.is_draining(placement.node);
     match placement.phase {
         Phase::Adrift { since } => {
-            let service = desk.service(&slot.service);
+            let service = context.service(&slot.service);
             let due = service.map(|s| since.plus(s.spec.replace_after)).unwrap_or_default();
-            let lost = format!("{} was lost {}", desk.name(placement.node), ago(desk.now.since(since)));
-            match due.since(desk.now) {
-                _ if desk.brake_is_on => {
+            let lost = format!("{} was lost {}", context.name(placement.node), ago(context.now.since(since)));
+            match due.since(context.now) {
+                _ if context.brake_is_on => {
                     format!(
                         "{lost}; not replaced, because more than half of the nodes appear lost at once \
                         (mass-failure protection)"
@@ -178,18 +179,18 @@ fn why_kept(desk: &Desk<'_>, slot: &SlotId, placement: &crate::state::slot::Plac
             }
         }
         Phase::Revoking { target: Some(t), .. } => {
-            format!("is being stopped to move to {}", desk.name(t.node))
+            format!("is being stopped to move to {}", context.name(t.node))
         }
         Phase::Revoking { target: None, .. } => "is being stopped".to_owned(),
-        Phase::Active if !desk.is_touchable(placement.node) => {
-            format!("{} is in maintenance: the instance is left unchanged", desk.name(placement.node))
+        Phase::Active if !context.is_touchable(placement.node) => {
+            format!("{} is in maintenance: the instance is left unchanged", context.name(placement.node))
         }
         Phase::Active if drained => {
-            format!("{} is being drained, but no other node can take it now", desk.name(placement.node))
+            format!("{} is being drained, but no other node can take it now", context.name(placement.node))
         }
-        Phase::Active => match grievance(desk, slot, placement.node) {
+        Phase::Active => match violated_constraint(context, slot, placement.node) {
             Some(broken) => {
-                format!("{} {broken}; no other node can take it now", desk.name(placement.node))
+                format!("{} {broken}; no other node can take it now", context.name(placement.node))
             }
             None => {
                 let message = placement.observed.message.as_ref().filter(|_| !placement.is_running());
@@ -202,20 +203,20 @@ fn why_kept(desk: &Desk<'_>, slot: &SlotId, placement: &crate::state::slot::Plac
 }
 
 /// Why a slot without a placement has none.
-pub(super) fn why_unplaced(desk: &Desk<'_>, slot: &SlotId) -> String {
-    if !desk.state.wants(slot) {
+pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
+    if !context.state.wants(slot) {
         return "it is not set to run".to_owned();
     }
-    let candidates = candidates(desk, slot);
+    let candidates = candidates(context, slot);
     let is_pending = |c: &Candidate| !c.refusals.is_empty() && c.refusals.iter().all(Refused::is_pending);
     if candidates.iter().any(is_pending) {
         return WAITING_FOR_HOSTS.to_owned();
     }
     let only_failed = |c: &Candidate| c.refusals.iter().all(|r| matches!(r, Refused::Failed { .. }));
     let retry =
-        desk.slot(slot).zip(desk.service(&slot.service)).filter(|_| candidates.iter().any(only_failed));
-    if let Some(at) = retry.and_then(|(s, service)| backoff::retry_at(s, &service.spec, desk.now)) {
-        return format!("it failed on every eligible node; retrying in {}", span(at.since(desk.now)));
+        context.slot(slot).zip(context.service(&slot.service)).filter(|_| candidates.iter().any(only_failed));
+    if let Some(at) = retry.and_then(|(s, service)| backoff::retry_at(s, &service.spec, context.now)) {
+        return format!("it failed on every eligible node; retrying in {}", span(at.since(context.now)));
     }
     match candidates.len() {
         0 => "there are no nodes".to_owned(),
@@ -227,18 +228,18 @@ pub(super) fn why_unplaced(desk: &Desk<'_>, slot: &SlotId) -> String {
 /// What keeps a node's drain from being done, with the reasons.
 #[must_use]
 pub fn drain_blocked(state: &State, node: NodeId, now: Stamp) -> Vec<(SlotId, String)> {
-    let desk = Desk::new(state, now);
+    let context = PlanContext::new(state, now);
     let stuck = |slot: &SlotId| {
-        let question = Question::new(&desk, slot, Purpose::Leave(node))?;
-        if question.choose().is_some() {
+        let query = PlacementQuery::new(&context, slot, Purpose::Leave(node))?;
+        if query.choose().is_some() {
             return None;
         }
         let told = |c: Candidate| {
             let first = c.refusals.into_iter().find(|r| *r != Refused::ToBeLeft)?;
-            Some(format!("{} {first}", desk.name(c.node)))
+            Some(format!("{} {first}", context.name(c.node)))
         };
         let others: Vec<_> =
-            question.candidates().into_iter().filter(|c| c.node != node).filter_map(told).collect();
+            query.candidates().into_iter().filter(|c| c.node != node).filter_map(told).collect();
         Some(if others.is_empty() { "there is no other node".to_owned() } else { others.join("; ") })
     };
     let here = state.placements_on(node).filter(|(_, p)| matches!(p.phase, Phase::Active));
@@ -250,17 +251,17 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Stamp) -> Vec<(SlotId, St
 /// # Errors
 /// [`Refusal::NotEligible`] with the first thing that speaks against the node; or no such service or node.
 pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Stamp) -> Result<(), Refusal> {
-    let desk = Desk::new(state, now);
-    let site = desk.site(to).ok_or_else(|| Refusal::NoSuchNode(format!("#{to}")))?;
-    let current = desk.slot(slot).and_then(|s| s.current()).map(|p| p.node);
+    let context = PlanContext::new(state, now);
+    let site = context.site(to).ok_or_else(|| Refusal::NoSuchNode(format!("#{to}")))?;
+    let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
     let purpose = match current {
         Some(from) if from == to => Purpose::Stay(from),
         Some(from) => Purpose::Leave(from),
         None => Purpose::Place,
     };
-    let question =
-        Question::new(&desk, slot, purpose).ok_or_else(|| Refusal::NoSuchService(slot.service.clone()))?;
-    match question.refusals(&site).next() {
+    let query = PlacementQuery::new(&context, slot, purpose)
+        .ok_or_else(|| Refusal::NoSuchService(slot.service.clone()))?;
+    match query.refusals(&site).next() {
         None => Ok(()),
         Some(why) => {
             let (slot, node) = (slot.clone(), site.node.name.clone());
@@ -272,8 +273,8 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Stamp) -> Resul
 /// The best node other than the current one: where an instance goes that is to be anywhere else.
 #[must_use]
 pub fn best_elsewhere(state: &State, slot: &SlotId, now: Stamp) -> Option<NodeId> {
-    let desk = Desk::new(state, now);
-    let current = desk.slot(slot).and_then(|s| s.current()).map(|p| p.node);
+    let context = PlanContext::new(state, now);
+    let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
     let purpose = current.map_or(Purpose::Place, Purpose::Leave);
-    Some(Question::new(&desk, slot, purpose)?.choose()?.target.node)
+    Some(PlacementQuery::new(&context, slot, purpose)?.choose()?.target.node)
 }

@@ -90,9 +90,9 @@ impl<'a> Fit<'a> {
         LASTING.iter().find_map(|filter| filter(self, site).into_iter().next())
     }
 
-    /// The first demand of the declaration that is not met on the node where the instance is: it should move. What is on
-    /// its way out counts as gone: it is no reason to leave.
-    pub(super) fn grievance(&self, site: &Site<'_>) -> Option<Refused> {
+    /// The first placement constraint that the instance's current node violates, so that it should move. Instances that
+    /// are leaving the node are ignored.
+    pub(super) fn violated_constraint(&self, site: &Site<'_>) -> Option<Refused> {
         // It is asked of every instance with every plan: what the declaration does not demand is not looked at.
         let spec = self.spec();
         let first = |matters: bool, filter: Filter| {
@@ -123,12 +123,12 @@ impl<'a> Fit<'a> {
         if !site.node.maintenance && site.node.drain.is_none() && !site.node.cordoned {
             return Vec::new();
         }
-        let wishes = [
+        let preferences = [
             (site.node.maintenance, Refused::Maintenance),
             (site.node.drain.is_some(), Refused::Draining),
             (site.node.cordoned, Refused::Cordoned),
         ];
-        wishes.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
+        preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
     }
 
     /// Whether a node is as the declaration requires.

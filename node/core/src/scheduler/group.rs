@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::desk::Desk;
 use super::occupancy::home;
+use super::plan_context::PlanContext;
 use crate::id::{NodeId, ServiceName};
 use crate::state::State;
 
@@ -41,12 +41,12 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
 
 /// Whether a service needs another one, directly or through others: beside it (`with`), or running before it (`after`) if
 /// it does not run yet.
-pub(super) fn needs(desk: &Desk<'_>, service: &ServiceName, other: &ServiceName) -> bool {
+pub(super) fn needs(context: &PlanContext<'_>, service: &ServiceName, other: &ServiceName) -> bool {
     let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
     while let Some(name) = open.pop() {
-        let Some(declared) = desk.state.services.get(name) else { continue };
+        let Some(declared) = context.state.services.get(name) else { continue };
         let placement = &declared.spec.placement;
-        let missing = placement.after.iter().filter(|name| !desk.is_running(name));
+        let missing = placement.after.iter().filter(|name| !context.is_running(name));
         for next in placement.with.iter().chain(missing) {
             if next == other {
                 return true;

@@ -1,10 +1,10 @@
 //! The one shape in which plan, simulate, explain, drain and rebalance answer.
 
 use super::budget::Budget;
-use super::desk::{Desk, is_brake_on};
 use super::explain::{candidates, why_unplaced};
 use super::place::is_like_others;
-use super::question::Candidate;
+use super::placement_query::Candidate;
+use super::plan_context::{PlanContext, is_brake_on};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
 use crate::spec::Mode;
@@ -114,36 +114,36 @@ pub fn items_of_plan(state: &State, plan: &Plan, now: Stamp, budget: &Budget<'_>
     let mut items: Vec<Item> = plan.actions.iter().map(|action| of_action(state, action)).collect();
     // What the plan itself takes up is taken into account.
     let after = state.with_plan(plan);
-    let desk = Desk::to_look_at(&after, now);
+    let context = PlanContext::to_look_at(&after, now);
     let mut last = None;
-    for service in desk.services_in_order() {
-        for slot in desk.wanted_slots(&service) {
-            let held = desk.slot(&slot).is_some_and(|s| !s.placements.is_empty());
-            if held || is_suspended(&desk, &slot) {
+    for service in context.services_in_order() {
+        for slot in context.wanted_slots(&service) {
+            let held = context.slot(&slot).is_some_and(|s| !s.placements.is_empty());
+            if held || is_suspended(&context, &slot) {
                 continue;
             }
             if !budget.lasts() {
                 return items;
             }
-            items.push(unplaced(&desk, slot, &mut last, budget));
+            items.push(unplaced(&context, slot, &mut last, budget));
         }
     }
     items
 }
 
 /// Whether the slot of an `everywhere` service is vacant because its node takes nothing now: that is no lack.
-fn is_suspended(desk: &Desk<'_>, slot: &SlotId) -> bool {
-    let everywhere = desk.service(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
+fn is_suspended(context: &PlanContext<'_>, slot: &SlotId) -> bool {
+    let everywhere = context.service(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
     everywhere
-        && desk
+        && context
             .node(NodeId(slot.index))
             .is_none_or(|n| n.session.is_none() || n.drain.is_some() || n.cordoned || n.maintenance)
 }
 
 /// An instance without a place. Those that differ from the `last` one in their numbers only are not thought about again.
-fn unplaced(desk: &Desk<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Budget<'_>) -> Item {
-    let service = desk.service(&slot.service);
-    let is_alike = service.is_some_and(|service| is_like_others(desk, &service, &slot));
+fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Budget<'_>) -> Item {
+    let service = context.service(&slot.service);
+    let is_alike = service.is_some_and(|service| is_like_others(context, &service, &slot));
     let known = last.take().filter(|last| is_alike && last.service == slot.service);
     let item = known.unwrap_or_else(|| Item {
         service: slot.service.clone(),
@@ -151,8 +151,8 @@ fn unplaced(desk: &Desk<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Bud
         node: None,
         to: None,
         action: ItemAction::Unplaced,
-        reason: why_unplaced(desk, &slot),
-        refusals: candidates(desk, &slot).iter().map(|c| NodeVerdict::of(&desk.state, c)).collect(),
+        reason: why_unplaced(context, &slot),
+        refusals: candidates(context, &slot).iter().map(|c| NodeVerdict::of(&context.state, c)).collect(),
     });
     let told = Item {
         service: slot.service.clone(),
@@ -220,7 +220,7 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
     let (mut old, mut new) = (before.slots.iter().peekable(), after.slots.iter().peekable());
     let mut items = Vec::new();
     // Needed for those only that have no place.
-    let (mut desk, mut last) = (None, None);
+    let (mut context, mut last) = (None, None);
     while let Some(slot) = old.peek().into_iter().chain(new.peek()).map(|(id, _)| *id).min() {
         if !budget.lasts() {
             break;
@@ -240,8 +240,8 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
         match is {
             Some(p) if Some(p.node) == from && matches!(p.phase, Phase::Active) => {}
             Some(p) if was.is_some_and(|was| lacks_replacement(after, slot, was, p, now)) => {
-                let desk = desk.get_or_insert_with(|| Desk::new(after, now));
-                let item = unplaced(desk, slot.clone(), &mut last, budget);
+                let context = context.get_or_insert_with(|| PlanContext::new(after, now));
+                let item = unplaced(context, slot.clone(), &mut last, budget);
                 items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
             }
             Some(p) if p.is_adrift() => {
@@ -253,8 +253,8 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
             }
             Some(p) => items.push(item(ItemAction::Replace, Some(p.node), p.reason.clone())),
             None if after.wants(slot) => {
-                let desk = desk.get_or_insert_with(|| Desk::new(after, now));
-                let item = unplaced(desk, slot.clone(), &mut last, budget);
+                let context = context.get_or_insert_with(|| PlanContext::new(after, now));
+                let item = unplaced(context, slot.clone(), &mut last, budget);
                 items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
             }
             None if was.is_some() => {

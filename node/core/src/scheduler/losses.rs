@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::agenda::Agenda;
-use super::desk::Desk;
 use super::occupancy::Occupancy;
+use super::plan_context::PlanContext;
+use super::work_queue::WorkQueue;
 use super::{place, until_settled};
 use crate::id::{SessionId, SlotId};
 use crate::plan::Plan;
@@ -19,7 +19,7 @@ pub struct Losses {
     /// Without those for which there is a plan, and with what has been planned.
     after: State,
     occupancy: Occupancy,
-    agenda: Agenda,
+    work_queue: WorkQueue,
     /// Whether some hosts are silent only, and may be alive.
     is_guess: bool,
 }
@@ -28,9 +28,9 @@ impl Losses {
     /// Looks at the state. What the plans have in common is gathered once: a whole zone may be lost.
     #[must_use]
     pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Stamp) -> Self {
-        let Desk { occupancy, agenda, .. } = Desk::new(state, now);
+        let PlanContext { occupancy, work_queue, .. } = PlanContext::new(state, now);
         let (before, after) = (state.clone(), state.clone());
-        let mut losses = Self { before, now, after, occupancy, agenda, is_guess: false };
+        let mut losses = Self { before, now, after, occupancy, work_queue, is_guess: false };
         losses.close_to_all(lost);
         losses
     }
@@ -69,17 +69,17 @@ impl Losses {
                 }
             }
         }
-        let mut agenda = self.agenda.clone();
-        agenda.held.extend(freed.iter().cloned());
-        let mut desk = Desk::with(&closed, self.now, occupancy, agenda);
-        desk.freed = node.map(|node| (self.before.name_of(node), freed));
-        desk.stops_nobody = self.is_guess;
-        until_settled(&mut desk, place::place_vacant_exclusive);
+        let mut work_queue = self.work_queue.clone();
+        work_queue.held.extend(freed.iter().cloned());
+        let mut context = PlanContext::with(&closed, self.now, occupancy, work_queue);
+        context.freed = node.map(|node| (self.before.name_of(node), freed));
+        context.stops_nobody = self.is_guess;
+        until_settled(&mut context, place::place_vacant_exclusive);
         // Who waited before has had its turn, and another lost host makes no room. Room that is kept is claimed in each plan.
-        if !desk.keeps_any() {
-            self.agenda.retain_vacant(|_| false);
+        if !context.keeps_any() {
+            self.work_queue.retain_vacant(|_| false);
         }
-        let (plan, state, occupancy) = desk.into_parts(self.before.topology);
+        let (plan, state, occupancy) = context.into_parts(self.before.topology);
         self.occupancy = occupancy;
         // What is planned for the next one is as young.
         self.after = State { revision: self.before.revision, ..state };

@@ -35,7 +35,7 @@ pub fn misplaced(state: &State) -> Vec<Misplaced> {
         let placement = slot.current().filter(|p| matches!(p.phase, Phase::Active))?;
         let node = state.nodes.get(&placement.node).filter(|_| state.wants(id))?;
         let fit = Fit::of(state, &occupancy, service?, Some(slot), None);
-        let why = fit.grievance(&occupancy.site(state, node)?)?;
+        let why = fit.violated_constraint(&occupancy.site(state, node)?)?;
         Some(Misplaced { slot: id.clone(), node: node.name.clone(), why })
     });
     judged.collect()

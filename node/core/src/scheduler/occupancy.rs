@@ -67,8 +67,8 @@ impl<'a> Site<'a> {
     }
 
     /// Whether a wish for a node holds here.
-    pub(super) fn suits(&self, wish: &Preference) -> bool {
-        wish.label.holds(self.node.name.as_str(), self.labels())
+    pub(super) fn suits(&self, preference: &Preference) -> bool {
+        preference.label.holds(self.node.name.as_str(), self.labels())
     }
 }
 

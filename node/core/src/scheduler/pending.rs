@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::occupancy::Site;
-use super::question::{Purpose, Question};
+use super::placement_query::{PlacementQuery, Purpose};
 use super::refused::Refused;
 use crate::id::NodeName;
 use crate::spec::Mode;
@@ -32,16 +32,16 @@ pub(super) fn deadlines(state: &State, now: Stamp) -> impl Iterator<Item = Stamp
     new.filter(|service| service.wanted && service.spec.needs().next().is_some()).map(|s| deadline(s))
 }
 
-impl Question<'_> {
+impl PlacementQuery<'_> {
     fn is_first_placement(&self) -> bool {
         self.purpose == Purpose::Place
             && self.fit.entry.is_none()
-            && self.desk.state.has_features(features::SAFE_ROLLOUTS)
+            && self.context.state.has_features(features::SAFE_ROLLOUTS)
     }
 
     /// Whether the service is so new that hosts may not have reported on it yet.
     pub(super) fn awaits_reports(&self) -> bool {
-        self.is_first_placement() && self.desk.now < deadline(self.fit.service)
+        self.is_first_placement() && self.context.now < deadline(self.fit.service)
     }
 
     pub(super) fn find_pending(&self) -> Option<Pending> {
@@ -68,10 +68,10 @@ impl Question<'_> {
 }
 
 /// Refuses a node in favour of a pending one: any node while the service is new, and later a node with more of its instances.
-pub(super) fn filter(question: &Question<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let pending = question.pending.as_ref().filter(|pending| {
+pub(super) fn filter(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
+    let pending = query.pending.as_ref().filter(|pending| {
         pending.node != site.node.name
-            && (question.awaits_reports() || question.siblings_on(site) > pending.siblings)
+            && (query.awaits_reports() || query.siblings_on(site) > pending.siblings)
     });
     pending.map(|pending| Refused::Awaits(pending.node.clone())).into_iter().collect()
 }

@@ -7,100 +7,100 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::backoff::REMEMBERED;
-use super::desk::Desk;
 use super::fit::Fit;
 use super::moves::ask;
 use super::occupancy::{Occupancy, home, is_carried_by};
 use super::place::is_like_others;
-use super::question::{Purpose, Question};
+use super::placement_query::{PlacementQuery, Purpose};
+use super::plan_context::PlanContext;
 use super::refused::Refused;
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::state::slot::Phase;
 
-/// What is on each node: gathered once for all vacant slots of a pass.
+/// The candidates for preemption on each node: gathered once for all vacant slots of a pass.
 #[derive(Default)]
-pub(super) struct Tenants {
+pub(super) struct Victims {
     /// Without those that others name in `with` or `after`.
-    by_node: BTreeMap<NodeId, Vec<Tenant>>,
+    by_node: BTreeMap<NodeId, Vec<Victim>>,
     least_priority: Option<u32>,
     /// Where something is on its way out: its room is free soon, however important it is.
     leaving: BTreeSet<NodeId>,
 }
 
 #[derive(Clone)]
-struct Tenant {
+struct Victim {
     priority: u32,
     slot: SlotId,
     /// What has to be stopped here; none if it leaves, or only wants to come.
     runs: Option<Generation>,
 }
 
-impl Tenants {
-    pub(super) fn of(desk: &Desk<'_>) -> Self {
-        let mut tenants = Self::default();
-        let declared = desk.state.services.values().filter(|service| service.wanted);
+impl Victims {
+    pub(super) fn of(context: &PlanContext<'_>) -> Self {
+        let mut victims = Self::default();
+        let declared = context.state.services.values().filter(|service| service.wanted);
         let relations = declared.map(|service| &service.spec.placement);
         let named: BTreeSet<&ServiceName> = relations.flat_map(|p| p.with.iter().chain(&p.after)).collect();
         // What needs the room may be one of those that need these, or belong with them.
-        for (id, slot) in desk.state.slots.iter().filter(|(id, _)| !named.contains(&id.service)) {
-            let priority = desk.state.services.get(&id.service).map_or(0, |s| s.spec.priority);
+        for (id, slot) in context.state.slots.iter().filter(|(id, _)| !named.contains(&id.service)) {
+            let priority = context.state.services.get(&id.service).map_or(0, |s| s.spec.priority);
             let nodes = slot.placements.iter().flat_map(|p| [Some(p.node), home(p)]).flatten();
             for node in nodes.collect::<BTreeSet<_>>() {
                 let here = slot.placements.iter().find(|p| p.node == node);
                 let runs = here.filter(|p| matches!(p.phase, Phase::Active)).map(|p| p.generation);
-                tenants.by_node.entry(node).or_default().push(Tenant { priority, slot: id.clone(), runs });
+                victims.by_node.entry(node).or_default().push(Victim { priority, slot: id.clone(), runs });
             }
             let left = slot.placements.iter().filter(|p| p.session.is_some() && p.is_revoking());
-            tenants.leaving.extend(left.filter(|p| home(p) != Some(p.node)).map(|p| p.node));
+            victims.leaving.extend(left.filter(|p| home(p) != Some(p.node)).map(|p| p.node));
             if !slot.placements.is_empty() {
-                tenants.least_priority =
-                    Some(tenants.least_priority.map_or(priority, |least| least.min(priority)));
+                victims.least_priority =
+                    Some(victims.least_priority.map_or(priority, |least| least.min(priority)));
             }
         }
-        for tenants in tenants.by_node.values_mut() {
-            tenants.sort_by(|a, b| (a.priority, &a.slot).cmp(&(b.priority, &b.slot)));
+        for victims in victims.by_node.values_mut() {
+            victims.sort_by(|a, b| (a.priority, &a.slot).cmp(&(b.priority, &b.slot)));
         }
-        tenants
+        victims
     }
 }
 
 /// A node that can take the instance once these are gone.
 struct Offer {
     node: NodeId,
-    leaves: Vec<Tenant>,
+    leaves: Vec<Victim>,
 }
 
-/// Looks for whom room is being made, so that nobody is told that he could go there.
-pub(super) fn keep_rooms(desk: &mut Desk<'_>) {
-    let mut tenants = None;
+/// Reserves the nodes on which a preemption is under way, so that no other instance is reported to fit there.
+pub(super) fn reserve_capacity(context: &mut PlanContext<'_>) {
+    let mut victims = None;
     let mut last = None;
-    for slot in desk.agenda.vacant().cloned().collect::<Vec<_>>() {
-        let Some(service) = desk.service(&slot.service) else { continue };
-        let is_alike = is_like_others(desk, &service, &slot);
+    for slot in context.work_queue.vacant().cloned().collect::<Vec<_>>() {
+        let Some(service) = context.service(&slot.service) else { continue };
+        let is_alike = is_like_others(context, &service, &slot);
         if is_alike && last.as_ref() == Some(&slot.service) {
             continue;
         }
-        if ask(desk, &slot, Purpose::Place).is_none()
-            && let Some(offer) = best_offer(desk, &mut tenants, &slot)
+        if ask(context, &slot, Purpose::Place).is_none()
+            && let Some(offer) = best_offer(context, &mut victims, &slot)
         {
-            desk.keep(offer.node, service.spec.priority, &slot);
+            context.keep(offer.node, service.spec.priority, &slot);
         }
         last = Some(slot.service).filter(|_| is_alike);
     }
 }
 
-/// Keeps a node for the vacant slot, and stops what is in its way there. `tenants`: gathered once they are needed.
-pub(super) fn make_room(desk: &mut Desk<'_>, tenants: &mut Option<Tenants>, slot: &SlotId) {
-    let Some(offer) = best_offer(desk, tenants, slot) else { return };
-    let Some(priority) = desk.service(&slot.service).map(|s| s.spec.priority) else { return };
-    desk.keep(offer.node, priority, slot);
-    if desk.stops_nobody {
+/// Reserves a node for the vacant slot and stops the victims on it. `victims`: gathered once they are needed.
+pub(super) fn preempt_for(context: &mut PlanContext<'_>, victims: &mut Option<Victims>, slot: &SlotId) {
+    let Some(offer) = best_offer(context, victims, slot) else { return };
+    let Some(priority) = context.service(&slot.service).map(|s| s.spec.priority) else { return };
+    context.keep(offer.node, priority, slot);
+    if context.stops_nobody {
         return;
     }
-    for tenant in &offer.leaves {
-        if let Some(generation) = tenant.runs {
-            desk.revoke(
-                &tenant.slot,
+    for victim in &offer.leaves {
+        if let Some(generation) = victim.runs {
+            context.revoke(
+                &victim.slot,
                 generation,
                 &format!("preempted by {slot}, which has a higher priority"),
             );
@@ -108,84 +108,90 @@ pub(super) fn make_room(desk: &mut Desk<'_>, tenants: &mut Option<Tenants>, slot
     }
 }
 
-fn best_offer(desk: &Desk<'_>, tenants: &mut Option<Tenants>, slot: &SlotId) -> Option<Offer> {
+fn best_offer(context: &PlanContext<'_>, victims: &mut Option<Victims>, slot: &SlotId) -> Option<Offer> {
     // What waits for another service needs no room yet, nor does a slot that waits for a pending node.
-    let question =
-        Question::new(desk, slot, Purpose::Place).filter(|q| q.missing.is_empty() && q.pending.is_none())?;
-    let priority = question.spec().priority;
-    let tenants = tenants.get_or_insert_with(|| Tenants::of(desk));
-    let can_stop_some = tenants.least_priority.is_some_and(|least| least < priority);
-    if !can_stop_some && tenants.leaving.is_empty() {
+    let query = PlacementQuery::new(context, slot, Purpose::Place)
+        .filter(|q| q.missing.is_empty() && q.pending.is_none())?;
+    let priority = query.spec().priority;
+    let victims = victims.get_or_insert_with(|| Victims::of(context));
+    let can_stop_some = victims.least_priority.is_some_and(|least| least < priority);
+    if !can_stop_some && victims.leaving.is_empty() {
         return None;
     }
-    let offers = desk.sites(desk.everywhere()).filter_map(|site| {
+    let offers = context.sites(context.everywhere()).filter_map(|site| {
         let node = site.node;
-        if !can_stop_some && !tenants.leaving.contains(&node.id) {
+        if !can_stop_some && !victims.leaving.contains(&node.id) {
             return None;
         }
         let is_in_the_way =
             |why: Refused| matches!(why, Refused::Room { .. } | Refused::Port { .. } | Refused::Apart(_));
         // Where it failed lately it would fail again, each time at the cost of what runs there.
-        let failures = question.fit.entry.iter().flat_map(|entry| &entry.failures);
+        let failures = query.fit.entry.iter().flat_map(|entry| &entry.failures);
         let mut here = failures.filter(|failure| failure.node == node.id);
-        if here.any(|failure| desk.now.since(failure.at) < REMEMBERED) {
+        if here.any(|failure| context.now.since(failure.at) < REMEMBERED) {
             return None;
         }
-        if !question.refusals(&site).all(is_in_the_way) {
+        if !query.refusals(&site).all(is_in_the_way) {
             return None;
         }
-        offer(desk, slot, node.id, tenants.by_node.get(&node.id)?, priority)
+        offer(context, slot, node.id, victims.by_node.get(&node.id)?, priority)
     });
     offers.min_by_key(|offer| {
-        let stopped = || offer.leaves.iter().filter(|tenant| tenant.runs.is_some());
-        (stopped().map(|tenant| tenant.priority).max(), stopped().count(), offer.node)
+        let stopped = || offer.leaves.iter().filter(|victim| victim.runs.is_some());
+        (stopped().map(|victim| victim.priority).max(), stopped().count(), offer.node)
     })
 }
 
 /// The fewest of the least important tenants without which the instance fits.
-fn offer(desk: &Desk<'_>, slot: &SlotId, node: NodeId, tenants: &[Tenant], priority: u32) -> Option<Offer> {
-    let record = desk.node(node)?;
-    let mut occupancy = desk.occupancy.only(node);
+fn offer(
+    context: &PlanContext<'_>,
+    slot: &SlotId,
+    node: NodeId,
+    victims: &[Victim],
+    priority: u32,
+) -> Option<Offer> {
+    let record = context.node(node)?;
+    let mut occupancy = context.occupancy.only(node);
     let fits = |occupancy: &Occupancy| {
-        let fit = Fit::new(&desk.state, occupancy, slot, None);
-        let site = occupancy.site(&desk.state, record);
+        let fit = Fit::new(&context.state, occupancy, slot, None);
+        let site = occupancy.site(&context.state, record);
         fit.zip(site).is_some_and(|(fit, site)| fit.objection(&site).is_none())
     };
-    let charge = |occupancy: &mut Occupancy, tenant: &Tenant, add: bool| {
-        if let Some(entry) = desk.slot(&tenant.slot) {
-            occupancy.charge(desk.state.services.get(&tenant.slot.service), &tenant.slot, entry, add);
+    let charge = |occupancy: &mut Occupancy, victim: &Victim, add: bool| {
+        if let Some(entry) = context.slot(&victim.slot) {
+            occupancy.charge(context.state.services.get(&victim.slot.service), &victim.slot, entry, add);
         }
     };
     // What leaves anyway is gone soon, however important it is.
-    let (leaving, staying): (Vec<&Tenant>, Vec<&Tenant>) =
-        tenants.iter().partition(|t| t.runs.is_none() && is_leaving(desk, &t.slot, node));
-    leaving.iter().for_each(|tenant| charge(&mut occupancy, tenant, false));
-    let mut gone: Vec<&Tenant> = Vec::new();
-    for tenant in staying.into_iter().filter(|tenant| tenant.priority < priority) {
+    let (leaving, staying): (Vec<&Victim>, Vec<&Victim>) =
+        victims.iter().partition(|t| t.runs.is_none() && is_leaving(context, &t.slot, node));
+    leaving.iter().for_each(|victim| charge(&mut occupancy, victim, false));
+    let mut gone: Vec<&Victim> = Vec::new();
+    for victim in staying.into_iter().filter(|victim| victim.priority < priority) {
         if fits(&occupancy) {
             break;
         }
-        charge(&mut occupancy, tenant, false);
-        gone.push(tenant);
+        charge(&mut occupancy, victim, false);
+        gone.push(victim);
     }
     if !fits(&occupancy) {
         return None;
     }
     // Not each that was less important was in the way.
-    gone.sort_by_key(|tenant| Reverse(tenant.priority));
+    gone.sort_by_key(|victim| Reverse(victim.priority));
     let mut leaves = Vec::new();
-    for tenant in gone {
-        charge(&mut occupancy, tenant, true);
+    for victim in gone {
+        charge(&mut occupancy, victim, true);
         if !fits(&occupancy) {
-            charge(&mut occupancy, tenant, false);
-            leaves.push(tenant.clone());
+            charge(&mut occupancy, victim, false);
+            leaves.push(victim.clone());
         }
     }
     Some(Offer { node, leaves })
 }
 
-fn is_leaving(desk: &Desk<'_>, slot: &SlotId, node: NodeId) -> bool {
-    desk.slot(slot).is_some_and(|entry| {
+fn is_leaving(context: &PlanContext<'_>, slot: &SlotId, node: NodeId) -> bool {
+    context.slot(slot).is_some_and(|entry| {
         is_carried_by(entry, node) && entry.placements.iter().all(|p| home(p) != Some(node))
     })
 }

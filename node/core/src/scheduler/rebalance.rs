@@ -1,9 +1,9 @@
 //! Evening out on an operator's wish: what runs goes to clearly better nodes. Each instance moves once at most.
 
 use super::budget::Budget;
-use super::desk::Desk;
 use super::moves::{relocate, settled};
-use super::question::{Purpose, Question};
+use super::placement_query::{PlacementQuery, Purpose};
+use super::plan_context::PlanContext;
 use super::score::INSTANCE;
 use crate::plan::Plan;
 use crate::spec::Mode;
@@ -14,29 +14,30 @@ use crate::time::Stamp;
 /// The moves that make the cluster clearly more even: more points than one instance on a node counts.
 #[must_use]
 pub fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> Plan {
-    let mut desk = Desk::new(state, now);
-    for service in desk.services_in_order() {
+    let mut context = PlanContext::new(state, now);
+    for service in context.services_in_order() {
         if service.spec.mode == Mode::Everywhere {
             continue;
         }
-        for slot in desk.wanted_slots(&service) {
+        for slot in context.wanted_slots(&service) {
             if !budget.lasts() {
-                return desk.into_plan(state.topology);
+                return context.into_plan(state.topology);
             }
-            let single = desk.slot(&slot).is_some_and(|s| s.placements.len() == 1);
-            let Some(from) = settled(&desk, &slot).filter(Placement::is_running).filter(|_| single) else {
+            let single = context.slot(&slot).is_some_and(|s| s.placements.len() == 1);
+            let Some(from) = settled(&context, &slot).filter(Placement::is_running).filter(|_| single) else {
                 continue;
             };
-            let better = Question::new(&desk, &slot, Purpose::Improve(from.node)).and_then(|question| {
-                let choice = question.choose()?;
-                let gain =
-                    question.score(&desk.site(choice.target.node)?) - question.score(&desk.site(from.node)?);
-                (gain >= INSTANCE).then_some(choice)
-            });
+            let better =
+                PlacementQuery::new(&context, &slot, Purpose::Improve(from.node)).and_then(|query| {
+                    let choice = query.choose()?;
+                    let gain = query.score(&context.site(choice.target.node)?)
+                        - query.score(&context.site(from.node)?);
+                    (gain >= INSTANCE).then_some(choice)
+                });
             if let Some(choice) = better {
-                relocate(&mut desk, &slot, &from, &choice, "rebalanced");
+                relocate(&mut context, &slot, &from, &choice, "rebalanced");
             }
         }
     }
-    desk.into_plan(state.topology)
+    context.into_plan(state.topology)
 }

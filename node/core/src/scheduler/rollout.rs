@@ -1,10 +1,10 @@
 //! Rollouts: instances that were placed before the last change to what runs are started anew, a few at a time. Each step
 //! waits until the new instances have been healthy for a while; `apply` ends a rollout when one of them fails.
 
-use super::desk::Desk;
 use super::fit::Fit;
 use super::moves::{ask, has_looked, relocate, settled};
-use super::question::{Choice, Purpose};
+use super::placement_query::{Choice, Purpose};
+use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
 use crate::state::State;
@@ -12,39 +12,39 @@ use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement};
 use crate::time::Stamp;
 
-pub(super) fn roll_out(desk: &mut Desk<'_>) {
-    let agenda = desk.agenda.by_importance(desk, false);
-    for slots in agenda.chunk_by(|one, next| one.service == next.service) {
-        if let Some(service) = slots.first().and_then(|slot| desk.service(&slot.service)) {
-            roll_out_service(desk, &service, slots);
+pub(super) fn roll_out(context: &mut PlanContext<'_>) {
+    let work_queue = context.work_queue.by_importance(context, false);
+    for slots in work_queue.chunk_by(|one, next| one.service == next.service) {
+        if let Some(service) = slots.first().and_then(|slot| context.service(&slot.service)) {
+            roll_out_service(context, &service, slots);
         }
     }
 }
 
 /// `slots`: those that are on the agenda, as everything is that is outdated.
-fn roll_out_service(desk: &mut Desk<'_>, service: &Service, slots: &[SlotId]) {
+fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[SlotId]) {
     let mut old: Vec<(SlotId, Placement)> = slots
         .iter()
-        .filter_map(|s| settled(desk, s).map(|p| (s.clone(), p)))
-        .filter(|(_, p)| service.is_outdated(p) && !desk.is_draining(p.node))
+        .filter_map(|s| settled(context, s).map(|p| (s.clone(), p)))
+        .filter(|(_, p)| service.is_outdated(p) && !context.is_draining(p.node))
         .collect();
-    if old.is_empty() || !may_go_on(desk, service, &desk.wanted_slots(service)) {
+    if old.is_empty() || !may_go_on(context, service, &context.wanted_slots(service)) {
         return;
     }
     // What does not run anyway goes first: the change may be its remedy.
     old.sort_by_key(|(_, p)| p.is_running());
     for (slot, from) in &old {
         // It would come back with the previous version.
-        if desk.state.fallback_for(service, slot).is_some() {
+        if context.state.fallback_for(service, slot).is_some() {
             continue;
         }
-        let choice =
-            less_crowded(desk, service, slot, from).or_else(|| ask(desk, slot, Purpose::Stay(from.node)));
+        let choice = less_crowded(context, service, slot, from)
+            .or_else(|| ask(context, slot, Purpose::Stay(from.node)));
         let Some(choice) = choice else { continue };
-        if !has_looked(desk, choice.target.node, service) {
+        if !has_looked(context, choice.target.node, service) {
             continue;
         }
-        if relocate(desk, slot, from, &choice, "the service is being restarted") {
+        if relocate(context, slot, from, &choice, "the service is being restarted") {
             return;
         }
     }
@@ -52,24 +52,29 @@ fn roll_out_service(desk: &mut Desk<'_>, service: &Service, slots: &[SlotId]) {
 
 /// A node with fewer instances of the service, for an instance that is down or runs a version that was reverted. A failure may
 /// have moved it next to another instance, where the restored version would find its port taken.
-fn less_crowded(desk: &Desk<'_>, service: &Service, slot: &SlotId, from: &Placement) -> Option<Choice> {
+fn less_crowded(
+    context: &PlanContext<'_>,
+    service: &Service,
+    slot: &SlotId,
+    from: &Placement,
+) -> Option<Choice> {
     let is_reverted = service.former.iter().any(|former| former.left && former.made == from.made);
     let is_replicated = matches!(service.spec.mode, Mode::Replicated { .. });
     if !is_replicated || !service.runs_former(from) || (from.is_running() && !is_reverted) {
         return None;
     }
-    let siblings = desk.siblings(slot);
+    let siblings = context.siblings(slot);
     let on =
-        |node: NodeId| desk.site(node).and_then(|site| siblings.get(site.at)).copied().unwrap_or_default();
-    ask(desk, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
+        |node: NodeId| context.site(node).and_then(|site| siblings.get(site.at)).copied().unwrap_or_default();
+    ask(context, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
 }
 
 /// Whether another instance may be stopped now.
-fn may_go_on(desk: &Desk<'_>, service: &Service, slots: &[SlotId]) -> bool {
-    let under_way = slots.iter().filter(|slot| is_under_way(desk, service, slot)).count();
+fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> bool {
+    let under_way = slots.iter().filter(|slot| is_under_way(context, service, slot)).count();
     let most = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
     let is_new = |slot: &&SlotId| {
-        let current = desk.slot(slot).and_then(|s| s.current());
+        let current = context.slot(slot).and_then(|s| s.current());
         // An instance that is being restarted comes back as a canary.
         let returns = |p: &Placement| matches!(p.phase, Phase::Revoking { target: Some(_), .. });
         current.is_some_and(|p| !service.is_outdated(p) || returns(p))
@@ -79,24 +84,24 @@ fn may_go_on(desk: &Desk<'_>, service: &Service, slots: &[SlotId]) -> bool {
 
 /// Whether an instance is being stopped, or has not been up for long enough since: it counts against those that may be
 /// started anew at once.
-fn is_under_way(desk: &Desk<'_>, service: &Service, slot: &SlotId) -> bool {
-    let Some(entry) = desk.slot(slot) else { return false };
+fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
+    let Some(entry) = context.slot(slot) else { return false };
     let Some((last, older)) = entry.placements.split_last() else {
         // One that is bound to a host which can't take it now waits for that, and nobody for it.
         let is_bound = service.spec.mode == Mode::Everywhere;
-        return !entry.failures.is_empty() && (!is_bound || has_place(desk, slot));
+        return !entry.failures.is_empty() && (!is_bound || has_place(context, slot));
     };
     let is_new = matches!(last.phase, Phase::Active) && !service.is_outdated(last);
-    let starting = is_new && healthy_since(service, last).is_none_or(|since| since > desk.now);
+    let starting = is_new && healthy_since(service, last).is_none_or(|since| since > context.now);
     let stopping = last.is_revoking() && last.session.is_some();
     let doubled = older.iter().any(|p| p.session.is_some());
     starting || stopping || doubled
 }
 
 /// Whether the host of an `everywhere` instance would take it, were it not for its failures.
-fn has_place(desk: &Desk<'_>, slot: &SlotId) -> bool {
-    let site = desk.site(NodeId(slot.index)).filter(|site| site.is_open);
-    let fit = Fit::new(&desk.state, &desk.occupancy, slot, None);
+fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
+    let site = context.site(NodeId(slot.index)).filter(|site| site.is_open);
+    let fit = Fit::new(&context.state, &context.occupancy, slot, None);
     site.zip(fit).is_some_and(|(site, fit)| fit.objection(&site).is_none())
 }
 

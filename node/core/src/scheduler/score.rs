@@ -5,9 +5,9 @@
 use std::fmt;
 use std::rc::Rc;
 
-use super::desk::Desk;
 use super::occupancy::{Site, home};
-use super::question::{Purpose, Question};
+use super::placement_query::{PlacementQuery, Purpose};
+use super::plan_context::PlanContext;
 use crate::spec::Preference;
 use crate::spec::selector::Requirement;
 
@@ -23,7 +23,7 @@ pub(super) const INSTANCE: i64 = 100;
 /// Where points come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part<'a> {
-    Wished,
+    Requested,
     Stays,
     Sibling,
     Spread(&'a str),
@@ -35,7 +35,7 @@ pub(super) enum Part<'a> {
 impl fmt::Display for Part<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wished => write!(f, "an operator asked for it"),
+            Self::Requested => write!(f, "an operator asked for it"),
             Self::Stays => write!(f, "already runs there"),
             Self::Sibling => write!(f, "for other instances of the service on the node"),
             Self::Spread(label) => write!(f, "for other instances in the same {label}"),
@@ -47,12 +47,17 @@ impl fmt::Display for Part<'_> {
     }
 }
 
-/// The weights of what is preferred, and which nodes are like that, by their places.
-pub(super) struct Wishes(Vec<(i64, Rc<[bool]>)>);
+/// The weight of each preference, and which nodes match it, by node index.
+pub(super) struct Preferences(Vec<(i64, Rc<[bool]>)>);
 
-impl Wishes {
-    pub(super) fn of(desk: &Desk<'_>, prefer: &[Preference]) -> Self {
-        Self(prefer.iter().map(|wish| (i64::from(wish.weight), desk.suiting(wish))).collect())
+impl Preferences {
+    pub(super) fn of(context: &PlanContext<'_>, prefer: &[Preference]) -> Self {
+        Self(
+            prefer
+                .iter()
+                .map(|preference| (i64::from(preference.weight), context.suiting(preference)))
+                .collect(),
+        )
     }
 
     /// The sum of those that hold at a place.
@@ -61,7 +66,7 @@ impl Wishes {
     }
 }
 
-impl Question<'_> {
+impl PlacementQuery<'_> {
     /// A node's points.
     pub(super) fn score(&self, site: &Site<'_>) -> i64 {
         self.score_without_use(site) + self.in_use(site)
@@ -76,30 +81,32 @@ impl Question<'_> {
 
     fn score_without_use(&self, site: &Site<'_>) -> i64 {
         let own: i64 = self.own(site).into_iter().sum();
-        own + PREFER * self.wishes.weight(site.at) + self.instances(site)
+        own + PREFER * self.preferences.weight(site.at) + self.instances(site)
     }
 
     /// How a node's points come about; parts without points are left out.
     pub(super) fn parts(&self, site: &Site<'_>) -> Vec<(Part<'_>, i64)> {
         let placement = &self.spec().placement;
         let label = placement.spread.as_deref().unwrap_or_default();
-        let own =
-            [Part::Wished, Part::Stays, Part::Sibling, Part::Spread(label)].into_iter().zip(self.own(site));
-        let wishes = placement.prefer.iter().filter(|wish| site.suits(wish));
-        let wishes = wishes.map(|wish| (Part::Prefer(&wish.label), PREFER * i64::from(wish.weight)));
+        let own = [Part::Requested, Part::Stays, Part::Sibling, Part::Spread(label)]
+            .into_iter()
+            .zip(self.own(site));
+        let preferences = placement.prefer.iter().filter(|preference| site.suits(preference));
+        let preferences = preferences
+            .map(|preference| (Part::Prefer(&preference.label), PREFER * i64::from(preference.weight)));
         let instances = self.instances(site);
         let load = [(Part::Instances(-instances / INSTANCE), instances), (Part::Use, self.in_use(site))];
-        own.chain(wishes).chain(load).filter(|(_, points)| *points != 0).collect()
+        own.chain(preferences).chain(load).filter(|(_, points)| *points != 0).collect()
     }
 
     /// What the slot itself has to do with the node: a wish, staying, other instances, and those in the same place.
     fn own(&self, site: &Site<'_>) -> [i64; 4] {
-        let is_wished = self.fit.entry.is_some_and(|e| e.wish == Some(site.node.id));
+        let is_requested = self.fit.entry.is_some_and(|e| e.requested_node == Some(site.node.id));
         let stays = self.purpose == Purpose::Stay(site.node.id);
         let siblings = self.siblings.get(site.at).copied().unwrap_or_default();
         let beside = self.spread.as_ref().map_or(0, |spread| spread.beside(site.at));
         [
-            if is_wished { WISHED } else { 0 },
+            if is_requested { WISHED } else { 0 },
             if stays { STAYS } else { 0 },
             -SIBLING * i64::from(siblings),
             -SPREAD * i64::from(beside),

@@ -28,13 +28,13 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Stamp, budget: &Budget<'_>)
         let plan = super::plan_after_loss(&after, session, now);
         after = after.without_session(session).with_plan(&plan);
     }
-    let then = now.plus(patience(state));
+    let then = now.plus(longest_replace_after(state));
     let settled = settle(after, then, budget);
     difference(state, &settled, then, budget)
 }
 
-/// After so long nobody waits any more for a lost host to come back.
-pub(super) fn patience(state: &State) -> Duration {
+/// The time after which no service waits any longer for a lost host to return.
+pub(super) fn longest_replace_after(state: &State) -> Duration {
     let longest = state.services.values().map(|s| s.spec.replace_after).max().unwrap_or_default();
     longest + Duration::from_secs(1)
 }

@@ -5,12 +5,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::agenda::Agenda;
 use super::budget::Budget;
-use super::desk::Desk;
 use super::item::{Item, ItemAction, lacks_replacement};
 use super::occupancy::Occupancy;
-use super::simulate::{MAX_ROUNDS, keeps_quorum, patience, reports_of, settle, simulate, without_quorum};
+use super::plan_context::PlanContext;
+use super::simulate::{
+    MAX_ROUNDS, keeps_quorum, longest_replace_after, reports_of, settle, simulate, without_quorum,
+};
+use super::work_queue::WorkQueue;
 use super::{place, run_agenda};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
@@ -95,14 +97,14 @@ struct Rest {
     then: Stamp,
     occupancy: Occupancy,
     /// Of what waits in vain only what goes by other services, which may move: fewer hosts have no more room.
-    agenda: Agenda,
+    work_queue: WorkQueue,
     /// What is on each node.
     held: BTreeMap<NodeId, Vec<SlotId>>,
 }
 
 impl Rest {
     fn of(state: &State, now: Stamp, budget: &Budget<'_>) -> Self {
-        let settled_at = now.plus(patience(state));
+        let settled_at = now.plus(longest_replace_after(state));
         let state = settle(state.clone(), settled_at, budget);
         let mut held: BTreeMap<NodeId, Vec<SlotId>> = BTreeMap::new();
         for (id, slot) in &state.slots {
@@ -110,14 +112,14 @@ impl Rest {
                 held.entry(placement.node).or_default().push(id.clone());
             }
         }
-        let then = settled_at.plus(patience(&state));
-        let Desk { occupancy, mut agenda, .. } = Desk::new(&state, then);
-        agenda.retain_vacant(|slot| {
+        let then = settled_at.plus(longest_replace_after(&state));
+        let PlanContext { occupancy, mut work_queue, .. } = PlanContext::new(&state, then);
+        work_queue.retain_vacant(|slot| {
             let follows =
                 state.services.get(&slot.service).is_some_and(|s| !s.spec.placement.with.is_empty());
             follows || occupancy.apart(&slot.service).next().is_some()
         });
-        Self { state, then, occupancy, agenda, held }
+        Self { state, then, occupancy, work_queue, held }
     }
 
     /// What the loss of these nodes does.
@@ -126,24 +128,24 @@ impl Rest {
         for session in lost.iter().filter_map(|node| after.nodes.get(node)?.session).collect::<Vec<_>>() {
             after = after.without_session(session);
         }
-        let (mut occupancy, mut agenda) = (self.occupancy.clone(), self.agenda.clone());
+        let (mut occupancy, mut work_queue) = (self.occupancy.clone(), self.work_queue.clone());
         let touched = lost.iter().filter_map(|node| self.held.get(node)).flatten();
         for slot in touched.collect::<BTreeSet<_>>() {
             charge(&mut occupancy, &self.state, slot, false);
             charge(&mut occupancy, &after, slot, true);
-            agenda.held.insert(slot.clone());
+            work_queue.held.insert(slot.clone());
         }
         // What a lost host held exclusively is placed at once, all else in its turn.
         let at_once = place::place_vacant_exclusive;
-        (after, occupancy, agenda, _) = self.plan(&after, occupancy, agenda, at_once);
+        (after, occupancy, work_queue, _) = self.plan(&after, occupancy, work_queue, at_once);
         for _ in 0..MAX_ROUNDS {
             let steps;
-            (after, occupancy, agenda, steps) = self.plan(&after, occupancy, agenda, run_agenda);
-            if !self.obey(&mut after, &mut occupancy, &agenda.held) && steps == 0 {
+            (after, occupancy, work_queue, steps) = self.plan(&after, occupancy, work_queue, run_agenda);
+            if !self.obey(&mut after, &mut occupancy, &work_queue.held) && steps == 0 {
                 break;
             }
         }
-        self.compare(&after, &agenda.held)
+        self.compare(&after, &work_queue.held)
     }
 
     /// Plans what is on the agenda, and carries it out.
@@ -151,13 +153,13 @@ impl Rest {
         &self,
         state: &State,
         occupancy: Occupancy,
-        agenda: Agenda,
-        passes: impl FnOnce(&mut Desk<'_>),
-    ) -> (State, Occupancy, Agenda, usize) {
-        let mut desk = Desk::with(state, self.then, occupancy, agenda);
-        passes(&mut desk);
-        let steps = desk.steps();
-        (desk.state, desk.occupancy, desk.agenda, steps)
+        work_queue: WorkQueue,
+        passes: impl FnOnce(&mut PlanContext<'_>),
+    ) -> (State, Occupancy, WorkQueue, usize) {
+        let mut context = PlanContext::with(state, self.then, occupancy, work_queue);
+        passes(&mut context);
+        let steps = context.steps();
+        (context.state, context.occupancy, context.work_queue, steps)
     }
 
     /// The hosts do as they are told with these slots; whether there was anything to do.

@@ -1,37 +1,41 @@
 //! What has no place any more: instances of stopped services and surplus slots, superseded ones, and replacements
 //! of instances that came back.
 
-use super::desk::Desk;
+use super::plan_context::PlanContext;
 use crate::id::SlotId;
 use crate::plan::ActionKind;
 use crate::spec::Mode;
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 
-pub(super) fn tidy(desk: &mut Desk<'_>) {
-    for id in &desk.agenda.held.clone() {
-        let Some(slot) = desk.slot(id).filter(|slot| !slot.placements.is_empty()).cloned() else { continue };
-        if desk.state.wants(id) {
-            settle(desk, id, &slot);
+pub(super) fn tidy(context: &mut PlanContext<'_>) {
+    for id in &context.work_queue.held.clone() {
+        let Some(slot) = context.slot(id).filter(|slot| !slot.placements.is_empty()).cloned() else {
+            continue;
+        };
+        if context.state.wants(id) {
+            settle(context, id, &slot);
         } else {
-            end_all(desk, id, &slot);
+            end_all(context, id, &slot);
         }
     }
 }
 
 /// Nothing of the slot is wanted: everything is revoked, and moves under way lose their targets.
-fn end_all(desk: &mut Desk<'_>, id: &SlotId, slot: &Slot) {
-    let why = why_unwanted(desk, id);
+fn end_all(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
+    let why = why_unwanted(context, id);
     for placement in &slot.placements {
         let ends = matches!(placement.phase, Phase::Revoking { target: None, .. });
-        if !ends && desk.is_touchable(placement.node) {
-            desk.revoke(id, placement.generation, &why);
+        if !ends && context.is_touchable(placement.node) {
+            context.revoke(id, placement.generation, &why);
         }
     }
 }
 
-fn why_unwanted(desk: &Desk<'_>, id: &SlotId) -> String {
-    let Some(service) = desk.service(&id.service) else { return "the service no longer exists".to_owned() };
+fn why_unwanted(context: &PlanContext<'_>, id: &SlotId) -> String {
+    let Some(service) = context.service(&id.service) else {
+        return "the service no longer exists".to_owned();
+    };
     match service.spec.mode {
         _ if service.removing => "the service is being removed".to_owned(),
         _ if !service.wanted => "the service was stopped".to_owned(),
@@ -42,34 +46,34 @@ fn why_unwanted(desk: &Desk<'_>, id: &SlotId) -> String {
 }
 
 /// A wanted slot with several placements: the newest counts.
-fn settle(desk: &mut Desk<'_>, id: &SlotId, slot: &Slot) {
+fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let Some((last, older)) = slot.placements.split_last() else { return };
-    let Some(service) = desk.service(&id.service).filter(|s| !s.spec.mode.is_exclusive()) else { return };
+    let Some(service) = context.service(&id.service).filter(|s| !s.spec.mode.is_exclusive()) else { return };
     for placement in older {
-        if !desk.is_touchable(placement.node) {
+        if !context.is_touchable(placement.node) {
             continue;
         }
         match placement.phase {
-            Phase::Adrift { .. } if desk.node(placement.node).is_none() => {
+            Phase::Adrift { .. } if context.node(placement.node).is_none() => {
                 let generation = placement.generation;
-                desk.step(id, ActionKind::Abandon { generation }, "its node left the cluster".to_owned());
+                context.step(id, ActionKind::Abandon { generation }, "its node left the cluster".to_owned());
             }
             // It is recorded until its node comes back, so that it is stopped then.
             Phase::Adrift { .. } | Phase::Revoking { target: None, .. } => {}
             Phase::Revoking { target: Some(_), .. } => {
-                desk.revoke(id, placement.generation, "another instance has replaced it");
+                context.revoke(id, placement.generation, "another instance has replaced it");
             }
             Phase::Active if last.is_running() => {
-                let why = format!("the instance on {} has replaced it", desk.name(last.node));
-                desk.revoke(id, placement.generation, &why);
+                let why = format!("the instance on {} has replaced it", context.name(last.node));
+                context.revoke(id, placement.generation, &why);
             }
-            Phase::Active if may_stay(desk, &service, placement, last) => {
+            Phase::Active if may_stay(context, &service, placement, last) => {
                 let generation = placement.generation;
                 let why = match last.session {
-                    Some(_) => format!("{} returned in time", desk.name(placement.node)),
-                    None => format!("its replacement was lost with {}", desk.name(last.node)),
+                    Some(_) => format!("{} returned in time", context.name(placement.node)),
+                    None => format!("its replacement was lost with {}", context.name(last.node)),
                 };
-                if desk.step(id, ActionKind::Keep { generation }, why) {
+                if context.step(id, ActionKind::Keep { generation }, why) {
                     return;
                 }
             }
@@ -80,15 +84,15 @@ fn settle(desk: &mut Desk<'_>, id: &SlotId, slot: &Slot) {
 
 /// Whether an instance came back after its replacement was placed, and is as good as before (LEASES.md R13); or that was lost
 /// before it took over.
-fn may_stay(desk: &Desk<'_>, service: &Service, old: &Placement, replacement: &Placement) -> bool {
+fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, replacement: &Placement) -> bool {
     let failed = matches!(old.observed.state, InstanceState::Failed | InstanceState::Stopped);
-    if failed || !desk.is_touchable(replacement.node) {
+    if failed || !context.is_touchable(replacement.node) {
         return false;
     }
     // A session's id is the log index at which it was opened, as a generation is that of its placement.
     let came_back = old.session.is_some_and(|session| session.0 > replacement.generation.0);
-    let as_good =
-        !service.is_outdated(old) && desk.node(old.node).is_some_and(|n| n.drain.is_none() && !n.maintenance);
+    let as_good = !service.is_outdated(old)
+        && context.node(old.node).is_some_and(|n| n.drain.is_none() && !n.maintenance);
     // If it has to go all the same, it gets another replacement.
     replacement.session.is_none() || (came_back && as_good)
 }

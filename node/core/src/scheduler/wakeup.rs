@@ -1,8 +1,8 @@
 //! When time alone changes the plan.
 
 use super::backoff::{REMEMBERED, refused_until, retry_at};
-use super::desk::{BRAKE_HOLDS, brake_losses};
 use super::drain::deadline;
+use super::plan_context::{BRAKE_HOLDS, brake_losses};
 use super::{pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;

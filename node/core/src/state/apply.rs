@@ -140,10 +140,10 @@ impl State {
             if effect.topology {
                 self.topology = at;
                 if self.features == rules {
-                    self.touch(tables.as_ref());
+                    self.mark_modified(tables.as_ref());
                 } else {
                     // Plans that were made before went by other rules.
-                    self.touch_all();
+                    self.mark_all_modified();
                 }
             }
             Reply { revision: at, changed: effect.changed, value: effect.value }
@@ -164,7 +164,7 @@ impl State {
     ) -> Vec<Event> {
         self.revision = at;
         self.topology = at;
-        self.touch_all();
+        self.mark_all_modified();
         self.membership = Membership { id: MembershipId(at.0), configs };
         self.standbys = standbys.into_iter().collect();
         // The founder's own entry comes before `Bootstrap`: there is no time and no name to tell yet.

@@ -15,7 +15,7 @@ pub struct Slot {
     /// Failures by node, newest last, at most [`KEPT_FAILURES`].
     pub failures: Vec<Failure>,
     /// Where an operator wishes it next; used up by the next placement, so that no constraint stays behind.
-    pub wish: Option<NodeId>,
+    pub requested_node: Option<NodeId>,
     /// Since when it has no placement although it should have one.
     pub vacant_since: Option<Stamp>,
 }
@@ -146,7 +146,7 @@ impl Slot {
     pub fn is_blank(&self) -> bool {
         self.placements.is_empty()
             && self.failures.is_empty()
-            && self.wish.is_none()
+            && self.requested_node.is_none()
             && self.vacant_since.is_none()
     }
 }

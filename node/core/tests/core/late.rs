@@ -219,7 +219,7 @@ fn a_plan_counts_from_the_last_change_of_voters_until_now() {
     let goes =
         ActionKind::Revoke { generation: current(&world, &id).generation, target: Some(world.target(free)) };
     world.set_voters([NodeId(1), free].into());
-    assert_eq!(world.state.touched.all, world.state.topology);
+    assert_eq!(world.state.modified_revision.all, world.state.topology);
     assert!(is_taken_late(&world, &id, &goes));
     assert!(
         world.apply(Command::ApplyPlan(Plan { base: world.next(), ..world.step(&id, &goes) })).reply.is_err()

@@ -231,9 +231,9 @@ impl Guard {
             cgroup.remove();
         }
         if let Some(asked) = cleaner.started_for {
-            return self.has_looked(&cleaner, asked);
+            return self.finish_path_probe(&cleaner, asked);
         }
-        let Some(number) = cleaner.cleans.filter(|_| !cleaner.is_look()) else { return };
+        let Some(number) = cleaner.cleans.filter(|_| !cleaner.is_path_probe()) else { return };
         let output = self.output_of_cleaner(number);
         let said = last_line(&output);
         let _absent = std::fs::remove_file(&output);

@@ -8,7 +8,7 @@ use super::Guard;
 use super::tasks::{Asked, Task};
 use crate::clock;
 use crate::launch::Isolation;
-use crate::notify::Pulse;
+use crate::notify::WatchdogPing;
 use crate::protocol::{LeasePhase, Refusal, Reply};
 use crate::report::report;
 
@@ -102,7 +102,7 @@ impl Guard {
         if self.stopping.is_none() {
             report!("stopping all tasks, then this guard");
             crate::notify::stopping();
-            self.pulse = Pulse::default();
+            self.watchdog_ping = WatchdogPing::default();
             self.stopping = Some(Stopping { grace_ms, asked, give_up_at_ns: None });
         }
     }

@@ -12,9 +12,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Gid, Uid, getpid, setfsgid, setfsuid};
 
 use super::cgroup::Cgroups;
-use crate::patience::until_known;
 use crate::process::{Process, is_gone};
 use crate::report::report;
+use crate::retry::until_known;
 use crate::stray::{self, CLEAN_ROUNDS};
 
 /// The variable that is the mark. Its value is [`name_of`] the guard's data directory.
@@ -48,11 +48,11 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
             report!("killed process {}, which a previous guard started", process.pid());
         }
     }
-    end_looks(data_dir);
+    kill_path_probes(data_dir);
 }
 
 /// Whatever bears the mark of a task as well, or is in the cgroup of one, has ended by now.
-fn end_looks(data_dir: &Path) {
+fn kill_path_probes(data_dir: &Path) {
     let mark = format!("{LOOK_MARK}={}", name_of(data_dir));
     // One that can't be seen now ends by itself as soon as its file system answers.
     for process in Process::all().unwrap_or_default() {
@@ -146,7 +146,7 @@ mod tests {
             .unwrap();
         // Its environment can be seen only a moment after the exec.
         while look.try_wait().unwrap().is_none() {
-            end_looks(data_dir.path());
+            kill_path_probes(data_dir.path());
         }
         assert_eq!(look.wait().unwrap().code(), None, "it has not ended by itself");
     }

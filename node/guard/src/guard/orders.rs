@@ -77,7 +77,7 @@ impl Guard {
             Request::IsReady { slot, task } => {
                 Ok(Some(Reply::Ready(self.tasks.find(&slot, &task)?.is_ready)))
             }
-            Request::Look { paths, timeout_ms } => self.look(&paths, timeout_ms, asked).map(|()| None),
+            Request::Look { paths, timeout_ms } => self.probe_paths(&paths, timeout_ms, asked).map(|()| None),
             Request::LeaseStatus => Ok(Some(Reply::Lease(self.lease_status(clock::now())))),
             Request::SetPrimary { slot, session, primary } => {
                 self.set_primary(&slot, session, primary, asked).map(|()| None)
@@ -188,7 +188,7 @@ impl Guard {
         report!("session {wanted} opened, TTL {ttl_ms} ms");
         self.session = Some(Session::new(now, grant, key));
         self.awaits_clean_up = false;
-        self.succession.settle();
+        self.crash_recovery.settle();
         self.keep_lease(now);
         Ok(())
     }

@@ -135,8 +135,8 @@ impl Task {
     }
 
     /// Whether it looks at paths of the host, and cleans up after nobody.
-    pub(crate) fn is_look(&self) -> bool {
-        self.cleans == Some(super::look::NO_TASK)
+    pub(crate) fn is_path_probe(&self) -> bool {
+        self.cleans == Some(super::probe_paths::NO_TASK)
     }
 
     /// Whether nothing will tell its end any more: it has neither a wire nor an init that can be watched.

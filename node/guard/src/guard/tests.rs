@@ -1,6 +1,6 @@
 //! A guard whose loop does not run, for tests of what it does with orders and moments.
 
-mod family;
+mod children;
 
 use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;

@@ -14,8 +14,8 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, pipe2};
 
-use super::beside;
 use super::child::Command;
+use super::exec_session;
 use super::readiness::{self, Readiness};
 use crate::clock;
 use crate::kernel::{self, Fork};
@@ -208,7 +208,8 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
     let hold = |path: &String| open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
     let _mounted: Vec<OwnedFd> = launch.spec.mounts.iter().filter_map(hold).collect();
     let wire = kernel::inherited(WIRE_FD);
-    let mut runner = Runner { launch, wire, signals, readiness, running: Vec::new(), beside: Vec::new() };
+    let mut runner =
+        Runner { launch, wire, signals, readiness, running: Vec::new(), exec_sessions: Vec::new() };
     while runner.turn()? {}
     Ok(())
 }
@@ -226,7 +227,7 @@ struct Runner<'a> {
     readiness: Option<Readiness>,
     running: Vec<Running>,
     /// Who watches over the commands of operators.
-    beside: Vec<Pid>,
+    exec_sessions: Vec<Pid>,
 }
 
 impl Runner<'_> {
@@ -245,7 +246,11 @@ impl Runner<'_> {
                     Some(ToInit::Check { id, argv, timeout_ms }) => self.start(id, &argv, timeout_ms),
                     Some(ToInit::Run { socket }) => {
                         // Who can't be forked is missed by the agent.
-                        self.beside.extend(beside::start(self.launch, &socket, self.beside.len()));
+                        self.exec_sessions.extend(exec_session::start(
+                            self.launch,
+                            &socket,
+                            self.exec_sessions.len(),
+                        ));
                     }
                     _ => {}
                 },
@@ -300,7 +305,7 @@ impl Runner<'_> {
 
     fn reap(&mut self) -> nix::Result<()> {
         while let Some((pid, how)) = kernel::ended_child()? {
-            self.beside.retain(|watcher| *watcher != pid);
+            self.exec_sessions.retain(|watcher| *watcher != pid);
             if let Some(index) = self.running.iter().position(|check| check.pid == pid) {
                 let check = self.running.swap_remove(index);
                 self.tell(check.id, Some(how));
@@ -346,10 +351,10 @@ mod tests {
             let running =
                 vec![Running { id: 1, pid: ends, deadline_ns: clock::now().boottime_ns + 20_000_000 }];
             let mut runner =
-                Runner { launch, wire, signals, readiness: None, running, beside: vec![ends, stays] };
+                Runner { launch, wire, signals, readiness: None, running, exec_sessions: vec![ends, stays] };
             assert!(runner.turn().unwrap() && runner.running.is_empty() && ends_within(ends, SOON_MS));
             runner.reap().unwrap();
-            assert_eq!(runner.beside, [stays]);
+            assert_eq!(runner.exec_sessions, [stays]);
         });
     }
 }

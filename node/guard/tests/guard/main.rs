@@ -2,25 +2,25 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests start real processes and wait in real time")]
 
-mod beside;
 mod calls;
 mod checks;
 mod clean_up;
+mod crash_recovery;
 mod crowd;
 mod disk;
 mod ending;
+mod exec_session;
 mod harness;
 mod holding;
 mod lan;
 mod lease;
 mod logs;
-mod looking;
+mod probe_paths;
 mod readiness;
 mod runaway;
 mod standstill;
 mod starting;
 mod stopping;
-mod succession;
 mod systemd;
 mod unanswering;
 mod upgrading;
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
         starting::trials(),
         stopping::trials(),
         ending::trials(),
-        beside::trials(),
+        exec_session::trials(),
         calls::trials(),
         checks::trials(),
         disk::trials(),
@@ -58,11 +58,11 @@ fn main() -> ExitCode {
         lan::trials(),
         lease::trials(),
         logs::trials(),
-        looking::trials(),
+        probe_paths::trials(),
         readiness::trials(),
         runaway::trials(),
         standstill::trials(),
-        succession::trials(),
+        crash_recovery::trials(),
         systemd::trials(),
         unanswering::trials(),
         upgrading::trials(),

@@ -4,7 +4,7 @@ use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{self, DeserializeSeed};
 
 use super::Reader;
-use super::trouble::{Step, Trouble};
+use super::decode_error::{DecodeError, Step};
 use crate::tree::Node;
 
 pub(super) struct Items<'de> {
@@ -18,11 +18,14 @@ impl<'de> Items<'de> {
 }
 
 impl<'de> de::SeqAccess<'de> for Items<'de> {
-    type Error = Trouble;
+    type Error = DecodeError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Trouble> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, DecodeError> {
         let Some((at, item)) = self.items.next() else { return Ok(None) };
-        let placed = |trouble: Trouble| trouble.at(item.line).below(Step::Item(item.name_in_list(at)));
+        let placed = |error: DecodeError| error.at(item.line).below(Step::Item(item.name_in_list(at)));
         seed.deserialize(Reader(item)).map(Some).map_err(placed)
     }
 
@@ -43,19 +46,19 @@ impl<'de> Members<'de> {
 }
 
 impl<'de> de::MapAccess<'de> for Members<'de> {
-    type Error = Trouble;
+    type Error = DecodeError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Trouble> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
         self.value = self.members.next();
         let Some((key, node)) = self.value else { return Ok(None) };
-        let key = BorrowedStrDeserializer::<Trouble>::new(key);
-        seed.deserialize(key).map(Some).map_err(|trouble| trouble.at(node.line))
+        let key = BorrowedStrDeserializer::<DecodeError>::new(key);
+        seed.deserialize(key).map(Some).map_err(|error| error.at(node.line))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Trouble> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
         let Some((key, node)) = self.value.take() else {
             return Err(de::Error::custom("a value was requested before its key"));
         };
-        seed.deserialize(Reader(node)).map_err(|trouble| trouble.at(node.line).below(Step::Key(key.clone())))
+        seed.deserialize(Reader(node)).map_err(|error| error.at(node.line).below(Step::Key(key.clone())))
     }
 }

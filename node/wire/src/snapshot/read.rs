@@ -129,7 +129,7 @@ impl StateReader {
         state.revision = Revision(header.revision);
         state.topology = Revision(header.topology);
         state.observed = Revision(header.observed);
-        state.touched.all = Revision(header.touched);
+        state.modified_revision.all = Revision(header.touched);
         state.addresses = Revision(header.addresses);
         state.features = header.features;
         state.now = Stamp(header.now_ms);
@@ -157,10 +157,10 @@ impl StateReader {
         Ok(match record {
             Record::Header(_) => false,
             Record::Node(node) => {
-                let touched = Revision(node.touched);
+                let modified = Revision(node.touched);
                 let node = node_from_proto(node)?;
-                if touched > Revision(0) {
-                    state.touched.nodes.insert(node.id, touched);
+                if modified > Revision(0) {
+                    state.modified_revision.nodes.insert(node.id, modified);
                 }
                 state.nodes.insert(node.id, node).is_none()
             }
@@ -169,10 +169,10 @@ impl StateReader {
                 state.sessions.insert(session.id, session).is_none()
             }
             Record::Service(service) => {
-                let touched = Revision(service.touched);
+                let modified = Revision(service.touched);
                 let service = service_from_proto(service)?;
-                if touched > Revision(0) {
-                    state.touched.services.insert(service.spec.name.clone(), touched);
+                if modified > Revision(0) {
+                    state.modified_revision.services.insert(service.spec.name.clone(), modified);
                 }
                 state.services.insert(service.spec.name.clone(), Arc::new(service)).is_none()
             }

@@ -26,7 +26,7 @@ use crate::spec::task::Paths;
 use crate::spec::{spec_from_proto, spec_to_proto};
 use crate::trust::{certificates_from_proto, certificates_to_proto};
 
-pub(super) fn node_to_proto(node: &Node, touched: Option<&Revision>) -> v1::StoredNode {
+pub(super) fn node_to_proto(node: &Node, modified: Option<&Revision>) -> v1::StoredNode {
     v1::StoredNode {
         id: node.id.0,
         name: node.name.as_str().to_owned(),
@@ -45,7 +45,7 @@ pub(super) fn node_to_proto(node: &Node, touched: Option<&Revision>) -> v1::Stor
         joined_ms: node.joined.0,
         report: crate::host_report::to_proto(&node.report),
         certificates: Some(certificates_to_proto(node.certificates)),
-        touched: touched.map_or(0, |at| at.0),
+        touched: modified.map_or(0, |at| at.0),
     }
 }
 
@@ -143,7 +143,7 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
     })
 }
 
-pub(super) fn service_to_proto(service: &Service, touched: Option<&Revision>) -> v1::StoredService {
+pub(super) fn service_to_proto(service: &Service, modified: Option<&Revision>) -> v1::StoredService {
     v1::StoredService {
         spec: Some(spec_to_proto(&service.spec)),
         pins: service.pins.clone().into_iter().collect(),
@@ -157,7 +157,7 @@ pub(super) fn service_to_proto(service: &Service, touched: Option<&Revision>) ->
         annotations: service.annotations.iter().map(|(k, v)| (k.clone(), v.as_ref().to_owned())).collect(),
         created_ms: service.created.0,
         rollout_state: progress_to_proto(&service.progress),
-        touched: touched.map_or(0, |at| at.0),
+        touched: modified.map_or(0, |at| at.0),
     }
 }
 
@@ -227,7 +227,7 @@ pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
         slot: Some(slot_to_proto(id)),
         placements: slot.placements.iter().map(placement_to_proto).collect(),
         failures: slot.failures.iter().map(failure).collect(),
-        wish: slot.wish.map(|node| node.0),
+        wish: slot.requested_node.map(|node| node.0),
         vacant_since_ms: slot.vacant_since.map(|stamp| stamp.0),
     }
 }
@@ -239,7 +239,7 @@ pub(super) fn slot_record_from_proto(slot: v1::StoredSlot) -> Result<(SlotId, Sl
     let slot = Slot {
         placements: slot.placements.into_iter().map(placement_from_proto).collect::<Result<_, _>>()?,
         failures: slot.failures.into_iter().map(failure).collect(),
-        wish: slot.wish.map(NodeId),
+        requested_node: slot.wish.map(NodeId),
         vacant_since: slot.vacant_since_ms.map(Stamp),
     };
     Ok((id, slot))

@@ -23,13 +23,13 @@ pub fn write_state<E>(
 ) -> Result<(), E> {
     let mut put = |record| sink(StateRecord { record: Some(record) });
     put(Record::Header(header(state)))?;
-    let touched = &state.touched;
+    let modified = &state.modified_revision;
     let mut nodes = state.nodes.iter();
-    nodes.try_for_each(|(id, node)| put(Record::Node(node_to_proto(node, touched.nodes.get(id)))))?;
+    nodes.try_for_each(|(id, node)| put(Record::Node(node_to_proto(node, modified.nodes.get(id)))))?;
     state.sessions.values().try_for_each(|session| put(Record::Session(session_to_proto(session, keys))))?;
     let mut services = state.services.iter();
     services.try_for_each(|(name, service)| {
-        put(Record::Service(service_to_proto(service, touched.services.get(name))))
+        put(Record::Service(service_to_proto(service, modified.services.get(name))))
     })?;
     state.slots.iter().try_for_each(|(id, slot)| put(Record::Slot(slot_record_to_proto(id, slot))))?;
     state.tokens.values().try_for_each(|token| put(Record::Token(token_to_proto(token))))?;
@@ -58,7 +58,7 @@ fn header(state: &State) -> v1::StateHeader {
         revision: state.revision.0,
         topology: state.topology.0,
         observed: state.observed.0,
-        touched: state.touched.all.0,
+        touched: state.modified_revision.all.0,
         addresses: state.addresses.0,
         features: state.features,
         now_ms: state.now.0,

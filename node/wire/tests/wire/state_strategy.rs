@@ -12,12 +12,12 @@ use muster_core::lease::membership::Membership;
 use muster_core::refusal::{RefusalClass, RefusalText};
 use muster_core::state::apply::{Declared, Reply, ReplyValue};
 use muster_core::state::client::ClientRecord;
+use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::Session;
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
-use muster_core::state::touched::Touched;
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
 use proptest::option;
@@ -201,10 +201,10 @@ fn slot() -> impl Strategy<Value = Slot> {
         option::of(node_id()),
         option::of(stamp()),
     )
-        .prop_map(|(placements, failures, wish, vacant_since)| Slot {
+        .prop_map(|(placements, failures, requested_node, vacant_since)| Slot {
             placements,
             failures,
-            wish,
+            requested_node,
             vacant_since,
         })
 }
@@ -291,7 +291,7 @@ pub fn state() -> impl Strategy<Value = State> {
             put_nodes(&mut state, nodes);
             put_services(&mut state, services);
             let at = Revision(topology | 1);
-            state.touched = Touched {
+            state.modified_revision = ModifiedRevisions {
                 all: Revision(topology / 3),
                 nodes: state.nodes.keys().step_by(2).map(|id| (*id, at)).collect(),
                 services: state.services.keys().step_by(2).map(|name| (name.clone(), at)).collect(),

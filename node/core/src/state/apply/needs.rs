@@ -11,7 +11,7 @@ use crate::state::{State, features};
 
 impl State {
     /// Looks again at the rollouts that depend on what hosts have. Answers whether there are any.
-    pub(super) fn judge_needs(&mut self, events: &mut Vec<Event>) -> bool {
+    pub(super) fn evaluate_needs(&mut self, events: &mut Vec<Event>) -> bool {
         let depends = |service: &&Service| {
             let goes_on = service.wanted && !service.is_paused();
             goes_on && self.checks_hosts_for(&service.spec) && self.has_outdated(service)
@@ -19,14 +19,14 @@ impl State {
         let services = self.services.values().map(|service| &**service).filter(depends);
         let names: Vec<ServiceName> = services.map(|service| service.spec.name.clone()).collect();
         for name in &names {
-            self.judge_needs_of(name, events);
+            self.evaluate_needs_of(name, events);
         }
         !names.is_empty()
     }
 
     /// Ends a rollout when none of the instances that are left can be started anew: no host that could take one of them has what
     /// it needs.
-    pub(super) fn judge_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
+    pub(super) fn evaluate_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let service = self.services.get(name).filter(|s| s.wanted && !s.is_paused());
         let Some(service) = service.filter(|_| self.has_features(features::LOOKS)) else { return };
         if !self.checks_hosts_for(&service.spec) {

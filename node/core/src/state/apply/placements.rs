@@ -187,14 +187,14 @@ impl State {
         };
         let entry = self.slots.entry(slot.clone()).or_default();
         entry.placements.push(placement);
-        entry.wish = None;
+        entry.requested_node = None;
         entry.vacant_since = None;
         let version = fallback.map(|made| format!(" with the previous version (revision {made})"));
         let (host, version) = (self.name_of(target.node), version.unwrap_or_default());
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         events.push(self.instance_event(EventKind::InstancePlaced, slot, target.node, message));
         // It may have been the last one that could be started anew.
-        self.judge_needs_of(&slot.service, events);
+        self.evaluate_needs_of(&slot.service, events);
     }
 
     fn abandon(&mut self, slot: &SlotId, generation: Generation) -> Judged {
@@ -284,7 +284,7 @@ impl State {
         if current.is_some_and(|p| Some(p.node) == to) {
             return Ok(Effect::NONE);
         }
-        self.slots.insert(slot.clone(), Slot { wish: to, ..entry.clone() });
+        self.slots.insert(slot.clone(), Slot { requested_node: to, ..entry.clone() });
         // A non-exclusive instance gets its replacement first: the scheduler sees the wish and places it.
         if let Some(placement) = current.filter(|_| self.is_exclusive(&slot.service)) {
             let revoked = self.revoke(slot, placement.generation, target, "an operator asked for it", events);

@@ -59,7 +59,7 @@ impl State {
 
     /// An instance has failed, or is not healthy. If it is a new one of a rollout that is not over, that one ends here.
     /// Answers whether it did.
-    pub(super) fn judge_rollout(
+    pub(super) fn evaluate_rollout(
         &mut self,
         slot: &SlotId,
         failed: &Placement,
@@ -139,7 +139,7 @@ impl State {
         self.forget_failures(name);
         let message = format!("the rollout of service {name} was resumed");
         events.push(self.service_event(EventKind::RolloutResumed, name, message));
-        self.judge_needs_of(name, events);
+        self.evaluate_needs_of(name, events);
         Ok(Effect::TOPOLOGY)
     }
 

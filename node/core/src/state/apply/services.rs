@@ -246,7 +246,7 @@ impl State {
             name,
             format!("service {name} is being restarted"),
         ));
-        self.judge_needs_of(name, events);
+        self.evaluate_needs_of(name, events);
         Ok(Effect::TOPOLOGY)
     }
 

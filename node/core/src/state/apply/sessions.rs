@@ -213,7 +213,7 @@ impl State {
         // Placements that wait for a pull go elsewhere once it has failed.
         let mut pulled = lacked.iter().filter(|path| waits_for_hosts && is_pulling(path));
         let ends_a_pull = pulled.any(|path| !missing.iter().any(|now| now.concerns(path) && is_pulling(now)));
-        let is_awaited = self.judge_needs(events) || opens_a_host || ends_a_pull || after_pins.is_some();
+        let is_awaited = self.evaluate_needs(events) || opens_a_host || ends_a_pull || after_pins.is_some();
         // That a host lacks nothing new matters to nobody but who waits for its word.
         Ok(if told.is_empty() && !is_awaited { Effect::CHANGED } else { Effect::TOPOLOGY })
     }

@@ -194,7 +194,7 @@ impl Scene {
 fn has_reason_to_leave(state: &State, slot: &SlotId) -> bool {
     let entry = &state.slots[slot];
     let is_drained = |p: &Placement| state.nodes.get(&p.node).is_some_and(|node| node.drain.is_some());
-    entry.wish.is_some()
+    entry.requested_node.is_some()
         || entry.placements.iter().any(is_drained)
         || scheduler::misplaced(state).iter().any(|misplaced| misplaced.slot == *slot)
         || state.services.get(&slot.service).is_some_and(|s| s.spec.failback == Failback::Auto)

@@ -43,7 +43,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     if exec.directory.as_ref().is_some_and(|d| !d.starts_with('/')) {
         return Err(wrong(key("directory"), "is a relative path", "use an absolute path"));
     }
-    check_surroundings(exec, at)?;
+    check_environment(exec, at)?;
     check_clean_up(exec, &key("clean_up"))?;
     exec.reload.as_ref().map_or(Ok(()), |reload| reload.check(key("reload")))?;
     check_stop_signal(exec).map_err(|problem| {
@@ -53,7 +53,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 }
 
 /// What a task finds on its host, and what it may use of it.
-fn check_surroundings(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
+fn check_environment(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     let own = [("runtime_directory", &exec.runtime_directory), ("state_directory", &exec.state_directory)];
     for (key, name) in own.iter().filter_map(|(key, name)| Some((key, name.as_ref()?))) {
         let is_fine = |part: &str| !part.is_empty() && part != "." && part != ".." && !part.contains('\0');

@@ -15,7 +15,9 @@ use crate::state::{State, features};
 impl State {
     /// Carries out what still holds of a plan. The rest is not told: the next plan takes care of it. Whether anything was done.
     pub(super) fn run_late(&mut self, plan: &Plan, events: &mut Vec<Event>) -> bool {
-        if !self.has_features(features::DRIVERS) || plan.base < self.touched.all || plan.base > self.topology
+        if !self.has_features(features::DRIVERS)
+            || plan.base < self.modified_revision.all
+            || plan.base > self.topology
         {
             return false;
         }

@@ -29,7 +29,7 @@ impl State {
             }
             StopCause::Failed { message } => {
                 self.remember_failure(stopped, message, events);
-                self.judge_rollout(&stopped.slot, &placement, message, events);
+                self.evaluate_rollout(&stopped.slot, &placement, message, events);
                 self.forget_failure_of_other_version(&stopped.slot, &placement);
                 None
             }
@@ -104,12 +104,17 @@ impl State {
         if told {
             events.push(self.observation_event(seen, old.restarts));
         }
-        let ended = self.judge_observation(seen, &before, events);
+        let ended = self.evaluate_observation(seen, &before, events);
         Ok(if ended { Effect::TOPOLOGY } else { Effect::CHANGED })
     }
 
     /// What an observation means for a rollout: whether it ends it.
-    fn judge_observation(&mut self, seen: &Observation, before: &Placement, events: &mut Vec<Event>) -> bool {
+    fn evaluate_observation(
+        &mut self,
+        seen: &Observation,
+        before: &Placement,
+        events: &mut Vec<Event>,
+    ) -> bool {
         let min_healthy =
             self.services.get(&seen.slot.service).map_or(Duration::ZERO, |s| s.spec.update.min_healthy);
         if before.on_trial && before.has_run_for(min_healthy, self.now) {
@@ -132,7 +137,7 @@ impl State {
             }
         };
         let why = why.unwrap_or_else(|| format!("it is {}", seen.state.as_str()));
-        self.judge_rollout(&seen.slot, before, &why, events)
+        self.evaluate_rollout(&seen.slot, before, &why, events)
     }
 
     /// What led to the last restart. Older agents don't read it.

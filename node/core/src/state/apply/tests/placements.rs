@@ -233,7 +233,7 @@ fn an_operator_s_wish_revokes_what_is_exclusive_and_waits_for_what_is_not() {
         let told = cluster.tells(wish(Some(two)));
         let last = format!("MoveRequested - {service} {id}: instance {id} was requested to move to n2");
         assert_eq!(told.last(), Some(&last));
-        assert_eq!(cluster.state.slots[&id].wish, Some(two));
+        assert_eq!(cluster.state.slots[&id].requested_node, Some(two));
         assert_eq!(cluster.current(&id).is_revoking(), mode.is_exclusive());
     }
 }

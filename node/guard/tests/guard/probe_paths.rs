@@ -1,4 +1,4 @@
-//! The guard looks for what tasks need on the host, with its own eyes and without waiting.
+//! The guard probes the host paths that tasks need, in its own mount namespace and without blocking.
 
 use std::path::{Path, PathBuf};
 

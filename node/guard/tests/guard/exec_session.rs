@@ -1,4 +1,4 @@
-//! Commands that operators run beside tasks; this test is the agent.
+//! Exec sessions: commands that operators run inside tasks. The test acts as the agent.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};
@@ -43,14 +43,14 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// A command under way.
-struct Beside {
+struct ExecSession {
     stdin: Option<File>,
     stdout: File,
     stderr: File,
     socket: UnixStream,
 }
 
-impl Beside {
+impl ExecSession {
     fn run(host: &mut Host, argv: &[&str]) -> Result<Self, Failed> {
         let mut socket = call(host)?;
         let [stdin, stdout, stderr] = [nix::unistd::pipe()?, nix::unistd::pipe()?, nix::unistd::pipe()?];
@@ -128,9 +128,9 @@ fn a_command_has_the_tasks_surroundings() -> TestResult {
     };
     let mut host = with_task(spec)?;
     let script = "echo $A; pwd; cat /proc/1/comm; read line; echo \"$line\" >&2; exit 7";
-    let mut beside = Beside::shell(&mut host, script)?;
-    beside.stdin.as_mut().ok_or("no input")?.write_all(b"a line\n")?;
-    let (said, complained, outcome) = beside.finish()?;
+    let mut session = ExecSession::shell(&mut host, script)?;
+    session.stdin.as_mut().ok_or("no input")?.write_all(b"a line\n")?;
+    let (said, complained, outcome) = session.finish()?;
     assert_eq!((said.as_str(), complained.as_str()), ("b c\n/usr\nmuster-init\n", "a line\n"));
     assert_eq!(outcome, RunOutcome::Ended(ExitHow::Code(7)));
     Ok(())
@@ -139,7 +139,7 @@ fn a_command_has_the_tasks_surroundings() -> TestResult {
 fn a_command_runs_as_the_tasks_user() -> TestResult {
     let spec = TaskSpec { user: Some("nobody".to_owned()), ..shell("exec sleep 1000") };
     let mut host = with_task(spec)?;
-    let (said, _, outcome) = Beside::shell(&mut host, "id -un")?.finish()?;
+    let (said, _, outcome) = ExecSession::shell(&mut host, "id -un")?.finish()?;
     assert_eq!((said.as_str(), outcome), ("nobody\n", RunOutcome::Ended(ExitHow::Code(0))));
     Ok(())
 }
@@ -173,7 +173,7 @@ fn a_terminal_belongs_to_the_command_and_its_user() -> TestResult {
 fn a_command_that_is_not_there_says_so() -> TestResult {
     let mut host = with_task(shell("exec sleep 1000"))?;
     for (command, expected) in [("no-such-command", 127), ("/etc/passwd", 126)] {
-        let (_, _, outcome) = Beside::run(&mut host, &[command])?.finish()?;
+        let (_, _, outcome) = ExecSession::run(&mut host, &[command])?.finish()?;
         let RunOutcome::Failed { reason, status } = outcome else { return Err("it was executed".into()) };
         assert!(status == expected && reason.starts_with(command), "{status} {reason}");
     }
@@ -198,7 +198,7 @@ fn a_command_ends_with_all_that_it_started() -> TestResult {
     let file = host.path("stamps");
     let script =
         format!("{} while ! test -s {}; do sleep 0.01; done", daemon(&host, "stamps"), file.display());
-    let (_, _, outcome) = Beside::shell(&mut host, &script)?.finish()?;
+    let (_, _, outcome) = ExecSession::shell(&mut host, &script)?.finish()?;
     let told_ns = boottime_ns();
     assert_eq!(outcome, RunOutcome::Ended(ExitHow::Code(0)));
     assert!(last_of_all_ns(&file)? <= told_ns, "when its end is told, nothing of it runs");
@@ -208,10 +208,10 @@ fn a_command_ends_with_all_that_it_started() -> TestResult {
 fn a_command_ends_when_its_caller_leaves() -> TestResult {
     let mut host = with_task(shell("exec sleep 1000"))?;
     let script = format!("{} exec sleep 1000", daemon(&host, "stamps"));
-    let beside = Beside::shell(&mut host, &script)?;
+    let session = ExecSession::shell(&mut host, &script)?;
     let file = host.path("stamps");
     eventually("it stamps", || last_stamp_ns(&file))?;
-    drop(beside);
+    drop(session);
     last_of_all_ns(&file)?;
     eventually("nobody watches over it", || descendants(host.pid(), "muster-exec").is_empty().then_some(()))
 }
@@ -221,7 +221,7 @@ fn ends_with_the_lease(mut host: Host, frozen: bool) -> TestResult {
     host.open_session()?;
     host.start_stamping("db", "stamp")?;
     let script = format!("{} exec sleep 1000", daemon(&host, "beside"));
-    let _beside = Beside::shell(&mut host, &script)?;
+    let _beside = ExecSession::shell(&mut host, &script)?;
     let file = host.path("beside");
     eventually("it stamps", || last_stamp_ns(&file))?;
     if frozen {
@@ -242,7 +242,7 @@ fn ends_with_the_lease(mut host: Host, frozen: bool) -> TestResult {
 
 fn sixteen_commands_run_beside_a_task() -> TestResult {
     let mut host = with_task(shell("exec sleep 1000"))?;
-    let mut all = (0..17).map(|_| Beside::run(&mut host, &["cat"])).collect::<Result<Vec<_>, _>>()?;
+    let mut all = (0..17).map(|_| ExecSession::run(&mut host, &["cat"])).collect::<Result<Vec<_>, _>>()?;
     assert!(matches!(outcome(&mut all[16].socket)?, RunOutcome::Failed { status: 126, .. }));
     assert_eq!(all.remove(15).finish()?.2, RunOutcome::Ended(ExitHow::Code(0)));
     Ok(())

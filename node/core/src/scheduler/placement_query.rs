@@ -1,14 +1,14 @@
-//! Where may this slot go, and where best? Filters are in [`super::filter`], scores in [`super::score`].
+//! Finds the eligible nodes for one slot and picks the best. Filters are in [`super::filter`], scores in [`super::score`].
 
 use std::rc::Rc;
 
 use super::backoff;
-use super::desk::Desk;
 use super::fit::Fit;
 use super::occupancy::Site;
 use super::pending::Pending;
+use super::plan_context::PlanContext;
 use super::refused::Refused;
-use super::score::{Part, Wishes};
+use super::score::{Part, Preferences};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::spec::{Mode, ServiceSpec};
@@ -29,8 +29,8 @@ pub(super) enum Purpose {
 }
 
 /// One slot, and everything that the filters and scores compare nodes with, gathered once.
-pub(super) struct Question<'a> {
-    pub(super) desk: &'a Desk<'a>,
+pub(super) struct PlacementQuery<'a> {
+    pub(super) context: &'a PlanContext<'a>,
     pub(super) slot: &'a SlotId,
     pub(super) purpose: Purpose,
     /// What a node must be like, whatever the hour.
@@ -41,7 +41,7 @@ pub(super) struct Question<'a> {
     pub(super) siblings: Vec<u32>,
     /// Over the values of which label they are spread.
     pub(super) spread: Option<Spread>,
-    pub(super) wishes: Wishes,
+    pub(super) preferences: Preferences,
     /// The version that the instance would run.
     pub(super) version: Version<'a>,
     /// A node that the slot waits for.
@@ -64,24 +64,34 @@ pub(super) struct Choice {
     pub(super) why: String,
 }
 
-impl<'a> Question<'a> {
-    pub(super) fn new(desk: &'a Desk<'a>, slot: &'a SlotId, purpose: Purpose) -> Option<Self> {
+impl<'a> PlacementQuery<'a> {
+    pub(super) fn new(context: &'a PlanContext<'a>, slot: &'a SlotId, purpose: Purpose) -> Option<Self> {
         let left = match purpose {
             Purpose::Leave(node) => Some(node),
             Purpose::Place | Purpose::Stay(_) | Purpose::Improve(_) => None,
         };
-        let fit = Fit::new(&desk.state, &desk.occupancy, slot, left)?;
+        let fit = Fit::new(&context.state, &context.occupancy, slot, left)?;
         let placement = &fit.spec().placement;
-        let missing = placement.after.iter().filter(|name| !desk.is_running(name)).cloned().collect();
+        let missing = placement.after.iter().filter(|name| !context.is_running(name)).cloned().collect();
         let is_replicated = matches!(fit.spec().mode, Mode::Replicated { .. });
-        let siblings = if is_replicated { desk.siblings(slot) } else { Vec::new() };
+        let siblings = if is_replicated { context.siblings(slot) } else { Vec::new() };
         let label = placement.spread.as_ref().filter(|_| is_replicated);
-        let spread = label.map(|label| Spread::of(desk, label, &siblings));
-        let wishes = Wishes::of(desk, &placement.prefer);
-        let version = desk.state.fallback_for(fit.service, slot).unwrap_or(fit.service.current());
-        let question =
-            Self { desk, slot, purpose, fit, missing, siblings, spread, wishes, version, pending: None };
-        Some(Self { pending: question.find_pending(), ..question })
+        let spread = label.map(|label| Spread::of(context, label, &siblings));
+        let preferences = Preferences::of(context, &placement.prefer);
+        let version = context.state.fallback_for(fit.service, slot).unwrap_or(fit.service.current());
+        let query = Self {
+            context,
+            slot,
+            purpose,
+            fit,
+            missing,
+            siblings,
+            spread,
+            preferences,
+            version,
+            pending: None,
+        };
+        Some(Self { pending: query.find_pending(), ..query })
     }
 
     pub(super) fn spec(&self) -> &ServiceSpec {
@@ -91,8 +101,8 @@ impl<'a> Question<'a> {
     /// The nodes that come into question at all.
     pub(super) fn sites(&self) -> impl Iterator<Item = Site<'_>> {
         let is_bound = self.spec().mode == Mode::Everywhere;
-        let own = || self.desk.place_of(NodeId(self.slot.index));
-        self.desk.sites(if is_bound { own() } else { self.desk.everywhere() })
+        let own = || self.context.place_of(NodeId(self.slot.index));
+        self.context.sites(if is_bound { own() } else { self.context.everywhere() })
     }
 
     /// The best node, if any is eligible.
@@ -111,7 +121,7 @@ impl<'a> Question<'a> {
         }
         let Some((site, _)) = best else { return self.stay_anyway().or_else(|| self.choose_again()) };
         let node = site.node;
-        let why = if self.fit.entry.is_some_and(|e| e.wish == Some(node.id)) {
+        let why = if self.fit.entry.is_some_and(|e| e.requested_node == Some(node.id)) {
             "an operator asked for it".to_owned()
         } else if self.purpose == Purpose::Stay(node.id) {
             "in place".to_owned()
@@ -126,7 +136,7 @@ impl<'a> Question<'a> {
     /// An instance that should not be where it is, but can go nowhere else: started anew there it is no worse.
     fn stay_anyway(&self) -> Option<Choice> {
         let Purpose::Stay(here) = self.purpose else { return None };
-        let site = self.desk.site(here)?;
+        let site = self.context.site(here)?;
         let is_so_already = |why: Refused| {
             use Refused::{Apart, Partner, Port, Requirement, Room, Siblings, With};
             matches!(
@@ -150,7 +160,7 @@ impl<'a> Question<'a> {
     /// When it failed on every node that could take it: after a pause, the one where that was longest ago.
     fn choose_again(&self) -> Option<Choice> {
         let entry = self.fit.entry.filter(|_| self.purpose == Purpose::Place)?;
-        if self.desk.now < backoff::retry_at(entry, self.spec(), self.desk.now)? {
+        if self.context.now < backoff::retry_at(entry, self.spec(), self.context.now)? {
             return None;
         }
         let failed_only = |site: &Site<'_>| self.refusals(site).all(|r| matches!(r, Refused::Failed { .. }));
@@ -207,8 +217,8 @@ fn target(node: &Node) -> Target {
 }
 
 impl Spread {
-    fn of(desk: &Desk<'_>, label: &str, siblings: &[u32]) -> Self {
-        let values = desk.alike(label);
+    fn of(context: &PlanContext<'_>, label: &str, siblings: &[u32]) -> Self {
+        let values = context.alike(label);
         // There are no more values than nodes.
         let mut counts = vec![0; values.len()];
         for (value, here) in values.iter().zip(siblings) {

@@ -1,4 +1,4 @@
-//! What a successor finds out about the guard before it, and what it does before it knows.
+//! A guard recovers from the crash of the previous guard, and starts nothing until it has.
 
 use std::sync::atomic::Ordering;
 

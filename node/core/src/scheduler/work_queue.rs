@@ -1,42 +1,42 @@
-//! What a plan has to look at: the slots with which something is to be done, may have to be done, or is under way. Each other
-//! slot holds one instance that runs as declared, so that only who compares nodes needs to look at it; or its service waits
-//! for one that does not run, or for a node that suits it, which no plan changes.
+//! Selects the slots that a plan must examine: those with a pending, possible or running action. Every other slot holds one
+//! instance that runs as declared and matters only when nodes are compared, or its service waits for another service or for
+//! an eligible node, which no plan changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::desk::Desk;
+use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 
 #[derive(Clone, Default)]
-pub(super) struct Agenda {
+pub(super) struct WorkQueue {
     /// Those that hold nothing and should, the most important first.
     vacant: Vec<(Reverse<u32>, SlotId)>,
     /// Those that hold something, and all of which a plan has made something.
     pub(super) held: BTreeSet<SlotId>,
 }
 
-impl Agenda {
-    pub(super) fn of(desk: &Desk<'_>) -> Self {
-        let mut agenda = Self::default();
-        let draining = desk.state.nodes.values().filter(|node| node.drain.is_some());
+impl WorkQueue {
+    pub(super) fn of(context: &PlanContext<'_>) -> Self {
+        let mut work_queue = Self::default();
+        let draining = context.state.nodes.values().filter(|node| node.drain.is_some());
         let draining: BTreeSet<NodeId> = draining.map(|node| node.id).collect();
         // Many require the same.
         let mut suited = BTreeMap::new();
         // Services and slots are both in the order of the services' names.
-        let mut slots = desk.state.slots.iter().peekable();
-        for (name, service) in &desk.state.services {
+        let mut slots = context.state.slots.iter().peekable();
+        for (name, service) in &context.state.services {
             while let Some((orphan, _)) = slots.next_if(|(id, _)| id.service < *name) {
-                agenda.held.insert(orphan.clone());
+                work_queue.held.insert(orphan.clone());
             }
-            let before = agenda.vacant.len();
+            let before = work_queue.vacant.len();
             let mut vacant = |index| {
                 let slot = SlotId { service: name.clone(), index };
-                agenda.vacant.push((Reverse(service.spec.priority), slot));
+                work_queue.vacant.push((Reverse(service.spec.priority), slot));
             };
-            let mut wanted = desk.wanted(service).peekable();
+            let mut wanted = context.wanted(service).peekable();
             while let Some((id, slot)) = slots.next_if(|(id, _)| id.service == *name) {
                 while let Some(index) = wanted.next_if(|index| *index < id.index) {
                     vacant(index);
@@ -47,19 +47,19 @@ impl Agenda {
                         vacant(id.index);
                     }
                 } else if !is_wanted || !is_at_rest(service, slot, &draining) {
-                    agenda.held.insert(id.clone());
+                    work_queue.held.insert(id.clone());
                 }
             }
             wanted.for_each(vacant);
             let required = service.spec.placement.require.as_slice();
-            let mut is_suited = || *suited.entry(required).or_insert_with(|| desk.has_open_node(required));
-            if agenda.vacant.len() > before && (desk.waits(service) || !is_suited()) {
-                agenda.vacant.truncate(before);
+            let mut is_suited = || *suited.entry(required).or_insert_with(|| context.has_open_node(required));
+            if work_queue.vacant.len() > before && (context.waits(service) || !is_suited()) {
+                work_queue.vacant.truncate(before);
             }
         }
-        agenda.held.extend(slots.map(|(orphan, _)| orphan.clone()));
-        agenda.vacant.sort_by_key(|(priority, _)| *priority);
-        agenda
+        work_queue.held.extend(slots.map(|(orphan, _)| orphan.clone()));
+        work_queue.vacant.sort_by_key(|(priority, _)| *priority);
+        work_queue
     }
 
     pub(super) fn retain_vacant(&mut self, stays: impl Fn(&SlotId) -> bool) {
@@ -72,8 +72,9 @@ impl Agenda {
     }
 
     /// All of them, or those that hold something only, the most important first.
-    pub(super) fn by_importance(&self, desk: &Desk<'_>, with_vacant: bool) -> Vec<SlotId> {
-        let priority = |slot: &SlotId| desk.state.services.get(&slot.service).map_or(0, |s| s.spec.priority);
+    pub(super) fn by_importance(&self, context: &PlanContext<'_>, with_vacant: bool) -> Vec<SlotId> {
+        let priority =
+            |slot: &SlotId| context.state.services.get(&slot.service).map_or(0, |s| s.spec.priority);
         let vacant = self.vacant.iter().filter(|_| with_vacant).map(|(priority, slot)| (*priority, slot));
         let held = self.held.iter().map(|slot| (Reverse(priority(slot)), slot));
         let mut all: Vec<_> = vacant.chain(held).collect();
@@ -88,7 +89,7 @@ fn is_at_rest(service: &Service, slot: &Slot, draining: &BTreeSet<NodeId>) -> bo
     let [only] = slot.placements.as_slice() else { return false };
     matches!(only.phase, Phase::Active)
         && only.session.is_some()
-        && slot.wish.is_none()
+        && slot.requested_node.is_none()
         && !draining.contains(&only.node)
         && !service.is_outdated(only)
         && (is_up(only) || !service.spec.depends_on_host())

@@ -1,4 +1,4 @@
-//! Hearing shims and inits, and noticing the ends of tasks.
+//! Reads messages from the guard's shims and inits, and detects when tasks exit.
 
 use std::os::fd::AsFd;
 
@@ -212,7 +212,7 @@ impl Guard {
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
             if task.kill_at_ns.is_some_and(|at| at <= now.boottime_ns) {
                 task.kill_at_ns = None;
-                if task.is_look() {
+                if task.is_path_probe() {
                     late.extend(task.started_for.take());
                 } else {
                     task.kill_init_at_ns = Some(now.boottime_ns + INIT_GRACE_NS);

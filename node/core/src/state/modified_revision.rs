@@ -1,7 +1,7 @@
-//! When that changed last by which plans go. A plan comes to a later state than the one that it was made from, and what it says
-//! of services and nodes that changed meanwhile is left out ([`crate::state::apply`], `late`).
+//! Revisions at which scheduler inputs last changed. A plan is applied to a later state than it was computed from; its steps
+//! for services and nodes that changed in between are skipped ([`crate::state::apply`], `late`).
 //!
-//! It is found by comparing the tables before and after an entry, so that no command can forget to tell it.
+//! Changes are found by comparing the tables before and after an entry, so no command can forget to record one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::scheduler::carriers;
 
 /// Kept since [`features::DRIVERS`]. Only revisions that count for [`State::topology`] do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct ModifiedRevisions {
     /// The last one that may have touched everything. What is not named below has not been touched since.
     pub all: Revision,
     /// Services: their declarations or instances.
@@ -39,14 +39,14 @@ pub(super) struct Tables {
 impl State {
     /// Whether a service is there and was not touched after this revision.
     pub(super) fn spares_service(&self, service: &ServiceName, since: Revision) -> bool {
-        let last = self.touched.services.get(service).copied().unwrap_or_default();
-        self.services.contains_key(service) && last.max(self.touched.all) <= since
+        let last = self.modified_revision.services.get(service).copied().unwrap_or_default();
+        self.services.contains_key(service) && last.max(self.modified_revision.all) <= since
     }
 
     /// Whether a node is there and was not touched after this revision.
     pub(super) fn spares_node(&self, node: NodeId, since: Revision) -> bool {
-        let last = self.touched.nodes.get(&node).copied().unwrap_or_default();
-        self.nodes.contains_key(&node) && last.max(self.touched.all) <= since
+        let last = self.modified_revision.nodes.get(&node).copied().unwrap_or_default();
+        self.nodes.contains_key(&node) && last.max(self.modified_revision.all) <= since
     }
 
     /// None while nothing is kept of what is touched.
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Notes what the present entry touched.
-    pub(super) fn touch(&mut self, before: Option<&Tables>) {
+    pub(super) fn mark_modified(&mut self, before: Option<&Tables>) {
         let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         if let Some(before) = before {
             nodes.extend(before.nodes.diff(&self.nodes).map(|change| *sides(&change).0));
@@ -80,29 +80,29 @@ impl State {
             }
         }
         if services.is_empty() && nodes.is_empty() {
-            return self.touch_all();
+            return self.mark_all_modified();
         }
         let at = self.revision;
         for service in services {
             if self.services.contains_key(&service) {
-                self.touched.services.insert(service, at);
+                self.modified_revision.services.insert(service, at);
             } else {
-                self.touched.services.remove(&service);
+                self.modified_revision.services.remove(&service);
             }
         }
         for node in nodes {
             if self.nodes.contains_key(&node) {
-                self.touched.nodes.insert(node, at);
+                self.modified_revision.nodes.insert(node, at);
             } else {
-                self.touched.nodes.remove(&node);
+                self.modified_revision.nodes.remove(&node);
             }
         }
     }
 
     /// The present entry changed something else: who votes, or the rules.
-    pub(super) fn touch_all(&mut self) {
+    pub(super) fn mark_all_modified(&mut self) {
         if self.has_features(features::DRIVERS) {
-            self.touched = Touched { all: self.revision, ..Touched::default() };
+            self.modified_revision = ModifiedRevisions { all: self.revision, ..ModifiedRevisions::default() };
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is on this host and what is not: the process that the guard starts to look.
+//! The helper process that the guard starts to check which required paths exist on this host.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Looks at paths of the host. A file system may never answer, so the guard looks at none itself: a process of its own does,
-//! in the same way as a clean-up.
+//! Handles requests to probe host paths. A file system may hang, so the guard never accesses a path itself: it starts a
+//! helper process, as it does for a clean-up command.
 
 use muster_core::id::{Generation, ServiceName, SessionId, SlotId, TaskName};
 use muster_core::spec::HostPath;
@@ -18,7 +18,12 @@ pub(super) const NO_TASK: u64 = 0;
 
 impl Guard {
     /// Begins a look; its end answers the request.
-    pub(super) fn look(&mut self, paths: &[HostPath], timeout_ms: u64, asked: Asked) -> Result<(), Refusal> {
+    pub(super) fn probe_paths(
+        &mut self,
+        paths: &[HostPath],
+        timeout_ms: u64,
+        asked: Asked,
+    ) -> Result<(), Refusal> {
         if paths.is_empty() || paths.len() > LOOK_PATHS_MAX {
             return Err(bad_spec("paths", &format!("a probe takes 1 to {LOOK_PATHS_MAX} paths")));
         }
@@ -45,24 +50,24 @@ impl Guard {
                 ..TaskSpec::default()
             },
         };
-        let hangs = |other: &Task| other.is_look() && other.started_for.is_none();
+        let hangs = |other: &Task| other.is_path_probe() && other.started_for.is_none();
         if self.tasks.cleaners.iter().any(|other| hangs(other) && other.order.spec.argv == order.spec.argv) {
             // Another one would hang as well.
             self.answer(Some(asked), Ok(Reply::Checked { how: None }));
             return Ok(());
         }
         // In no task's cgroup: by that the next guard knows what it has to wait for.
-        let mut looker = self.spawn_in(None, order, Isolation::Nothing, leftovers::LOOK_MARK)?;
-        (looker.cleans, looker.started_for) = (Some(NO_TASK), Some(asked));
+        let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::LOOK_MARK)?;
+        (probe.cleans, probe.started_for) = (Some(NO_TASK), Some(asked));
         let time_ns = timeout_ms.saturating_mul(1_000_000);
-        looker.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(time_ns));
-        self.tasks.cleaners.push(looker);
+        probe.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(time_ns));
+        self.tasks.cleaners.push(probe);
         Ok(())
     }
 
     /// A look is over: it has a result, or took too long.
-    pub(super) fn has_looked(&mut self, looker: &Task, asked: Asked) {
-        let how = looker.how.filter(|how| matches!(how, ExitHow::Code(_)));
-        self.answer(Some(asked), looker.refusal.clone().map_or(Ok(Reply::Checked { how }), Err));
+    pub(super) fn finish_path_probe(&mut self, probe: &Task, asked: Asked) {
+        let how = probe.how.filter(|how| matches!(how, ExitHow::Code(_)));
+        self.answer(Some(asked), probe.refusal.clone().map_or(Ok(Reply::Checked { how }), Err));
     }
 }

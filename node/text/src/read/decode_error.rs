@@ -1,4 +1,4 @@
-//! What does not fit, while it finds its place.
+//! The error of decoding a tree into a type. It collects its line and key path as it propagates.
 
 use std::fmt::{self, Display};
 
@@ -6,9 +6,9 @@ use serde::de;
 
 use crate::{Syntax, Wrong, quoted};
 
-/// What does not fit, and where as far as it is known.
+/// A value that does not fit its type, with its position if known.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct DecodeError {
     /// 0: not known yet.
     line: usize,
     /// From the innermost step outwards.
@@ -35,7 +35,7 @@ pub(super) enum Cause {
     Pair(String),
 }
 
-impl Trouble {
+impl DecodeError {
     pub(super) fn new(cause: Cause) -> Self {
         Self { line: 0, path: Vec::new(), cause }
     }
@@ -97,15 +97,15 @@ impl Trouble {
     }
 }
 
-impl std::error::Error for Trouble {}
+impl std::error::Error for DecodeError {}
 
-impl Display for Trouble {
+impl Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.cause)
     }
 }
 
-impl de::Error for Trouble {
+impl de::Error for DecodeError {
     fn custom<T: Display>(problem: T) -> Self {
         Self::new(Cause::Said(problem.to_string()))
     }

@@ -1,4 +1,4 @@
-//! What must be known before anything else may happen, and so is tried until it is.
+//! Retries a query whose result the guard needs before it may do anything else.
 
 use std::io;
 use std::time::Duration;

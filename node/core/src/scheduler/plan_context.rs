@@ -1,6 +1,6 @@
-//! The scheduler's desk: a working copy of the state on which each step is tried before it is planned. The judge
-//! is `apply` itself, so that a plan holds nothing that `apply` would refuse, and looking at the desk again after
-//! the last step finds nothing to do.
+//! The working copy of the state on which the scheduler tries each step before adding it to a plan. Steps go through
+//! `apply` itself, so a plan contains nothing that `apply` would refuse, and planning again after the last step finds
+//! nothing to do.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::agenda::Agenda;
 use super::group;
 use super::occupancy::{Occupancy, Site};
 use super::preempt;
 use super::residents::Residents;
+use super::work_queue::WorkQueue;
 use crate::command::Role;
 use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
@@ -32,7 +32,7 @@ use crate::time::Stamp;
 pub const BRAKE_HOLDS: Duration = Duration::from_secs(600);
 
 /// A working copy with what the filters and scores look up often.
-pub(super) struct Desk<'a> {
+pub(super) struct PlanContext<'a> {
     /// What is planned on. Steps change no nodes and no sessions: they are as given here.
     given: &'a State,
     pub(super) state: State,
@@ -48,7 +48,7 @@ pub(super) struct Desk<'a> {
     /// Whether so many nodes look lost at once that the fault is more likely a network's: then instances that may
     /// still run are left alone.
     pub(super) brake_is_on: bool,
-    pub(super) agenda: Agenda,
+    pub(super) work_queue: WorkQueue,
     steps: Vec<Action>,
     /// The nodes on which room is made for a vacant slot, and how important that one is.
     kept: BTreeMap<NodeId, (u32, SlotId)>,
@@ -58,16 +58,16 @@ pub(super) struct Desk<'a> {
     pub(super) stops_nobody: bool,
 }
 
-impl<'a> Desk<'a> {
+impl<'a> PlanContext<'a> {
     pub(super) fn new(given: &'a State, now: Stamp) -> Self {
         let occupancy = Occupancy::of(given, given.nodes.values(), |_| true);
-        let mut desk = Self::with(given, now, occupancy, Agenda::default());
-        desk.agenda = Agenda::of(&desk);
-        desk
+        let mut context = Self::with(given, now, occupancy, WorkQueue::default());
+        context.work_queue = WorkQueue::of(&context);
+        context
     }
 
     /// One for which this has been gathered.
-    pub(super) fn with(given: &'a State, now: Stamp, occupancy: Occupancy, agenda: Agenda) -> Self {
+    pub(super) fn with(given: &'a State, now: Stamp, occupancy: Occupancy, work_queue: WorkQueue) -> Self {
         // Placements of the desk are younger than everything in the state, as those of the plan's apply will be.
         let state = State { revision: Revision(given.revision.0 + 1), ..given.clone() };
         let node = |node: &'a Node| {
@@ -84,7 +84,7 @@ impl<'a> Desk<'a> {
             suiting: RefCell::default(),
             residents: Residents::default(),
             brake_is_on: is_brake_on(given, now),
-            agenda,
+            work_queue,
             steps: Vec::new(),
             kept: BTreeMap::new(),
             freed: None,
@@ -94,9 +94,9 @@ impl<'a> Desk<'a> {
 
     /// One on which nothing is planned: it tells what speaks for and against nodes.
     pub(super) fn to_look_at(state: &'a State, now: Stamp) -> Self {
-        let mut desk = Self::new(state, now);
-        preempt::keep_rooms(&mut desk);
-        desk
+        let mut context = Self::new(state, now);
+        preempt::reserve_capacity(&mut context);
+        context
     }
 
     /// What made a vacant slot vacant, if that is what is dealt with just now.
@@ -165,11 +165,11 @@ impl<'a> Desk<'a> {
         self.residents.changed(&self.occupancy, slot, &before, &after);
         if !declared.ptr_eq(&self.state.services) {
             // A rollout that can't go on may have gone back.
-            let held = std::mem::take(&mut self.agenda.held);
-            self.agenda = Agenda::of(self);
-            self.agenda.held.extend(held);
+            let held = std::mem::take(&mut self.work_queue.held);
+            self.work_queue = WorkQueue::of(self);
+            self.work_queue.held.extend(held);
         }
-        self.agenda.held.insert(slot.clone());
+        self.work_queue.held.insert(slot.clone());
         self.steps.push(action);
         true
     }
@@ -238,12 +238,12 @@ impl<'a> Desk<'a> {
     }
 
     /// Which nodes are as is wished, in the order of their places.
-    pub(super) fn suiting(&self, wish: &Preference) -> Rc<[bool]> {
-        let words = wish.label.to_string();
+    pub(super) fn suiting(&self, preference: &Preference) -> Rc<[bool]> {
+        let words = preference.label.to_string();
         if let Some(known) = self.suiting.borrow().get(&words) {
             return Rc::clone(known);
         }
-        let suiting: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(wish)).collect();
+        let suiting: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(preference)).collect();
         self.suiting.borrow_mut().insert(words, Rc::clone(&suiting));
         suiting
     }

@@ -1,7 +1,7 @@
-//! A command that an operator runs beside a task ([`crate::protocol::Call::Run`]), and the process that watches over it.
+//! Runs an operator's command inside a task ([`crate::protocol::Call::Run`]), under a watcher process.
 //!
-//! The watcher has the command killed, with all that it started, when it has ended or its caller has left. All of them are in the
-//! task's namespaces, and the command is in its cgroup: whatever ends the task ends them.
+//! The watcher kills the command and all its descendants when the command exits or its caller disconnects. All of them are in
+//! the task's namespaces, and the command is in its cgroup, so they are killed with the task.
 
 use std::io::{self, IoSliceMut, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};

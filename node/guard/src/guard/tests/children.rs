@@ -1,4 +1,4 @@
-//! What the guard makes of shims and inits. It kills and reaps, so each test has a process of its own.
+//! Tests how the guard handles shims and inits. It kills and reaps processes, so each test runs in its own process.
 
 use muster_core::spec::HostPath;
 
@@ -51,7 +51,7 @@ fn only_the_init_of_a_bound_task_ends_the_lease() {
 
 #[test]
 fn strays_are_killed_after_a_task_that_no_namespace_and_no_init_has_ended() {
-    let cleaner = || Task { cleans: Some(look::NO_TASK), ..task("db", 1) };
+    let cleaner = || Task { cleans: Some(probe_paths::NO_TASK), ..task("db", 1) };
     for (isolation, task, is_killed) in [
         (Isolation::Nothing, task("db", 1), true),
         (Isolation::Namespaces, task("db", 1), false),
@@ -123,13 +123,13 @@ fn looks_are_limited_and_one_that_hangs_is_not_repeated() {
         let look = |guard: &mut Guard, paths| {
             let (paths, asked) =
                 (vec![HostPath::Exists("/".into()); paths], Asked { client: AGENT, request: 1 });
-            guard.look(&paths, 1000, asked).map(|()| guard.tasks.cleaners.len())
+            guard.probe_paths(&paths, 1000, asked).map(|()| guard.tasks.cleaners.len())
         };
         assert!(matches!(look(guard, LOOK_PATHS_MAX + 1), Err(Refusal::BadSpec { .. })));
         assert_eq!([look(guard, 1), look(guard, 1)], [Ok(1), Ok(2)]);
         guard.tasks.cleaners[0].started_for = None;
         assert_eq!([look(guard, 1), look(guard, LOOK_PATHS_MAX)], [Ok(2), Ok(3)]);
-        guard.tasks.cleaners.resize_with(64, || Task { cleans: Some(look::NO_TASK), ..task("db", 9) });
+        guard.tasks.cleaners.resize_with(64, || Task { cleans: Some(probe_paths::NO_TASK), ..task("db", 9) });
         assert!(matches!(look(guard, 2), Err(Refusal::TooMany { .. })));
     });
 }

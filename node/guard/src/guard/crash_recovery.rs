@@ -1,11 +1,11 @@
-//! What a guard leaves behind for a successor on the same kernel boot, in case it crashes (LEASES.md, 'Crash').
+//! The crash recovery file, which lets the next guard on the same kernel boot take over after a crash (LEASES.md, 'Crash').
 //!
-//! The note lies in the run directory, a tmpfs. It names the shims and inits, so that the successor can make
-//! sure that they are gone, and holds the session's `Fenced`, sealed in advance. It does not hold the key, so
-//! the successor can end the session at once but can never go on with it.
+//! The file (the *note*) is in the run directory, a tmpfs. It lists the shims and inits, so that the next guard can make sure
+//! that they have exited, and holds the session's `Fenced` message, sealed in advance. It does not hold the key, so the next
+//! guard can close the session at once but can never continue it.
 //!
-//! Nothing is started that the note does not name, and a successor does nothing before it knows what the note says and
-//! that all of it has ended.
+//! No process is started before the note lists it, and the next guard does nothing until it has read the note and all listed
+//! processes have exited.
 
 use std::fs;
 use std::io::{self, Write};
@@ -23,10 +23,10 @@ use super::network::Network;
 use crate::clock;
 use crate::datagram;
 use crate::launch::Isolation;
-use crate::patience::until_known;
 use crate::process::Process;
 use crate::protocol::LeasePhase;
 use crate::report::report;
+use crate::retry::until_known;
 
 const FILE: &str = "guard.succession";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -65,7 +65,7 @@ pub(crate) struct SealedFenced {
 
 /// The end of the predecessor's session, and where the note is.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Succession {
+pub(crate) struct CrashRecovery {
     path: PathBuf,
     written: Note,
     /// Sent until a voter answers or a new session is opened.
@@ -73,7 +73,7 @@ pub(crate) struct Succession {
     next_send_ns: u64,
 }
 
-impl Succession {
+impl CrashRecovery {
     /// Reads the predecessor's note and waits until all of its processes are gone, killing those that are not. Comes with
     /// what they may have left in the kernel.
     pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>) {
@@ -171,7 +171,7 @@ impl Guard {
                 voters: session.lease.targets().iter().map(|target| target.address).collect(),
             })
         });
-        self.succession.write(processes, unclean, session)
+        self.crash_recovery.write(processes, unclean, session)
     }
 
     /// The same while nothing is being started: then the old note will do.
@@ -251,17 +251,17 @@ mod tests {
     #[test]
     fn the_end_of_a_session_is_told_once_a_heartbeat() {
         let nobody = Network { v4: None, v6: None, overflowed: 0 };
-        let mut succession = Succession {
+        let mut crash_recovery = CrashRecovery {
             path: PathBuf::new(),
             written: Note::default(),
             inherited: vec![end_of_a_session()],
             next_send_ns: 0,
         };
         for (now_ms, next_ms) in [(100, 150), (149, 150), (150, 200), (201, 251)] {
-            succession.send_due(HostInstant::both(now_ms * MS), &nobody);
-            assert_eq!(succession.due_at_ns(), Some(next_ms * MS), "at {now_ms} ms");
+            crash_recovery.send_due(HostInstant::both(now_ms * MS), &nobody);
+            assert_eq!(crash_recovery.due_at_ns(), Some(next_ms * MS), "at {now_ms} ms");
         }
-        succession.settle();
-        assert_eq!(succession.due_at_ns(), None, "a new session is open");
+        crash_recovery.settle();
+        assert_eq!(crash_recovery.due_at_ns(), None, "a new session is open");
     }
 }

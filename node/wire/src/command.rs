@@ -162,6 +162,14 @@ fn remove_node_from_proto(remove: &v1::RemoveNode) -> Command {
     Command::RemoveNode { node: NodeId(remove.node), host_is_off: remove.host_is_off }
 }
 
+fn reopen_from_proto(reopen: &v1::Reopen) -> Command {
+    Command::Reopen { session: SessionId(reopen.session), to: Reopens(reopen.to) }
+}
+
+fn note_from_proto(note: &v1::NoteAgent) -> Command {
+    Command::NoteAgent { session: SessionId(note.session), gone: note.gone, deaf: note.deaf }
+}
+
 pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
         Wire::Bootstrap(bootstrap) => Command::Bootstrap(bootstrap_from_proto(bootstrap)?),
@@ -181,12 +189,8 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::OpenSession(open) => Command::OpenSession(open_from_proto(open)?),
         Wire::CloseSession(close) => Command::CloseSession(close_from_proto(close)?),
         Wire::Fenced(fenced) => fenced_from_proto(fenced)?,
-        Wire::Reopen(reopen) => {
-            Command::Reopen { session: SessionId(reopen.session), to: Reopens(reopen.to) }
-        }
-        Wire::NoteAgent(note) => {
-            Command::NoteAgent { session: SessionId(note.session), gone: note.gone, deaf: note.deaf }
-        }
+        Wire::Reopen(reopen) => reopen_from_proto(&reopen),
+        Wire::NoteAgent(note) => note_from_proto(&note),
         Wire::NotePaths(note) => note_from_proto(note),
         Wire::ReportHost(report) => host_report::command_from_proto(report)?,
         Wire::CorrectClock(correct) => Command::CorrectClock { to: muster_core::time::Stamp(correct.to_ms) },

@@ -166,7 +166,7 @@ fn reopen_from_proto(reopen: &v1::Reopen) -> Command {
     Command::Reopen { session: SessionId(reopen.session), to: Reopens(reopen.to) }
 }
 
-fn note_from_proto(note: &v1::NoteAgent) -> Command {
+fn note_agent_from_proto(note: &v1::NoteAgent) -> Command {
     Command::NoteAgent { session: SessionId(note.session), gone: note.gone, deaf: note.deaf }
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::CloseSession(close) => Command::CloseSession(close_from_proto(close)?),
         Wire::Fenced(fenced) => fenced_from_proto(fenced)?,
         Wire::Reopen(reopen) => reopen_from_proto(&reopen),
-        Wire::NoteAgent(note) => note_from_proto(&note),
+        Wire::NoteAgent(note) => note_agent_from_proto(&note),
         Wire::NotePaths(note) => note_from_proto(note),
         Wire::ReportHost(report) => host_report::command_from_proto(report)?,
         Wire::CorrectClock(correct) => Command::CorrectClock { to: muster_core::time::Stamp(correct.to_ms) },

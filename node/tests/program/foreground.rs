@@ -127,7 +127,7 @@ fn a_unit_reports_the_result_of_each_reload() {
         "ExecStartPre=/bin/sleep 0.3\nExecStart=/bin/sleep 1000\n\
          ExecReload=/bin/sh -c 'test -e @FILE@.good || { echo line 3 is wrong >&2; exit 2; }'",
     );
-    let failed = "reload failed: ExecReload: /bin/sh exited with status 2: line 3 is wrong";
+    let failed = "ExecReload: /bin/sh exited with status 2: line 3 is wrong";
     assert_eq!(unit.reload(), Err(failed.to_owned()));
     unit.says("line 3 is wrong\n");
     std::fs::write(unit.folder.path().join("it.service.good"), "").unwrap();
@@ -144,7 +144,7 @@ fn a_reload_that_ends_the_main_process_fails() {
         "ExecStart=/bin/sleep 1000\n\
          ExecReload=/bin/sh -c 'kill $$MAINPID; while kill -0 $$MAINPID; do sleep 0.01; done'",
     );
-    assert_eq!(unit.reload(), Err("reload failed: the main process was killed by signal 15".to_owned()));
+    assert_eq!(unit.reload(), Err("the main process was killed by signal 15".to_owned()));
 }
 
 #[test]
@@ -169,7 +169,7 @@ while True:
     let unit = Task::unit(&format!("Type=notify-reload\nExecStart=/usr/bin/python3 {}", path.display()));
     assert_eq!(unit.reload(), Ok(()));
     std::fs::write(path.with_extension("broken"), "").unwrap();
-    assert_eq!(unit.reload(), Err("reload failed: it exited with status 3 before it was ready".to_owned()));
+    assert_eq!(unit.reload(), Err("it exited with status 3 before it was ready".to_owned()));
 }
 
 #[test]
@@ -191,10 +191,7 @@ fn a_degraded_resource_keeps_running_and_a_failed_reload_gives_the_reason() {
         reload) echo ocf-exit-reason:bad configuration >&2; exit 1 ;;";
     let Some(mut agent) = Task::agent(verbs) else { return };
     agent.says("running, but degraded: monitor exited with status 190");
-    assert_eq!(
-        agent.reload(),
-        Err("reload failed: reload exited with status 1: bad configuration".to_owned())
-    );
+    assert_eq!(agent.reload(), Err("reload exited with status 1: bad configuration".to_owned()));
     agent.signal(Signal::SIGTERM);
     assert_eq!(agent.end(), 0);
 }

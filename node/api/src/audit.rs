@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use muster_core::state::State;
 use muster_proto::v1;
 
-use super::Api;
+use super::Operations;
 use muster_storage::history::AuditQuery;
 
 /// The most records in one answer: half a megabyte.
 const PAGE: usize = 1000;
 
-impl Api {
+impl Operations {
     /// A page of the audit trail. The newest records come from the replicated state, so that they are there on every
     /// agent and whatever happened to its history; the older ones from the history of this agent.
     pub(super) async fn read_audit_here(

@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use tonic::Request;
 
-use super::caller::Caller;
+use super::context::CallContext;
 use muster_auth::note::CallSummary;
 
 /// A message that asks for a change.
@@ -13,17 +13,17 @@ pub(super) trait Summarize {
 }
 
 /// The caller and the message of a change, noted for the audit trail.
-pub(super) fn noted<T: Summarize>(request: Request<T>) -> (Caller, T) {
-    let caller = Caller::of(&request);
+pub(super) fn noted<T: Summarize>(request: Request<T>) -> (CallContext, T) {
+    let context = CallContext::of(&request);
     let message = request.into_inner();
     if let Some(summary) = message.summary() {
-        caller.note.summarize(summary);
+        context.note.summarize(summary);
     }
-    (caller, message)
+    (context, message)
 }
 
 /// Messages that always ask for the same.
-macro_rules! asks {
+macro_rules! summaries {
     ($($message:ident($it:ident) => $verb:expr, $target:expr;)*) => { $(
         impl Summarize for v1::$message {
             fn summary(&self) -> Option<CallSummary> {
@@ -34,12 +34,12 @@ macro_rules! asks {
     )* };
 }
 
-asks! {
+summaries! {
     AnnotateRequest(it) => "service annotate", format!("{} {}", it.service, it.key);
     SignalRequest(it) => "service signal", format!("{} {}", instance(&it.service, it.index, &it.task), it.signal);
     ReloadRequest(it) => "service reload", instance(&it.service, it.index, &it.task);
     // The program alone: arguments may hold a password.
-    ExecOrder(it) => "service exec", beside(it);
+    ExecOrder(it) => "service exec", exec_target(it);
     CreateTokenRequest(it) => "token create", format!("role={} uses={}", it.role().as_str_name(), it.uses.max(1));
     RevokeTokenRequest(it) => "token revoke", it.id.clone();
     HandOverRequest(it) => "raft transfer-leader", it.to.clone();
@@ -125,7 +125,7 @@ fn instance(service: &str, index: Option<u64>, task: &str) -> String {
     format!("{service}{index}{task}")
 }
 
-fn beside(order: &v1::ExecOrder) -> String {
+fn exec_target(order: &v1::ExecOrder) -> String {
     let program = order.command.first().map_or("", String::as_str);
     format!("{} {program}", instance(&order.service, order.index, &order.task))
 }

@@ -22,9 +22,9 @@ use muster_core::state::State;
 use muster_proto::v1;
 use tonic::{Code, Response, Status};
 
-use super::caller::Caller;
+use super::context::CallContext;
 use super::route::Client;
-use super::{Api, convert};
+use super::{Operations, convert};
 use muster_auth::api_error::{ApiError, is_ours};
 use muster_cluster::peers::PeerError;
 use muster_host::driver::TaskId;
@@ -32,7 +32,7 @@ use muster_host::driver::calls::Delivered;
 
 /// Whom a call is meant for.
 #[derive(Clone, Debug)]
-struct Whom {
+struct TaskSelector {
     service: ServiceName,
     /// `None`: all instances.
     index: Option<u64>,
@@ -40,7 +40,7 @@ struct Whom {
     tasks: Option<Vec<TaskName>>,
 }
 
-impl Whom {
+impl TaskSelector {
     fn read(service: &str, index: Option<u64>, task: &str) -> Result<Self, ApiError> {
         let named = |name| TaskName::new(name).map_err(|error| ApiError::Invalid(error.to_string()));
         let task = Some(task).filter(|task| !task.is_empty()).map(named).transpose()?;
@@ -48,11 +48,11 @@ impl Whom {
         Ok(Self { service: convert::service_name(service)?, index, tasks })
     }
 
-    fn means(&self, slot: &SlotId) -> bool {
+    fn matches_slot(&self, slot: &SlotId) -> bool {
         slot.service == self.service && self.index.is_none_or(|index| slot.index == index)
     }
 
-    fn means_task(&self, task: &TaskName) -> bool {
+    fn matches_task(&self, task: &TaskName) -> bool {
         self.tasks.as_ref().is_none_or(|tasks| tasks.contains(task))
     }
 
@@ -91,26 +91,26 @@ impl Whom {
 
     /// The hosts that run it.
     fn hosts(&self, state: &State) -> BTreeSet<NodeId> {
-        let slots = state.slots_of(&self.service).filter(|(slot, _)| self.means(slot));
+        let slots = state.slots_of(&self.service).filter(|(slot, _)| self.matches_slot(slot));
         slots.flat_map(|(_, slot)| &slot.placements).map(|placement| placement.node).collect()
     }
 }
 
-impl Api {
+impl Operations {
     /// What the leader knows of a service by now, and whether there is what is meant.
-    async fn find(&self, caller: &Caller, whom: &Whom) -> Result<Arc<State>, Status> {
-        self.learn_of(caller, &whom.service).await?;
+    async fn find(&self, context: &CallContext, selector: &TaskSelector) -> Result<Arc<State>, Status> {
+        self.catch_up_for(context, &selector.service).await?;
         let state = self.state();
-        whom.check(&state)?;
+        selector.check(&state)?;
         Ok(state)
     }
 
     /// Has all hosts of what is meant called, this one by `here`.
-    async fn call_everywhere<H, HFut, T, TFut>(
+    async fn call_all_nodes<H, HFut, T, TFut>(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
-        whom: &Whom,
+        selector: &TaskSelector,
         here: H,
         there: T,
     ) -> Result<v1::CallReply, Status>
@@ -120,32 +120,32 @@ impl Api {
         T: Fn(Client) -> TFut,
         TFut: Future<Output = Result<Response<v1::CallReply>, Status>>,
     {
-        let asked = whom.hosts(state).into_iter().map(|node| {
+        let asked = selector.hosts(state).into_iter().map(|node| {
             let (here, there) = (&here, &there);
             async move {
                 if node == self.handles.me {
                     return here().await.tasks;
                 }
-                match self.at_host(state, node, caller.timeout, there).await {
+                match self.at_host(state, node, context.timeout, there).await {
                     Ok(reply) => reply.tasks,
-                    Err(status) => unanswered(state, node, whom, status.message()),
+                    Err(status) => unanswered(state, node, selector, status.message()),
                 }
             }
         });
         let tasks: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         if tasks.is_empty() {
-            return Err(ApiError::NotCalled(format!("nothing of service {} runs", whom.service)).into());
+            return Err(ApiError::NotCalled(format!("nothing of service {} runs", selector.service)).into());
         }
         Ok(v1::CallReply { tasks })
     }
 
     /// Calls each task on this host that is meant and runs.
-    async fn call_own<F, Fut>(&self, whom: &Whom, call: F) -> v1::CallReply
+    async fn call_local<F, Fut>(&self, selector: &TaskSelector, call: F) -> v1::CallReply
     where
         F: Fn(TaskId) -> Fut,
         Fut: Future<Output = Result<Delivered, String>>,
     {
-        let calls = self.own_tasks(whom).into_iter().map(|id| {
+        let calls = self.local_tasks(selector).into_iter().map(|id| {
             let (instance, task) = (id.slot.to_string(), id.task.to_string());
             let called = call(id);
             async move {
@@ -159,15 +159,15 @@ impl Api {
     }
 
     /// What is meant and runs on this host.
-    fn own_tasks(&self, whom: &Whom) -> Vec<TaskId> {
+    fn local_tasks(&self, selector: &TaskSelector) -> Vec<TaskId> {
         let state = self.state();
         let instances = self.handles.agent.local_instances();
-        let own = instances.iter().filter(|instance| whom.means(&instance.slot));
+        let own = instances.iter().filter(|instance| selector.matches_slot(&instance.slot));
         let tasks = own.flat_map(|instance| {
             let id = |(task, _): &(TaskName, i32)| TaskId { slot: instance.slot.clone(), task: task.clone() };
             instance.pids.iter().map(id)
         });
-        tasks.filter(|id| whom.means_task(&id.task) && whom.declares(&state, &id.task)).collect()
+        tasks.filter(|id| selector.matches_task(&id.task) && selector.declares(&state, &id.task)).collect()
     }
 
     /// Calls the agent of another host.
@@ -220,14 +220,15 @@ fn failure_of(host: &str, status: Status) -> Status {
 }
 
 /// What was meant on a host that did not answer.
-fn unanswered(state: &State, node: NodeId, whom: &Whom, why: &str) -> Vec<v1::CalledTask> {
+fn unanswered(state: &State, node: NodeId, selector: &TaskSelector, why: &str) -> Vec<v1::CalledTask> {
     let is_there = |slot: &SlotId| {
         state
             .slots
             .get(slot)
             .is_some_and(|slot| slot.placements.iter().any(|placement| placement.node == node))
     };
-    let slots = state.slots_of(&whom.service).map(|(slot, _)| slot).filter(|slot| whom.means(slot));
+    let slots =
+        state.slots_of(&selector.service).map(|(slot, _)| slot).filter(|slot| selector.matches_slot(slot));
     let problem = |slot: &SlotId| v1::CalledTask {
         node: state.name_of(node),
         instance: slot.to_string(),
@@ -268,20 +269,20 @@ mod tests {
 
     #[test]
     fn a_call_is_meant_for_what_it_names_and_nothing_else() {
-        let all = Whom::read("web", None, "").unwrap();
-        let one = Whom::read("web", Some(1), "server").unwrap();
+        let all = TaskSelector::read("web", None, "").unwrap();
+        let one = TaskSelector::read("web", Some(1), "server").unwrap();
         let slots = [slot("web", 0), slot("web", 1), slot("db", 1)];
-        assert_eq!(slots.each_ref().map(|slot| all.means(slot)), [true, true, false]);
-        assert_eq!(slots.each_ref().map(|slot| one.means(slot)), [false, true, false]);
+        assert_eq!(slots.each_ref().map(|slot| all.matches_slot(slot)), [true, true, false]);
+        assert_eq!(slots.each_ref().map(|slot| one.matches_slot(slot)), [false, true, false]);
         let tasks = ["server", "proxy"].map(|task| TaskName::new(task).unwrap());
-        assert_eq!(tasks.each_ref().map(|task| all.means_task(task)), [true, true]);
-        assert_eq!(tasks.each_ref().map(|task| one.means_task(task)), [true, false]);
+        assert_eq!(tasks.each_ref().map(|task| all.matches_task(task)), [true, true]);
+        assert_eq!(tasks.each_ref().map(|task| one.matches_task(task)), [true, false]);
     }
 
     #[test]
     fn the_hosts_of_a_service_are_called_and_those_that_do_not_answer_are_named() {
         let state = state();
-        let [web, db] = ["web", "db"].map(|service| Whom::read(service, None, "").unwrap());
+        let [web, db] = ["web", "db"].map(|service| TaskSelector::read(service, None, "").unwrap());
         assert_eq!((web.hosts(&state), db.hosts(&state)), ([NODE].into(), BTreeSet::new()));
         let told = unanswered(&state, NODE, &web, "no answer");
         let instances: Vec<_> =
@@ -289,10 +290,10 @@ mod tests {
         assert_eq!(instances, [("n1", "web/0")]);
         assert_eq!(unanswered(&state, NodeId(2), &web, "no answer"), []);
         assert_eq!(web.check(&state), Ok(()));
-        assert_eq!(Whom::read("web", Some(0), "server").unwrap().check(&state), Ok(()));
+        assert_eq!(TaskSelector::read("web", Some(0), "server").unwrap().check(&state), Ok(()));
         let holds = ["server", "mount-1"].map(|task| !web.declares(&state, &TaskName::new(task).unwrap()));
         assert_eq!(holds, [false, true]);
-        let unknown = Whom::read("web", Some(7), "").unwrap().check(&state).unwrap_err();
+        let unknown = TaskSelector::read("web", Some(7), "").unwrap().check(&state).unwrap_err();
         assert_eq!(unknown.code(), "MU1005");
     }
 

@@ -14,8 +14,8 @@ use muster_core::time::Stamp;
 use muster_proto::v1;
 use muster_tls::{Authority, Certificate, Subject};
 
-use super::caller::Caller;
-use super::{Api, convert};
+use super::context::CallContext;
+use super::{Operations, convert};
 use muster_auth::admission::{admit, may_be_member};
 use muster_auth::api_error::ApiError;
 use muster_auth::issue::{self, issued_to_proto};
@@ -26,23 +26,23 @@ const CA_WARNING: Duration = Duration::from_secs(180 * 24 * 3600);
 /// How long a user's certificate holds when the caller does not say.
 const DEFAULT_USER_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
-impl Api {
+impl Operations {
     pub(super) async fn issue_user_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::IssueUserRequest,
     ) -> Result<v1::IssuedUser, ApiError> {
         let name = user_name(&request.name)?;
         let role = muster_wire::user_role_from_proto(request.role)?;
         let life =
             if request.life_ms == 0 { DEFAULT_USER_LIFE } else { Duration::from_millis(request.life_ms) };
-        self.issue_to_user(caller, name, role, life, &request.certificate_request).await
+        self.issue_to_user(context, name, role, life, &request.certificate_request).await
     }
 
     /// The caller's own next certificate; it lives as long as the one that the caller shows, which an admin granted.
     pub(super) async fn renew_certificate_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RenewCertificateRequest,
     ) -> Result<v1::IssuedUser, ApiError> {
         let name = user_name(&request.name)?;
@@ -62,7 +62,7 @@ impl Api {
         let principal = Principal::User { name: name.clone(), role, certificate: shown, ends, life };
         admit(&self.state(), &principal, self.handles.proposer.now(&self.state()))?;
         let issued =
-            self.issue_to_user(caller, name.clone(), role, life, &request.certificate_request).await?;
+            self.issue_to_user(context, name.clone(), role, life, &request.certificate_request).await?;
         let is_revoked = |user: &User| user.certificates.is_revoked(shown);
         if self.state().users.get(&name).is_none_or(is_revoked) {
             let why = "its certificate was revoked".to_owned();
@@ -80,10 +80,10 @@ impl Api {
     /// Whose certificate is renewed: the caller's. An agent that passes the call on has filled it in.
     pub(super) fn for_caller(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RenewCertificateRequest,
     ) -> Result<v1::RenewCertificateRequest, ApiError> {
-        match &caller.who {
+        match &context.principal {
             Principal::User { name, role, life, certificate, .. } => Ok(v1::RenewCertificateRequest {
                 certificate: certificate.0,
                 name: name.to_string(),
@@ -91,18 +91,21 @@ impl Api {
                 role: muster_wire::user_role_to_proto(*role).into(),
                 ..request
             }),
-            Principal::Node { id, .. } if caller.forwarded && may_be_member(&self.state(), *id) => {
+            Principal::Node { id, .. } if context.forwarded && may_be_member(&self.state(), *id) => {
                 Ok(request)
             }
             Principal::Node { .. } | Principal::Local { .. } | Principal::Stranger => {
-                Err(ApiError::NotAllowed { who: caller.who.to_string(), needs: "the certificate of a user" })
+                Err(ApiError::NotAllowed {
+                    who: context.principal.to_string(),
+                    needs: "the certificate of a user",
+                })
             }
         }
     }
 
     async fn issue_to_user(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         name: UserName,
         role: UserRole,
         life: Duration,
@@ -110,8 +113,8 @@ impl Api {
     ) -> Result<v1::IssuedUser, ApiError> {
         let command = NewCertificate::User { name: name.clone(), role, life };
         // Not the caller's request id: the answer to a retry would name a certificate that nobody signed.
-        let reply = self.submit(caller, convert::own_request()?, Command::IssueCertificate(command)).await?;
-        let state = self.state_at(caller, reply.revision).await?;
+        let reply = self.submit(context, convert::own_request()?, Command::IssueCertificate(command)).await?;
+        let state = self.state_at(context, reply.revision).await?;
         if !state.users.contains_key(&name) {
             return Err(Refusal::NoSuchUser(name).into());
         }
@@ -125,23 +128,23 @@ impl Api {
             certificates: Some(issued_to_proto(&issued)),
             id: id.0,
             ends_ms: ends.0,
-            addresses: super::tokens::where_to_join(&state),
+            addresses: super::tokens::join_addresses(&state),
         })
     }
 
     pub(super) async fn remove_user_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RemoveUserRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = user_name(&request.name)?;
         let done = format!("user {name} was removed; its certificates end with it");
-        self.act(caller, request.request, Command::RemoveUser { name }, done, "nothing to change").await
+        self.act(context, request.request, Command::RemoveUser { name }, done, "nothing to change").await
     }
 
     pub(super) async fn revoke_certificates_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
         request: v1::RevokeCertificatesRequest,
     ) -> Result<v1::ActReply, ApiError> {
@@ -162,7 +165,7 @@ impl Api {
         };
         let command = Command::RevokeCertificates(holder);
         let done = "its certificates were revoked; its connections are being closed";
-        let mut reply = self.act(caller, request.request, command, done, "nothing to change").await?;
+        let mut reply = self.act(context, request.request, command, done, "nothing to change").await?;
         reply.warnings.append(&mut warnings);
         Ok(reply)
     }
@@ -170,7 +173,7 @@ impl Api {
     /// Begins with a new CA, or ends the old one.
     pub(super) async fn rotate_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
         request: v1::RotateAuthorityRequest,
     ) -> Result<v1::RotateAuthorityReply, ApiError> {
@@ -181,11 +184,11 @@ impl Api {
         } else {
             Command::AddAuthority(next_authority(state, self.handles.proposer.now(state))?)
         };
-        let reply = self.submit(caller, convert::request_id(request.request), command).await?;
+        let reply = self.submit(context, convert::request_id(request.request), command).await?;
         let (old, message) = if request.finish {
             (Vec::new(), "the old CA is no longer trusted")
         } else {
-            let state = self.state_at(caller, reply.revision).await?;
+            let state = self.state_at(context, reply.revision).await?;
             (state.holders_of_old_certificates(), "a new CA signs; the old one is still trusted")
         };
         Ok(v1::RotateAuthorityReply { revision: reply.revision.0, message: message.to_owned(), old })

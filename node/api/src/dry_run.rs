@@ -12,8 +12,8 @@ use muster_core::time::Stamp;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::Api;
-use super::caller::Caller;
+use super::Operations;
+use super::context::CallContext;
 use muster_auth::api_error::ApiError;
 use muster_base::blocking;
 use muster_base::clock;
@@ -21,35 +21,35 @@ use muster_base::clock;
 /// How long a question waits for the one before it: longer than that one may take. Another agent may be free.
 const TURN_WAIT: Duration = Duration::from_secs(12);
 /// How long one question is thought about, however long its caller waits.
-pub(super) const LONGEST_THOUGHT: Duration = Duration::from_secs(10);
+pub(super) const MAX_DRY_RUN_TIME: Duration = Duration::from_secs(10);
 
-impl Api {
+impl Operations {
     /// Answers from this agent's own copy, which first learns all that was acknowledged before the call, unless `stale`.
-    pub(super) async fn think<T: Send + 'static>(
+    pub(super) async fn dry_run<T: Send + 'static>(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         stale: bool,
-        think: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, Status> {
         if stale {
-            return Ok(self.think_about(caller, self.state(), caller.timeout, think).await?);
+            return Ok(self.dry_run_on(context, self.state(), context.timeout, dry_run).await?);
         }
         let begun = clock::monotonic();
-        let newest = self.newest_revision(caller).await?;
-        let state = self.state_soon(caller, Revision(newest)).await?;
-        Ok(self.think_about(caller, state, caller.timeout.saturating_sub(begun.elapsed()), think).await?)
+        let newest = self.newest_revision(context).await?;
+        let state = self.state_at_or_lagging(context, Revision(newest)).await?;
+        Ok(self.dry_run_on(context, state, context.timeout.saturating_sub(begun.elapsed()), dry_run).await?)
     }
 
     /// The same from a state that is at hand.
-    pub(super) async fn think_about<T: Send + 'static>(
+    pub(super) async fn dry_run_on<T: Send + 'static>(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: Arc<State>,
         timeout: Duration,
-        think: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let now = self.handles.proposer.now(&state);
-        self.dry_runs.run(&caller.actor.name, timeout, move |budget| think(&state, now, budget)).await
+        self.dry_runs.run(&context.actor.name, timeout, move |budget| dry_run(&state, now, budget)).await
     }
 }
 
@@ -79,7 +79,7 @@ impl DryRunQueue {
         &self,
         who: &str,
         timeout: Duration,
-        think: impl FnOnce(&Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+        dry_run: impl FnOnce(&Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let ends = clock::monotonic() + timeout;
         let (place, turn) = (self.place_of(who), Arc::clone(&self.turn));
@@ -92,20 +92,20 @@ impl DryRunQueue {
         let turn = turn.map_err(|_| ApiError::Busy)?;
         let begins = clock::monotonic();
         // The rest of the time is for the step that is under way then, and for the answer.
-        let lasts = (ends.saturating_duration_since(begins) * 3 / 4).min(LONGEST_THOUGHT);
+        let lasts = (ends.saturating_duration_since(begins) * 3 / 4).min(MAX_DRY_RUN_TIME);
         // It goes with this call, which is dropped when its caller has gone.
         let asked = Arc::new(());
         let is_asked = Arc::downgrade(&asked);
-        let thinking = blocking::run(move || {
+        let running = blocking::run(move || {
             let _turn = turn;
             let is_awaited_for =
                 |time: Duration| is_asked.strong_count() > 0 && clock::monotonic() < begins + time;
             let (is_awaited, is_early) = (|| is_awaited_for(lasts), || is_awaited_for(lasts / 2));
-            think(&Budget::in_halves(&is_awaited, &is_early))
+            dry_run(&Budget::in_halves(&is_awaited, &is_early))
         });
-        let thought = thinking.await;
+        let result = running.await;
         drop(asked);
-        thought.unwrap_or_else(|error| Err(ApiError::Internal(error.to_string())))
+        result.unwrap_or_else(|error| Err(ApiError::Internal(error.to_string())))
     }
 }
 

@@ -12,8 +12,8 @@ use muster_proto::v1::follow_item::Item;
 use muster_wire::SessionKeys;
 use tonic::Status;
 
-use super::caller::Caller;
-use super::{Answers, Api, Told};
+use super::context::CallContext;
+use super::{Operations, ResponseSender, ResponseStream};
 use muster_auth::api_error::ApiError;
 use muster_base::clock;
 use muster_cluster::follow;
@@ -24,19 +24,19 @@ use muster_cluster::replica::Published;
 const ITEMS_AHEAD: usize = 256;
 
 /// The follower has gone, or can't be served.
-struct Ended;
+struct Closed;
 
-impl Api {
+impl Operations {
     pub(super) fn follow_here(
         &self,
         node: NodeId,
         after: Revision,
-    ) -> Result<Answers<v1::FollowItem>, Status> {
-        let (place, following) = (self.follower_place()?, self.handles.followers.begin(node));
+    ) -> Result<ResponseStream<v1::FollowItem>, Status> {
+        let (permit, following) = (self.follower_permit()?, self.handles.followers.begin(node));
         let (published, raft) = (self.handles.published.clone(), self.handles.raft.clone());
-        Ok(self.stream(place, ITEMS_AHEAD, |out| async move {
+        Ok(self.stream(permit, ITEMS_AHEAD, |out| async move {
             let _following = following;
-            let _ended = Feed { published, raft, told: after, out }.run().await;
+            let _ended = Feed { published, raft, last_sent: after, out }.run().await;
         }))
     }
 }
@@ -44,29 +44,29 @@ impl Api {
 struct Feed {
     published: Published,
     raft: RaftHandle,
-    told: Revision,
-    out: Told<v1::FollowItem>,
+    last_sent: Revision,
+    out: ResponseSender<v1::FollowItem>,
 }
 
 impl Feed {
-    async fn run(mut self) -> Result<(), Ended> {
+    async fn run(mut self) -> Result<(), Closed> {
         let mut states = self.published.state.clone();
-        let mut speaks_at = clock::monotonic() + self.speaks_every();
+        let mut keepalive_at = clock::monotonic() + self.speaks_every();
         loop {
             let newest = states.borrow_and_update().revision;
-            self.tell_up_to(newest).await?;
-            if clock::monotonic() >= speaks_at {
+            self.send_up_to(newest).await?;
+            if clock::monotonic() >= keepalive_at {
                 // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
                 // An election is no such case: they might go to the very host that it is about.
                 if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
                     let why = Status::unavailable("the agent that is followed hears no leader");
-                    return self.out.send(Err(why)).await.map_err(|_| Ended);
+                    return self.out.send(Err(why)).await.map_err(|_| Closed);
                 }
                 // Also between entries: only this says that they are not the past of one who is cut off.
                 self.send(Item::Alive(newest.0)).await?;
-                speaks_at = clock::monotonic() + self.speaks_every();
+                keepalive_at = clock::monotonic() + self.speaks_every();
             }
-            if let Ok(Err(_)) = tokio::time::timeout_at(speaks_at, states.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout_at(keepalive_at, states.changed()).await {
                 return Ok(());
             }
         }
@@ -80,24 +80,25 @@ impl Feed {
 
     /// No further, though there may be more by then: nothing that is published is older than what was told, and in between
     /// the follower hears that its leader is heard.
-    async fn tell_up_to(&mut self, newest: Revision) -> Result<(), Ended> {
-        while self.told < newest {
-            let told = Some(self.told).filter(|told| *told > Revision(0));
-            let Some(entries) = told.and_then(|told| self.published.entries.after(told)) else {
-                return self.tell_snapshot().await;
+    async fn send_up_to(&mut self, newest: Revision) -> Result<(), Closed> {
+        while self.last_sent < newest {
+            let last_sent = Some(self.last_sent).filter(|last_sent| *last_sent > Revision(0));
+            let Some(entries) = last_sent.and_then(|last_sent| self.published.entries.after(last_sent))
+            else {
+                return self.send_snapshot().await;
             };
             if entries.is_empty() {
                 return Ok(());
             }
             for entry in entries {
-                self.tell_entry(entry).await?;
+                self.send_entry(entry).await?;
             }
         }
         Ok(())
     }
 
-    async fn tell_entry(&mut self, mut entry: v1::FollowEntry) -> Result<(), Ended> {
-        self.told = Revision(entry.revision);
+    async fn send_entry(&mut self, mut entry: v1::FollowEntry) -> Result<(), Closed> {
+        self.last_sent = Revision(entry.revision);
         if let Some(Content::Proposal(proposal)) = &mut entry.content
             && muster_wire::carries_secret(proposal)
         {
@@ -106,7 +107,7 @@ impl Feed {
         self.send(Item::Entry(entry)).await
     }
 
-    async fn tell_snapshot(&mut self) -> Result<(), Ended> {
+    async fn send_snapshot(&mut self) -> Result<(), Closed> {
         let state = self.published.state.borrow().clone();
         if state.cluster.is_none() {
             return Ok(());
@@ -115,12 +116,12 @@ impl Feed {
             self.send(Item::Record(record)).await?;
         }
         self.send(Item::SnapshotEnd(true)).await?;
-        self.told = state.revision;
+        self.last_sent = state.revision;
         Ok(())
     }
 
-    async fn send(&self, item: Item) -> Result<(), Ended> {
-        self.out.send(Ok(v1::FollowItem { item: Some(item) })).await.map_err(|_| Ended)
+    async fn send(&self, item: Item) -> Result<(), Closed> {
+        self.out.send(Ok(v1::FollowItem { item: Some(item) })).await.map_err(|_| Closed)
     }
 }
 
@@ -137,16 +138,20 @@ fn records(state: &State) -> Vec<v1::StateRecord> {
     }
 }
 
-impl Api {
+impl Operations {
     /// An agent of this cluster speaks. Not of another one, and not of this one before a recovery.
-    pub(super) fn check_sender(&self, caller: &Caller, sender: Option<&v1::Sender>) -> Result<(), ApiError> {
+    pub(super) fn check_sender(
+        &self,
+        context: &CallContext,
+        sender: Option<&v1::Sender>,
+    ) -> Result<(), ApiError> {
         let state = self.state();
         let Some(cluster) = &state.cluster else {
             let name = &self.handles.name;
             return Err(ApiError::NoLeader(format!("{name} has not heard of its cluster yet")));
         };
         let sender = super::convert::required(sender, "sender")?;
-        caller.check_is(NodeId(sender.node))?;
+        context.check_is(NodeId(sender.node))?;
         if sender.cluster_id.as_ref() != cluster.id.0.to_be_bytes() {
             return Err(ApiError::OtherCluster(format!(
                 "node #{} belongs to another cluster than {} ({})",

@@ -9,14 +9,14 @@ use muster_core::command::{Command, NewCertificate};
 use muster_core::id::NodeId;
 use muster_core::state::State;
 
-use super::Api;
-use super::caller::Caller;
+use super::Operations;
+use super::context::CallContext;
 use muster_auth::admission::may_be_member;
 use muster_auth::api_error::ApiError;
 
 /// Whose words a command is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Speaker {
+enum Origin {
     /// This node's own.
     Node(NodeId),
     /// A user's, or a host's that joins.
@@ -25,16 +25,16 @@ enum Speaker {
     Leader,
 }
 
-fn speaker(command: &Command) -> Speaker {
+fn origin(command: &Command) -> Origin {
     match command {
-        Command::DescribeNode { node, .. } => Speaker::Node(*node),
-        Command::VoterUp { voter, .. } => Speaker::Node(*voter),
-        Command::OpenSession(open) => Speaker::Node(open.node),
-        Command::NotePaths { node, .. } | Command::ReportHost { node, .. } => Speaker::Node(*node),
-        Command::Stopped(stopped) => Speaker::Node(stopped.node),
-        Command::Observe(seen) => Speaker::Node(seen.node),
-        Command::HoldSecretKey { node, .. } => Speaker::Node(*node),
-        Command::RecordCalls(told) => Speaker::Node(told.node),
+        Command::DescribeNode { node, .. } => Origin::Node(*node),
+        Command::VoterUp { voter, .. } => Origin::Node(*voter),
+        Command::OpenSession(open) => Origin::Node(open.node),
+        Command::NotePaths { node, .. } | Command::ReportHost { node, .. } => Origin::Node(*node),
+        Command::Stopped(stopped) => Origin::Node(stopped.node),
+        Command::Observe(seen) => Origin::Node(seen.node),
+        Command::HoldSecretKey { node, .. } => Origin::Node(*node),
+        Command::RecordCalls(told) => Origin::Node(told.node),
         // A member of Raft asks for another node too, when that one has asked it.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)
@@ -61,7 +61,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::RemoveUser { .. }
         | Command::OfferSecretKey { .. }
         | Command::PutSecret(_)
-        | Command::RemoveSecret { .. } => Speaker::Caller,
+        | Command::RemoveSecret { .. } => Origin::Caller,
         Command::Bootstrap(_)
         | Command::CloseSession(_)
         | Command::Fenced { .. }
@@ -69,32 +69,32 @@ fn speaker(command: &Command) -> Speaker {
         | Command::NoteAgent { .. }
         | Command::CorrectClock { .. }
         | Command::RaiseFeatures { .. }
-        | Command::ApplyPlan(_) => Speaker::Leader,
+        | Command::ApplyPlan(_) => Origin::Leader,
     }
 }
 
-impl Api {
+impl Operations {
     /// Whether a node may pass this command on. For its own ones, who is on record as the actor.
-    pub(super) fn check_forwarded(
+    pub(super) fn check_proposal(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         command: &Command,
     ) -> Result<Option<Actor>, ApiError> {
         let state = self.state();
-        let sender = caller.node()?;
+        let sender = context.node()?;
         let about = |whom: String| ApiError::SpeaksForAnother { who: state.name_of(sender), whom };
-        match speaker(command) {
-            Speaker::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),
-            Speaker::Node(node) => Err(about(format!("node {}", state.name_of(node)))),
-            Speaker::Caller if may_be_member(&state, sender) => Ok(None),
-            Speaker::Caller => Err(about("its callers".to_owned())),
-            Speaker::Leader => Err(about("the leader".to_owned())),
+        match origin(command) {
+            Origin::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),
+            Origin::Node(node) => Err(about(format!("node {}", state.name_of(node)))),
+            Origin::Caller if may_be_member(&state, sender) => Ok(None),
+            Origin::Caller => Err(about("its callers".to_owned())),
+            Origin::Leader => Err(about("the leader".to_owned())),
         }
     }
 }
 
 /// Whether a node tells what the state says already: a node whose copy of the state is old would fill the log with it.
-pub(super) fn says_nothing_new(state: &State, command: &Command) -> bool {
+pub(super) fn is_redundant(state: &State, command: &Command) -> bool {
     match command {
         Command::DescribeNode { node, description } => {
             state.nodes.get(node).is_some_and(|known| known.description == *description)
@@ -128,13 +128,13 @@ mod tests {
         let mut state = muster_fixtures::founded(Stamp(0), here.clone());
         let (node, boot) = (NodeId(1), BootId(7));
         let describe = |node, description| Command::DescribeNode { node, description };
-        assert!(says_nothing_new(&state, &describe(node, here.clone())));
-        assert!(!says_nothing_new(&state, &describe(NodeId(2), here)), "nobody knows that node");
-        assert!(!says_nothing_new(&state, &describe(node, NodeDescription::default())));
+        assert!(is_redundant(&state, &describe(node, here.clone())));
+        assert!(!is_redundant(&state, &describe(NodeId(2), here)), "nobody knows that node");
+        assert!(!is_redundant(&state, &describe(node, NodeDescription::default())));
         let up = Command::VoterUp { voter: node, boot, replaces: None };
-        assert!(!says_nothing_new(&state, &up));
+        assert!(!is_redundant(&state, &up));
         muster_fixtures::write(&mut state, Stamp(0), up.clone());
-        assert!(says_nothing_new(&state, &up));
+        assert!(is_redundant(&state, &up));
     }
 
     #[test]
@@ -154,26 +154,26 @@ mod tests {
             let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect();
             Command::NotePaths { node, session: SessionId(opened.0), missing, looked: Revision(looked) }
         };
-        assert!(!says_nothing_new(&state, &note(&["/data"], 5)));
+        assert!(!is_redundant(&state, &note(&["/data"], 5)));
         muster_fixtures::write(&mut state, Stamp(0), note(&["/data"], 5));
-        assert!(says_nothing_new(&state, &note(&["/data"], 5)));
-        assert!(says_nothing_new(&state, &note(&["/data"], 4)), "from a copy of the state that is old");
-        assert!(!says_nothing_new(&state, &note(&["/data"], 6)));
-        assert!(!says_nothing_new(&state, &note(&[], 5)));
+        assert!(is_redundant(&state, &note(&["/data"], 5)));
+        assert!(is_redundant(&state, &note(&["/data"], 4)), "from a copy of the state that is old");
+        assert!(!is_redundant(&state, &note(&["/data"], 6)));
+        assert!(!is_redundant(&state, &note(&[], 5)));
     }
 
     #[test]
     fn a_node_s_own_commands_name_it_and_the_leader_s_own_are_nobody_else_s() {
         let up = Command::VoterUp { voter: NodeId(7), boot: muster_core::id::BootId(1), replaces: None };
-        assert_eq!(speaker(&up), Speaker::Node(NodeId(7)));
-        assert_eq!(speaker(&Command::RevokeToken { id: String::new() }), Speaker::Caller);
+        assert_eq!(origin(&up), Origin::Node(NodeId(7)));
+        assert_eq!(origin(&Command::RevokeToken { id: String::new() }), Origin::Caller);
         let plan = Plan { base: muster_core::id::Revision(1), actions: Vec::new() };
         for command in [
             Command::ApplyPlan(plan.clone()),
             Command::Fenced { session: SessionId(1), plan },
             Command::Reopen { session: SessionId(1), to: Reopens(1) },
         ] {
-            assert_eq!(speaker(&command), Speaker::Leader);
+            assert_eq!(origin(&command), Origin::Leader);
         }
     }
 }

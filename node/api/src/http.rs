@@ -52,12 +52,13 @@ pub async fn serve(
     details: bool,
     shutdown: CancellationToken,
 ) {
-    let strangers = Arc::default();
+    let clients = Arc::default();
     let rejections = handles.rejections.clone();
-    let door = Door { router: router(handles, details), strangers, rejections, shutdown: shutdown.clone() };
+    let acceptor =
+        Acceptor { router: router(handles, details), clients, rejections, shutdown: shutdown.clone() };
     let mut servers = JoinSet::new();
     for listener in listeners {
-        servers.spawn(door.clone().accept_all(listener));
+        servers.spawn(acceptor.clone().accept_all(listener));
     }
     shutdown.cancelled().await;
     servers.shutdown().await;
@@ -65,14 +66,14 @@ pub async fn serve(
 
 /// What the listeners share.
 #[derive(Clone)]
-struct Door {
+struct Acceptor {
     router: Router,
-    strangers: Arc<Mutex<UnauthenticatedClients>>,
+    clients: Arc<Mutex<UnauthenticatedClients>>,
     rejections: Rejections,
     shutdown: CancellationToken,
 }
 
-impl Door {
+impl Acceptor {
     async fn accept_all(self, listener: TcpListener) {
         loop {
             let (tcp, remote) = match listener.accept().await {
@@ -83,13 +84,13 @@ impl Door {
                     continue;
                 }
             };
-            let Some(place) = UnauthenticatedPermit::take(&self.strangers, remote.ip()) else {
+            let Some(permit) = UnauthenticatedPermit::take(&self.clients, remote.ip()) else {
                 self.rejections.connection(remote, "too_many_http", &"too many connections for HTTP");
                 continue;
             };
             let (router, shutdown) = (self.router.clone(), self.shutdown.clone());
             tokio::spawn(async move {
-                let _place = place;
+                let _permit = permit;
                 tokio::select! {
                     // Keep-alive connections of probes would hold up the end of the agent.
                     () = shutdown.cancelled() => {}

@@ -14,9 +14,9 @@ use muster_tls::{Certificate, Proof, Subject, Usage};
 use tonic::{Request, Response, Status};
 
 use super::call_summary::noted;
-use super::caller::Caller;
-use super::route::{Answer, Kind};
-use super::{Api, convert};
+use super::context::CallContext;
+use super::route::{Answer, CallKind};
+use super::{Operations, convert};
 use muster_auth::api_error::ApiError;
 use muster_auth::issue::{self, issued_to_proto};
 use muster_auth::token;
@@ -29,17 +29,17 @@ pub fn proven(request: &[u8], token: &str) -> Vec<u8> {
 }
 
 #[tonic::async_trait]
-impl Joining for Api {
+impl Joining for Operations {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
-        let (caller, request) = noted(request);
-        if caller.is_stranger() {
+        let (context, request) = noted(request);
+        if context.is_stranger() {
             self.handles.joins.take().inspect_err(|error| {
-                self.handles.rejections.call(&caller.who, &caller.actor.from, "Join", error);
+                self.handles.rejections.call(&context.principal, &context.actor.from, "Join", error);
             })?;
         }
-        let answer = self.route(&caller, Kind::Act, |node| {
+        let answer = self.route(&context, CallKind::Write, |node| {
             let joining = self.handles.peers.joining(node);
-            let message = caller.forward(request.clone());
+            let message = context.forward(request.clone());
             async move {
                 let mut joining = joining.map_err(|error| Status::unavailable(error.to_string()))?;
                 joining.join(message).await
@@ -47,20 +47,24 @@ impl Joining for Api {
         });
         match answer.await? {
             Answer::There(response) => Ok(response),
-            Answer::Here(_) => Ok(Response::new(self.join_here(&caller, request).await?)),
+            Answer::Here(_) => Ok(Response::new(self.join_here(&context, request).await?)),
         }
     }
 }
 
-impl Api {
+impl Operations {
     /// On the leader: lets the host in, once for each request.
-    async fn join_here(&self, caller: &Caller, request: v1::JoinRequest) -> Result<v1::JoinReply, ApiError> {
+    async fn join_here(
+        &self,
+        context: &CallContext,
+        request: v1::JoinRequest,
+    ) -> Result<v1::JoinReply, ApiError> {
         if !token::is_well_formed(&request.token) {
             return Err(Refusal::TokenUnknown.into());
         }
         let hash = token::hash(&request.token);
-        let actor = Actor { name: format!("joining node {}", request.name), ..caller.actor.clone() };
-        let actor = Caller { actor, ..caller.clone() };
+        let actor = Actor { name: format!("joining node {}", request.name), ..context.actor.clone() };
+        let actor = CallContext { actor, ..context.clone() };
         let command = match &request.returning {
             None => self.entry_of_new_node(&request, hash)?,
             Some(returning) => self.entry_of_returning_node(&request, returning, hash)?,
@@ -76,8 +80,8 @@ impl Api {
             None => self.name_taken(&request.name, error),
             Some(_) => error,
         })?;
-        let state = self.state_at(caller, reply.revision).await?;
-        welcome(&state, &request, &reply)
+        let state = self.state_at(context, reply.revision).await?;
+        join_reply(&state, &request, &reply)
     }
 
     fn entry_of_new_node(
@@ -142,7 +146,7 @@ impl Api {
 }
 
 /// The answer: who it is, whom to ask, and its certificate.
-fn welcome(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result<v1::JoinReply, ApiError> {
+fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result<v1::JoinReply, ApiError> {
     let (id, certificate) = match (&reply.value, &request.returning) {
         (ReplyValue::Node(id), None) => (*id, CertificateId(id.0)),
         (_, Some(returning)) => (NodeId(returning.node), CertificateId(reply.revision.0)),

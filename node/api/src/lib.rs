@@ -15,10 +15,10 @@
 
 mod audit;
 mod call_summary;
-mod caller;
 mod calls;
 mod certificates;
 mod cluster;
+mod context;
 mod convert;
 mod dry_run;
 mod follow;
@@ -96,13 +96,13 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A stream of answers.
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Where they come from.
-type Told<T> = mpsc::Sender<Result<T, Status>>;
+type ResponseSender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// What the handlers share.
-struct Api {
+struct Operations {
     handles: Handles,
     /// Ends all streams.
     stop: CancellationToken,
@@ -112,15 +112,15 @@ struct Api {
     /// Held exclusively to create a secrets key, and shared to write a value that is encrypted with the current key.
     secret_key_turn: tokio::sync::RwLock<()>,
     /// Which voters answered last.
-    reach: tokio::sync::Mutex<Option<reach::Reach>>,
+    voter_probe: tokio::sync::Mutex<Option<reach::VoterProbe>>,
 }
 
-impl Api {
+impl Operations {
     fn new(handles: Handles, stop: CancellationToken) -> Self {
         let streams = Arc::new(Semaphore::new(MAX_STREAMS));
         let followers = Arc::new(Semaphore::new(MAX_FOLLOWERS));
-        let (dry_runs, secret_key_turn, reach) = Default::default();
-        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, reach }
+        let (dry_runs, secret_key_turn, voter_probe) = Default::default();
+        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, voter_probe }
     }
 
     /// The newest state that this node has applied.
@@ -129,41 +129,41 @@ impl Api {
     }
 
     /// A place among the streams that may be open at once; it is held until it is dropped.
-    fn stream_place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        let place = Arc::clone(&self.streams).try_acquire_owned();
-        place.map_err(|_| ApiError::TooManyStreams { limit: MAX_STREAMS })
+    fn stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let permit = Arc::clone(&self.streams).try_acquire_owned();
+        permit.map_err(|_| ApiError::TooManyStreams { limit: MAX_STREAMS })
     }
 
     /// The same among the nodes that follow.
-    fn follower_place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        let place = Arc::clone(&self.followers).try_acquire_owned();
-        place.map_err(|_| ApiError::TooManyStreams { limit: MAX_FOLLOWERS })
+    fn follower_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let permit = Arc::clone(&self.followers).try_acquire_owned();
+        permit.map_err(|_| ApiError::TooManyStreams { limit: MAX_FOLLOWERS })
     }
 
-    /// What `tell` sends, until it is done, the reader has gone or the agent stops; `ahead`: how much waits for a slow reader.
+    /// What `produce` sends, until it is done, the reader has gone or the agent stops; `ahead`: how much waits for a slow reader.
     fn stream<T, Fut>(
         &self,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         ahead: usize,
-        tell: impl FnOnce(Told<T>) -> Fut,
-    ) -> Answers<T>
+        produce: impl FnOnce(ResponseSender<T>) -> Fut,
+    ) -> ResponseStream<T>
     where
         T: Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        let (out, answers) = mpsc::channel(ahead);
-        let telling = tell(out.clone());
+        let (out, responses) = mpsc::channel(ahead);
+        let producing = produce(out.clone());
         let stop = self.stop.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             // Whichever is first.
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}
-                () = telling => {}
+                () = producing => {}
             }
         });
-        Box::pin(ReceiverStream::new(answers))
+        Box::pin(ReceiverStream::new(responses))
     }
 }
 
@@ -178,7 +178,7 @@ pub async fn serve<C>(
     C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
 {
     let authorizer = handles.authorizer.clone();
-    let api = Arc::new(Api::new(handles, shutdown.clone()));
+    let api = Arc::new(Operations::new(handles, shutdown.clone()));
     let remote = || {
         let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
         let serving = server()
@@ -195,8 +195,8 @@ pub async fn serve<C>(
         (queue, serving)
     };
     let ((to_others, others), (to_workers, workers)) = (remote(), remote());
-    let dividing = threads::divide(incoming, &api.handles.published.state, &to_workers, &to_others);
-    let dividing = shutdown.run_until_cancelled(dividing);
+    let dispatching = threads::dispatch(incoming, &api.handles.published.state, &to_workers, &to_others);
+    let dispatching = shutdown.run_until_cancelled(dispatching);
     let local = OptionFuture::from(unix.map(|listener| {
         server()
             .layer(authorizer.clone())
@@ -209,7 +209,7 @@ pub async fn serve<C>(
     }));
     let all = async {
         // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
-        let (_, others, workers, local) = tokio::join!(dividing, others, offload(workers), offload(local));
+        let (_, others, workers, local) = tokio::join!(dispatching, others, offload(workers), offload(local));
         for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
             tracing::error!(%error, "the API's server ended");
         }
@@ -226,7 +226,7 @@ pub async fn serve<C>(
 
 /// The cluster as this node knows it, without asking the leader.
 pub(crate) async fn local_status(handles: &Handles) -> v1::ClusterStatus {
-    let api = Api::new(handles.clone(), CancellationToken::new());
+    let api = Operations::new(handles.clone(), CancellationToken::new());
     api.status(api.state(), &v1::GetStatusRequest { stale: true, ..Default::default() }).await
 }
 
@@ -238,18 +238,18 @@ fn server() -> Server {
         .http2_max_header_list_size(Some(MAX_HEADER_BYTES))
 }
 
-fn joining_service(api: &Arc<Api>) -> JoiningServer<Api> {
+fn joining_service(api: &Arc<Operations>) -> JoiningServer<Operations> {
     JoiningServer::from_arc(Arc::clone(api)).max_decoding_message_size(MAX_JOIN_MESSAGE_BYTES)
 }
 
-fn cluster_service(api: &Arc<Api>) -> ClusterServer<Api> {
+fn cluster_service(api: &Arc<Operations>) -> ClusterServer<Operations> {
     // Answers are larger than questions.
     ClusterServer::from_arc(Arc::clone(api))
         .max_decoding_message_size(MAX_OPERATOR_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_ANSWER_BYTES)
 }
 
-fn link_service(api: &Arc<Api>) -> NodeLinkServer<Api> {
+fn link_service(api: &Arc<Operations>) -> NodeLinkServer<Operations> {
     NodeLinkServer::from_arc(Arc::clone(api))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)

@@ -13,9 +13,9 @@ use muster_tls::Subject;
 use tonic::{Request, Response, Status};
 
 use super::call_summary::noted;
-use super::caller::Caller;
-use super::forward::says_nothing_new;
-use super::{Answers, Api};
+use super::context::CallContext;
+use super::forward::is_redundant;
+use super::{Operations, ResponseStream};
 use muster_auth::api_error::ApiError;
 use muster_auth::issue;
 use muster_auth::principal::Principal;
@@ -28,22 +28,22 @@ const LONGEST_PROMISE_WAIT: Duration = Duration::from_millis(200);
 const LEAVE_GRACE: Duration = Duration::from_secs(30);
 
 #[tonic::async_trait]
-impl NodeLink for Api {
-    type FollowStream = Answers<v1::FollowItem>;
+impl NodeLink for Operations {
+    type FollowStream = ResponseStream<v1::FollowItem>;
 
     async fn forward(
         &self,
         request: Request<v1::ForwardRequest>,
     ) -> Result<Response<v1::StoredReply>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let request = request.into_inner();
-        self.check_member(&caller, request.sender.as_ref())?;
+        self.check_member(&context, request.sender.as_ref())?;
         // An entry that can't be decoded would stop every agent.
         let proposal = muster_wire::decode_proposal(&request.proposal).map_err(ApiError::from)?;
-        let actor = self.check_forwarded(&caller, &proposal.command)?;
+        let actor = self.check_proposal(&context, &proposal.command)?;
         let state = self.state();
         if self.handles.leader_view.leader() == Some(self.handles.me)
-            && says_nothing_new(&state, &proposal.command)
+            && is_redundant(&state, &proposal.command)
         {
             let known = Reply { revision: state.revision, ..Reply::default() };
             return Ok(Response::new(muster_wire::reply_to_proto(&Ok(known))));
@@ -62,9 +62,9 @@ impl NodeLink for Api {
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let request = request.into_inner();
-        self.check_sender(&caller, request.sender.as_ref())?;
+        self.check_sender(&context, request.sender.as_ref())?;
         let node = NodeId(request.sender.unwrap_or_default().node);
         self.follow_here(node, Revision(request.after_revision)).map(Response::new)
     }
@@ -73,9 +73,9 @@ impl NodeLink for Api {
         &self,
         request: Request<v1::LeaseAgesRequest>,
     ) -> Result<Response<v1::LeaseAgesReply>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let request = request.into_inner();
-        self.check_sender(&caller, request.sender.as_ref())?;
+        self.check_sender(&context, request.sender.as_ref())?;
         let release: BTreeSet<SessionId> = request.release.iter().copied().map(SessionId).collect();
         self.handles.lease_voter.set_release(&release);
         let wanted: BTreeSet<u64> = request.sessions.into_iter().collect();
@@ -106,9 +106,9 @@ impl NodeLink for Api {
         &self,
         request: Request<v1::PromiseCloseRequest>,
     ) -> Result<Response<v1::PromiseCloseReply>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let request = request.into_inner();
-        self.check_sender(&caller, request.sender.as_ref())?;
+        self.check_sender(&context, request.sender.as_ref())?;
         let close = CloseRequest {
             session: SessionId(request.session),
             membership: MembershipId(request.membership),
@@ -138,9 +138,9 @@ impl NodeLink for Api {
         &self,
         request: Request<v1::RelayFencedRequest>,
     ) -> Result<Response<v1::RelayFencedReply>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let mut request = request.into_inner();
-        self.check_member(&caller, request.sender.as_ref())?;
+        self.check_member(&context, request.sender.as_ref())?;
         let raft = self.handles.raft.status();
         if raft.role == Role::Leader {
             // A full queue drops it: the guard repeats its proof every heartbeat.
@@ -148,24 +148,24 @@ impl NodeLink for Api {
             return Ok(Response::new(v1::RelayFencedReply {}));
         }
         let leader =
-            raft.leader.map(NodeId).filter(|_| !caller.forwarded).ok_or_else(|| self.not_leader())?;
+            raft.leader.map(NodeId).filter(|_| !context.forwarded).ok_or_else(|| self.not_leader())?;
         request.sender = Some(sender(&self.state(), self.handles.me));
         let mut link =
             self.handles.peers.link(leader).map_err(|error| Status::unavailable(error.to_string()))?;
-        link.relay_fenced(caller.forward(request)).await
+        link.relay_fenced(context.forward(request)).await
     }
 
     async fn renew(
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::IssuedCertificate>, Status> {
-        let caller = Caller::of(&request);
+        let context = CallContext::of(&request);
         let request = request.into_inner();
-        self.check_member(&caller, request.sender.as_ref())?;
-        let node = caller.node()?;
+        self.check_member(&context, request.sender.as_ref())?;
+        let node = context.node()?;
         let command = Command::IssueCertificate(NewCertificate::Node { node, token_hash: None });
-        let reply = self.submit(&caller, RequestId::default(), command).await?;
-        let state = self.state_at(&caller, reply.revision).await?;
+        let reply = self.submit(&context, RequestId::default(), command).await?;
+        let state = self.state_at(&context, reply.revision).await?;
         let ends = state.nodes.get(&node).map_or(state.now, |node| node.certificates.ends);
         let id = CertificateId(reply.revision.0);
         let issued = issue::issue(&state, &request.certificate_request, Subject::Node(node), id, ends);
@@ -176,22 +176,22 @@ impl NodeLink for Api {
         &self,
         request: Request<v1::GetSecretsRequest>,
     ) -> Result<Response<v1::GetSecretsReply>, Status> {
-        let (caller, request) = noted(request);
-        self.check_member(&caller, request.sender.as_ref())?;
-        Ok(Response::new(self.secrets_for(&caller, request).await?))
+        let (context, request) = noted(request);
+        self.check_member(&context, request.sender.as_ref())?;
+        Ok(Response::new(self.secrets_for(&context, request).await?))
     }
 
     async fn get_secret_key(
         &self,
         request: Request<v1::GetSecretKeyRequest>,
     ) -> Result<Response<v1::GetSecretKeyReply>, Status> {
-        let (caller, request) = noted(request);
-        self.check_member(&caller, request.sender.as_ref())?;
-        Ok(Response::new(self.secret_key_for(&caller, &request)?))
+        let (context, request) = noted(request);
+        self.check_member(&context, request.sender.as_ref())?;
+        Ok(Response::new(self.secret_key_for(&context, &request)?))
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveReply>, Status> {
-        if !matches!(Caller::of(&request).who, Principal::Local { .. }) {
+        if !matches!(CallContext::of(&request).who, Principal::Local { .. }) {
             return Err(ApiError::LocalOnly("leaving the cluster").into());
         }
         let left = self.handles.agent.leave(LEAVE_GRACE).await;
@@ -200,10 +200,10 @@ impl NodeLink for Api {
     }
 }
 
-impl Api {
-    /// [`Api::check_sender`], and the node has not left.
-    fn check_member(&self, caller: &Caller, sender: Option<&v1::Sender>) -> Result<(), ApiError> {
-        self.check_sender(caller, sender)?;
+impl Operations {
+    /// [`Operations::check_sender`], and the node has not left.
+    fn check_member(&self, context: &CallContext, sender: Option<&v1::Sender>) -> Result<(), ApiError> {
+        self.check_sender(context, sender)?;
         let node = sender.map(|s| NodeId(s.node)).unwrap_or_default();
         if self.state().nodes.contains_key(&node) {
             return Ok(());

@@ -24,8 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use super::caller::Caller;
-use super::{Answers, Api, convert};
+use super::context::CallContext;
+use super::{Operations, ResponseStream, convert};
 use crate::handles::Handles;
 use muster_auth::api_error::{ApiError, is_without_leader};
 use muster_base::catch_up::state_at;
@@ -42,21 +42,21 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long a host may be silent that is to tell what a service wrote last that is forgotten already.
 const LAST_LINES: Duration = Duration::from_secs(2);
 /// How long whoever follows may take to hear that the agent stops.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Lines = mpsc::Sender<Result<v1::LogLine, Status>>;
 
-impl Api {
+impl Operations {
     /// The logs of a service's instances, from all hosts that have or had them last, merged as they come.
     pub(super) async fn logs_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         mut request: v1::LogsRequest,
-    ) -> Result<Answers<v1::LogLine>, Status> {
-        let place = self.stream_place()?;
+    ) -> Result<ResponseStream<v1::LogLine>, Status> {
+        let permit = self.stream_permit()?;
         let service = convert::service_name(&request.service)?;
         if !request.local_only {
-            request.revision = self.learn_of(caller, &service).await?;
+            request.revision = self.catch_up_for(context, &service).await?;
         } else if !self.has_applied(request.revision).await {
             tracing::info!(%service, "this node is behind: its logs are read as far as it knows of them");
         }
@@ -84,9 +84,9 @@ impl Api {
         let reader = Reader::new(self.handles.clone(), request, (service, task), out.clone());
         let (stop, stopping) = (self.stop.clone(), reader.clone());
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             tokio::select! {
-                () = stop.cancelled() => stopping.stops().await,
+                () = stop.cancelled() => stopping.send_shutdown_notice().await,
                 () = out.closed() => {}
                 () = reader.run(states) => {}
             }
@@ -96,8 +96,12 @@ impl Api {
 
     /// Waits until this node's state holds what the leader knows, and says which revision that is. Without a leader, or far
     /// behind it, what is known here of the service must do.
-    pub(super) async fn learn_of(&self, caller: &Caller, service: &ServiceName) -> Result<u64, Status> {
-        let (obstacle, revision) = match self.newest_revision(&caller.within(ASK_TIMEOUT)).await {
+    pub(super) async fn catch_up_for(
+        &self,
+        context: &CallContext,
+        service: &ServiceName,
+    ) -> Result<u64, Status> {
+        let (obstacle, revision) = match self.newest_revision(&context.within(ASK_TIMEOUT)).await {
             Ok(revision) if self.has_applied(revision).await => return Ok(revision),
             Ok(revision) => {
                 let behind = ApiError::TimedOut(format!("{} to catch up with the leader", self.handles.name));
@@ -150,9 +154,9 @@ struct Reader {
     service: ServiceName,
     task: Option<TaskName>,
     out: Lines,
-    told: Arc<Mutex<LogPositions>>,
+    positions: Arc<Mutex<LogPositions>>,
     /// The service is: each host tells what is left, and ends.
-    forgotten: CancellationToken,
+    removed: CancellationToken,
 }
 
 /// How reading from one host ended.
@@ -165,8 +169,8 @@ impl Reader {
         (service, task): (ServiceName, Option<TaskName>),
         out: Lines,
     ) -> Self {
-        let told = Arc::new(Mutex::new(LogPositions::from(request.after.as_slice())));
-        Self { handles, request, service, task, out, told, forgotten: CancellationToken::new() }
+        let positions = Arc::new(Mutex::new(LogPositions::from(request.after.as_slice())));
+        Self { handles, request, service, task, out, positions, removed: CancellationToken::new() }
     }
 
     async fn run(mut self, mut states: watch::Receiver<Arc<State>>) {
@@ -202,15 +206,15 @@ impl Reader {
         let (mut begun, mut complained) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let state = states.borrow_and_update().clone();
-            let is_forgotten = !state.services.contains_key(&self.service);
-            if is_forgotten {
-                self.forgotten.cancel();
+            let is_removed = !state.services.contains_key(&self.service);
+            if is_removed {
+                self.removed.cancel();
             }
             for node in self.wanted(&state).difference(&begun.clone()) {
                 begun.insert(*node);
                 self.begin(&mut sources, *node, &state);
             }
-            if is_forgotten {
+            if is_removed {
                 return self.end(sources, &state).await;
             }
             // Who comes later, or again, may have written more meanwhile than was asked for of the past.
@@ -222,7 +226,7 @@ impl Reader {
                         tracing::info!(service = %self.service, %error, "logs can't be followed; it is tried again");
                     }
                 }
-                changed = states.changed() => if changed.is_err() { return self.stops().await },
+                changed = states.changed() => if changed.is_err() { return self.send_shutdown_notice().await },
             }
         }
     }
@@ -240,10 +244,10 @@ impl Reader {
     }
 
     /// The agent stops: who follows goes on elsewhere; an end without a word is that of the service.
-    async fn stops(&self) {
-        let stops =
+    async fn send_shutdown_notice(&self) {
+        let send_shutdown_notice =
             ApiError::Unreachable { node: self.handles.name.to_string(), why: "its agent stops".to_owned() };
-        let _gone = self.out.send_timeout(Err(stops.into()), LAST_WORDS).await;
+        let _gone = self.out.send_timeout(Err(send_shutdown_notice.into()), SHUTDOWN_NOTICE_TIMEOUT).await;
     }
 
     /// The hosts to read from.
@@ -260,13 +264,14 @@ impl Reader {
     fn begin(&self, sources: &mut JoinSet<Ended>, node: NodeId, state: &State) {
         let mut reader = self.clone();
         let name = state.name_of(node);
-        reader.request.after = self.told_of(&name);
+        reader.request.after = self.positions_of(&name);
         sources.spawn(async move {
             let (is_here, follows) = (node == reader.handles.me, reader.request.follow);
-            let forgotten = reader.forgotten.clone();
-            let ended = if is_here { reader.read_here().await } else { reader.read_there(node, name).await };
+            let removed = reader.removed.clone();
+            let ended =
+                if is_here { reader.read_local().await } else { reader.read_remote(node, name).await };
             if follows {
-                forgotten.run_until_cancelled(tokio::time::sleep(AGAIN_AFTER)).await;
+                removed.run_until_cancelled(tokio::time::sleep(AGAIN_AFTER)).await;
             }
             (node, ended)
         });
@@ -287,17 +292,17 @@ impl Reader {
         Past::Of(here.map(|(id, _)| id.index).collect())
     }
 
-    fn told_of(&self, node: &str) -> Vec<v1::LogPosition> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).of_node(node)
+    fn positions_of(&self, node: &str) -> Vec<v1::LogPosition> {
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner).of_node(node)
     }
 
     /// Hands a line on; whether anybody still listens.
-    async fn tell(&self, line: v1::LogLine) -> bool {
-        let Ok(place) = self.out.reserve().await else { return false };
+    async fn send(&self, line: v1::LogLine) -> bool {
+        let Ok(permit) = self.out.reserve().await else { return false };
         if self.request.follow {
-            self.told.lock().unwrap_or_else(PoisonError::into_inner).record(&line);
+            self.positions.lock().unwrap_or_else(PoisonError::into_inner).record(&line);
         }
-        place.send(Ok(line));
+        permit.send(Ok(line));
         true
     }
 
@@ -310,7 +315,7 @@ impl Reader {
         }
     }
 
-    async fn read_here(self) -> Result<(), ApiError> {
+    async fn read_local(self) -> Result<(), ApiError> {
         let query = LogQuery {
             service: self.service.clone(),
             index: self.request.index,
@@ -318,7 +323,7 @@ impl Reader {
             after: self.request.after.iter().filter_map(position_here).collect(),
             tail: self.tail().and_then(|tail| usize::try_from(tail).ok()),
             since_ms: self.request.since_ms,
-            follow: self.request.follow.then(|| self.forgotten.clone()),
+            follow: self.request.follow.then(|| self.removed.clone()),
         };
         let reader = self.clone();
         let mut lines = std::pin::pin!(self.handles.agent.read_logs(query, move || reader.past_here()));
@@ -336,14 +341,14 @@ impl Reader {
                 offset: line.end.offset,
                 time_ms: line.time_ms.unwrap_or_default(),
             };
-            if !self.tell(message).await {
+            if !self.send(message).await {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn read_there(self, node: NodeId, name: String) -> Result<(), ApiError> {
+    async fn read_remote(self, node: NodeId, name: String) -> Result<(), ApiError> {
         let unreachable = |why: &str| ApiError::Unreachable { node: name.clone(), why: why.to_owned() };
         let mut client = self.handles.peers.cluster_apart(node).map_err(|e| unreachable(&e.to_string()))?;
         let request = Request::new(v1::LogsRequest { local_only: true, ..self.request.clone() });
@@ -353,7 +358,7 @@ impl Reader {
             Err(_) => return Err(unreachable("no answer")),
         };
         let silent = || async {
-            self.forgotten.cancelled().await;
+            self.removed.cancelled().await;
             tokio::time::sleep(LAST_LINES).await;
         };
         loop {
@@ -363,7 +368,7 @@ impl Reader {
             };
             match message {
                 Ok(Some(line)) => {
-                    if !self.tell(line).await {
+                    if !self.send(line).await {
                         return Ok(());
                     }
                 }

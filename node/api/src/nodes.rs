@@ -11,8 +11,8 @@ use muster_core::state::State;
 use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act;
 
-use super::caller::Caller;
-use super::{Api, convert, plans};
+use super::context::CallContext;
+use super::{Operations, convert, plans};
 use muster_auth::api_error::ApiError;
 use muster_base::clock;
 use muster_cluster::raft::TransferError;
@@ -20,21 +20,21 @@ use muster_cluster::raft::TransferError;
 /// How long a transfer of the leadership may take before it counts as failed.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Api {
+impl Operations {
     pub(super) async fn act_on_node_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
         request: v1::ActOnNodeRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let node = convert::node(state, &request.node)?;
-        caller.check_may_touch(state, node.id)?;
+        context.check_may_touch(state, node.id)?;
         let name = node.name.clone();
         let (change, done) = match convert::required(request.act, "act")? {
             Act::Remove(false) => return self.may_be_removed(node.id),
             Act::Remove(true) => {
                 let off = request.host_is_off;
-                return self.remove_node_here(caller, request.request, node.id, off).await;
+                return self.remove_node_here(context, request.request, node.id, off).await;
             }
             Act::Cordon(on) => {
                 let word =
@@ -53,7 +53,7 @@ impl Api {
                 if label.key.is_empty() {
                     return Err(ApiError::Invalid("a label needs a name".to_owned()));
                 }
-                caller.check_is_no_worker(state)?;
+                context.check_is_no_worker(state)?;
                 let value = label.value.as_deref().unwrap_or("(none)");
                 let done = format!("has the label {} = {value}", label.key);
                 (NodeChange::Label { key: label.key, value: label.value }, done)
@@ -61,30 +61,30 @@ impl Api {
             Act::Undrain(_) => (NodeChange::Undrain, "is no longer drained".to_owned()),
         };
         let command = Command::ChangeNode { node: node.id, change };
-        self.act(caller, request.request, command, format!("node {name} {done}"), "nothing to change").await
+        self.act(context, request.request, command, format!("node {name} {done}"), "nothing to change").await
     }
 
     /// Begins a drain, and answers what it will move and what stands against it.
     pub(super) async fn drain_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: Arc<State>,
         request: v1::DrainRequest,
     ) -> Result<v1::PlanReply, ApiError> {
         let node = convert::node(&state, &request.node)?.id;
-        caller.check_may_touch(&state, node)?;
+        context.check_may_touch(&state, node)?;
         let begun = clock::monotonic();
         let wish = DrainWish {
             deadline: request.deadline_ms.map(Duration::from_millis),
             max_parallel: request.max_parallel,
         };
         let command = Command::ChangeNode { node, change: NodeChange::Drain(wish) };
-        let reply = self.submit(caller, convert::request_id(request.request), command).await?;
+        let reply = self.submit(context, convert::request_id(request.request), command).await?;
         // Whoever empties a host needs no forecast for it: that is made from the state before, while things move.
         let name = request.node.clone();
         let plan = move |state: &State, now, budget: &Budget<'_>| plans::drain(state, now, &name, budget);
-        let left = caller.timeout.saturating_sub(begun.elapsed());
-        let preview = self.think_about(caller, state, left, plan).await;
+        let left = context.timeout.saturating_sub(begun.elapsed());
+        let preview = self.dry_run_on(context, state, left, plan).await;
         let preview = preview.unwrap_or_else(|error| without_forecast(&request.node, &error));
         Ok(v1::PlanReply { revision: reply.revision.0, changes: reply.changed, ..preview })
     }

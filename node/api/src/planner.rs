@@ -10,7 +10,7 @@ use muster_core::state::State;
 use muster_core::time::Stamp;
 use muster_proto::v1;
 
-use super::dry_run::LONGEST_THOUGHT;
+use super::dry_run::MAX_DRY_RUN_TIME;
 use muster_auth::api_error::ApiError;
 
 /// How many nodes are named when one line says why none can take an instance.
@@ -72,7 +72,7 @@ fn with_refusals(state: &State, slot: &SlotId, now: Stamp) -> String {
 
 /// Lines as the API answers them.
 pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Budget<'_>) -> v1::PlanReply {
-    let incomplete = what_lacks(budget);
+    let incomplete = incomplete_reason(budget);
     let lacks = if incomplete.is_empty() { String::new() } else { format!("; not complete: {incomplete}") };
     v1::PlanReply {
         changes: items.iter().any(|item| item.action != ItemAction::Keep),
@@ -86,11 +86,11 @@ pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Bud
 }
 
 /// Why an answer is not complete; empty: it is.
-fn what_lacks(budget: &Budget<'_>) -> String {
+fn incomplete_reason(budget: &Budget<'_>) -> String {
     match budget.left_out() {
         _ if budget.has_ended() => format!(
             "the time was up, which is three quarters of --timeout and at most {} s",
-            LONGEST_THOUGHT.as_secs()
+            MAX_DRY_RUN_TIME.as_secs()
         ),
         0 => String::new(),
         instances => format!(

@@ -15,9 +15,9 @@ use muster_core::time::Stamp;
 use muster_proto::v1;
 use muster_proto::v1::declared_service::What;
 
-use super::caller::Caller;
+use super::context::CallContext;
 use super::planner::{reply, tally};
-use super::{Api, convert, services};
+use super::{Operations, convert, services};
 use muster_auth::api_error::ApiError;
 
 /// The label whose values are lost together by `simulate --lose-zone`.
@@ -218,21 +218,21 @@ pub(super) fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> (v1::
     (reply(state, &items, summary, budget), plan)
 }
 
-impl Api {
+impl Operations {
     /// Moves instances to clearly better nodes. Each move is a wish of its own, judged when its turn comes: one
     /// that can't come true any more stands against no other, and nothing depends on the state from which all were
     /// computed.
     pub(super) async fn rebalance_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: Arc<State>,
     ) -> Result<v1::PlanReply, ApiError> {
         let plan = |state: &State, now, budget: &Budget<'_>| Ok(rebalance(state, now, budget));
-        let (mut answer, plan) = self.think_about(caller, state, caller.timeout, plan).await?;
+        let (mut answer, plan) = self.dry_run_on(context, state, context.timeout, plan).await?;
         for (slot, node) in moves(&plan) {
             let command = Command::MoveInstance { slot: slot.clone(), to: Some(node) };
             // A wish that is there already changes nothing, so that a retry needs no request id.
-            match self.submit(caller, RequestId::default(), command).await {
+            match self.submit(context, RequestId::default(), command).await {
                 Ok(reply) => answer.revision = reply.revision.0,
                 Err(ApiError::Judged(refusal)) => {
                     answer.summary.push_str(&format!("; {slot} stays: {refusal}"));

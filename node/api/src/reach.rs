@@ -8,36 +8,36 @@ use muster_core::state::State;
 use muster_proto::v1;
 use tokio::time::Instant;
 
-use super::Api;
+use super::Operations;
 use muster_base::clock;
 
 /// How long a voter may take to show that it is there, and how long that is news.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// What was found last.
-pub(super) struct Reach {
+pub(super) struct VoterProbe {
     at: Instant,
     membership: MembershipId,
     voters: Vec<NodeId>,
 }
 
-impl Reach {
-    fn is_news(&self, membership: MembershipId, now: Instant) -> bool {
+impl VoterProbe {
+    fn is_fresh(&self, membership: MembershipId, now: Instant) -> bool {
         self.membership == membership && now < self.at + PROBE_TIMEOUT
     }
 }
 
-impl Api {
+impl Operations {
     /// The voters that answer, this node included. All who want to know at the same time ask once: without a quorum that
     /// is every write that waits.
     pub(super) async fn reachable_voters(&self, state: &State) -> Vec<NodeId> {
-        let mut last = self.reach.lock().await;
+        let mut last = self.voter_probe.lock().await;
         let membership = state.membership.id;
-        if let Some(reach) = last.as_ref().filter(|reach| reach.is_news(membership, clock::monotonic())) {
-            return reach.voters.clone();
+        if let Some(probe) = last.as_ref().filter(|probe| probe.is_fresh(membership, clock::monotonic())) {
+            return probe.voters.clone();
         }
         let voters = self.probe_voters(state).await;
-        *last = Some(Reach { at: clock::monotonic(), membership, voters: voters.clone() });
+        *last = Some(VoterProbe { at: clock::monotonic(), membership, voters: voters.clone() });
         voters
     }
 
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn what_was_found_holds_for_a_moment_and_for_the_same_voters() {
-        let reach = Reach { at: clock::monotonic(), membership: MembershipId(1), voters: Vec::new() };
-        let is_news = |(id, ms)| reach.is_news(MembershipId(id), reach.at + Duration::from_millis(ms));
-        assert_eq!([(1, 399), (1, 400), (2, 0)].map(is_news), [true, false, false]);
+        let probe = VoterProbe { at: clock::monotonic(), membership: MembershipId(1), voters: Vec::new() };
+        let is_fresh = |(id, ms)| probe.is_fresh(MembershipId(id), probe.at + Duration::from_millis(ms));
+        assert_eq!([(1, 399), (1, 400), (2, 0)].map(is_fresh), [true, false, false]);
     }
 }

@@ -12,13 +12,13 @@ use muster_core::state::secret::SecretKey;
 use muster_proto::v1;
 
 use super::view::{LiveStatus, Page, View, raft_view, token_view};
-use super::{Api, convert};
+use super::{Operations, convert};
 use muster_auth::api_error::ApiError;
 use muster_base::blocking;
 use muster_base::clock;
 use muster_cluster::raft::{RaftStatus, Role};
 
-impl Api {
+impl Operations {
     pub(super) async fn status(
         &self,
         state: Arc<State>,

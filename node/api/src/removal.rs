@@ -16,8 +16,8 @@ use muster_core::state::State;
 use muster_core::state::node::Node;
 use muster_proto::v1;
 
-use super::caller::Caller;
-use super::{Api, convert};
+use super::context::CallContext;
+use super::{Operations, convert};
 use muster_auth::api_error::ApiError;
 use muster_base::clock;
 use muster_cluster::raft::{ChangeError, ProposeError};
@@ -25,16 +25,16 @@ use muster_cluster::raft::{ChangeError, ProposeError};
 /// Between two tries of a change while another one is under way.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
-impl Api {
+impl Operations {
     /// Removes a node that is gone.
     pub(super) async fn remove_node_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: Option<v1::RequestId>,
         id: NodeId,
         host_is_off: bool,
     ) -> Result<v1::ActReply, ApiError> {
-        let until = clock::monotonic() + caller.timeout;
+        let until = clock::monotonic() + context.timeout;
         let name = self.state().name_of(id);
         loop {
             let state = self.state();
@@ -60,7 +60,7 @@ impl Api {
                     Ok(())
                 }
                 Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None => {
-                    return Err(why_not(&state, &facts, node, &self.suspects(&state)));
+                    return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
                 }
             };
             let left = until.saturating_duration_since(clock::monotonic());
@@ -70,8 +70,8 @@ impl Api {
             self.wait_for_members(&state).await;
         }
         let command = Command::RemoveNode { node: id, host_is_off };
-        let reply = self.submit(caller, convert::request_id(request), command).await?;
-        Ok(super::writes::acted(&reply, format!("node {name} was removed")))
+        let reply = self.submit(context, convert::request_id(request), command).await?;
+        Ok(super::writes::act_reply(&reply, format!("node {name} was removed")))
     }
 
     /// Whether a node could be removed once nothing of it runs. Changes nothing: one that leaves asks before it ends
@@ -83,7 +83,7 @@ impl Api {
         let facts = self.facts(&state);
         let is_member = state.membership.contains(id) || state.standbys.contains(&id);
         if is_member && !state.membership.is_joint() && removal_step(&state, &facts, id).is_none() {
-            return Err(why_not(&state, &facts, node, &self.suspects(&state)));
+            return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
         }
         let message = format!("node {} can be removed", node.name);
         Ok(v1::ActReply { revision: state.revision.0, message, ..v1::ActReply::default() })
@@ -117,7 +117,7 @@ impl Api {
                 ApiError::NotLeader { me: self.handles.name.to_string(), leader }
             }
             ChangeError::Propose(ProposeError::Fatal { reason }) => ApiError::Internal(reason),
-            ChangeError::Propose(_) => self.why_no_leader().await,
+            ChangeError::Propose(_) => self.no_leader_error().await,
         }
     }
 
@@ -161,7 +161,7 @@ fn check_not_last(state: &State, node: &Node) -> Result<(), Refusal> {
 }
 
 /// Why there is no next step.
-fn why_not(state: &State, facts: &Facts, node: &Node, suspects: &[String]) -> ApiError {
+fn unsafe_removal(state: &State, facts: &Facts, node: &Node, suspects: &[String]) -> ApiError {
     let why = if suspects.is_empty() {
         let voters = state.membership.voters();
         let stay = voters.iter().filter(|id| **id != node.id);
@@ -230,7 +230,7 @@ mod tests {
             sessions_in_time: true,
             now: Stamp(0),
         };
-        let told = why_not(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
+        let told = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
         assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");
     }
 }

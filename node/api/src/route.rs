@@ -16,8 +16,8 @@ use muster_proto::v1::cluster_client::ClusterClient;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::Api;
-use super::caller::Caller;
+use super::Operations;
+use super::context::CallContext;
 use muster_auth::api_error::{ApiError, is_ours, leader_of};
 use muster_base::clock;
 use muster_cluster::raft::ReadError;
@@ -37,14 +37,14 @@ pub(super) type Client = ClusterClient<Channel>;
 
 /// What a call is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum CallKind {
     /// It changes nothing: when the node that was asked no longer leads, its answer is not waited for.
     Read {
         /// Any node answers from its own copy.
         stale: bool,
     },
     /// It does something, perhaps even changes the leader: its answer is waited for a little longer.
-    Act,
+    Write,
 }
 
 /// Where a call is answered.
@@ -56,19 +56,19 @@ pub(super) enum Answer<A> {
 }
 
 /// What one try came to.
-enum Try<A> {
+enum Attempt<A> {
     Done(Answer<A>),
     Failed(Status),
     Again,
 }
 
-impl Api {
+impl Operations {
     /// Answers here when `stale`, or when this node leads and a quorum confirms it; otherwise passes the request
     /// on to the leader.
     pub(super) async fn at_leader<Q, A, F, Fut>(
         &self,
-        caller: &Caller,
-        kind: Kind,
+        context: &CallContext,
+        kind: CallKind,
         message: &Q,
         call: F,
     ) -> Result<Answer<A>, Status>
@@ -77,12 +77,12 @@ impl Api {
         F: Fn(Client, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        if kind == (Kind::Read { stale: true }) {
+        if kind == (CallKind::Read { stale: true }) {
             return Ok(Answer::Here(self.state()));
         }
-        self.route(caller, kind, |node| {
+        self.route(context, kind, |node| {
             let client = self.handles.peers.cluster(node);
-            let calling = client.map(|client| call(client, caller.forward(message.clone())));
+            let calling = client.map(|client| call(client, context.forward(message.clone())));
             async move {
                 match calling {
                     Ok(calling) => calling.await,
@@ -96,59 +96,59 @@ impl Api {
     /// The loop behind [`Self::at_leader`], for any kind of call.
     pub(super) async fn route<A, F, Fut>(
         &self,
-        caller: &Caller,
-        kind: Kind,
+        context: &CallContext,
+        kind: CallKind,
         call: F,
     ) -> Result<Answer<A>, Status>
     where
         F: Fn(NodeId) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let until = clock::monotonic() + LEADER_WAIT.min(caller.timeout);
+        let until = clock::monotonic() + LEADER_WAIT.min(context.timeout);
         let mut turn = 0;
         loop {
             let tried = match self.handles.leader_view.whom_to_ask(turn) {
                 Some(node) if node == self.handles.me => self.here().await,
-                Some(_) if caller.forwarded => return Err(self.not_leader().into()),
+                Some(_) if context.forwarded => return Err(self.not_leader().into()),
                 Some(node) => tokio::select! {
                     tried = there(self.handles.me, node, &call, |gone| self.handles.peers.failed(gone)) => tried,
                     () = given_up(self.handles.leader_view.deposed(node), kind) => match kind {
-                        Kind::Read { .. } => Try::Again,
+                        CallKind::Read { .. } => Attempt::Again,
                         // It may be applied already; only the caller knows whether its request can be repeated.
-                        Kind::Act => Try::Failed(self.leader_changed(node).into()),
+                        CallKind::Write => Attempt::Failed(self.leader_changed(node).into()),
                     },
                 },
-                None => Try::Again,
+                None => Attempt::Again,
             };
             match tried {
-                Try::Done(answer) => return Ok(answer),
-                Try::Failed(status) => return Err(status),
-                Try::Again => turn += 1,
+                Attempt::Done(answer) => return Ok(answer),
+                Attempt::Failed(status) => return Err(status),
+                Attempt::Again => turn += 1,
             }
             if clock::monotonic() >= until {
-                return Err(self.why_no_leader().await.into());
+                return Err(self.no_leader_error().await.into());
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// A barrier: whoever has applied this revision knows all that was acknowledged before the call.
-    pub(super) async fn newest_revision(&self, caller: &Caller) -> Result<u64, Status> {
+    pub(super) async fn newest_revision(&self, context: &CallContext) -> Result<u64, Status> {
         let call = |mut client: Client, request| async move { client.get_raft(request).await };
         let asked = v1::GetRaftRequest { stale: false };
-        Ok(match self.at_leader(caller, Kind::Read { stale: false }, &asked, call).await? {
+        Ok(match self.at_leader(context, CallKind::Read { stale: false }, &asked, call).await? {
             Answer::Here(state) => state.revision.0,
             Answer::There(view) => view.into_inner().applied_index,
         })
     }
 
-    async fn here<A>(&self) -> Try<A> {
+    async fn here<A>(&self) -> Attempt<A> {
         match tokio::time::timeout(BARRIER_TIMEOUT, self.handles.raft.read_barrier()).await {
-            Ok(Ok(())) => Try::Done(Answer::Here(self.state())),
+            Ok(Ok(())) => Attempt::Done(Answer::Here(self.state())),
             Ok(Err(ReadError::Fatal { reason })) => {
-                Try::Failed(ApiError::Internal(format!("Raft has stopped: {reason}")).into())
+                Attempt::Failed(ApiError::Internal(format!("Raft has stopped: {reason}")).into())
             }
-            Ok(Err(ReadError::NotLeader { .. } | ReadError::NoQuorum)) | Err(_) => Try::Again,
+            Ok(Err(ReadError::NotLeader { .. } | ReadError::NoQuorum)) | Err(_) => Attempt::Again,
         }
     }
 
@@ -167,7 +167,7 @@ impl Api {
     }
 
     /// Tells an election from a lost quorum: asks all voters whether they are there.
-    pub(super) async fn why_no_leader(&self) -> ApiError {
+    pub(super) async fn no_leader_error(&self) -> ApiError {
         let state = self.state();
         let reachable = self.reachable_voters(&state).await;
         let enough = state.membership.is_majority(|voter| reachable.contains(&voter));
@@ -187,15 +187,15 @@ impl Api {
 }
 
 /// Waits until the answer of a leader is not worth waiting for.
-async fn given_up(deposed: impl Future<Output = ()>, kind: Kind) {
+async fn given_up(deposed: impl Future<Output = ()>, kind: CallKind) {
     deposed.await;
-    if kind == Kind::Act {
+    if kind == CallKind::Write {
         tokio::time::sleep(ACT_GRACE).await;
     }
 }
 
 /// Asks a node, and whom that one names as the leader. `failed` is told who could not be reached.
-async fn there<A, F, Fut>(me: NodeId, mut node: NodeId, call: &F, failed: impl FnOnce(NodeId)) -> Try<A>
+async fn there<A, F, Fut>(me: NodeId, mut node: NodeId, call: &F, failed: impl FnOnce(NodeId)) -> Attempt<A>
 where
     F: Fn(NodeId) -> Fut,
     Fut: Future<Output = Result<Response<A>, Status>>,
@@ -206,12 +206,12 @@ where
         (node, answer) = (leader, call(leader).await);
     }
     match answer {
-        Ok(response) => Try::Done(Answer::There(response)),
-        Err(status) if is_not_leader(&status) => Try::Again,
-        Err(status) if is_ours(&status) => Try::Failed(status),
+        Ok(response) => Attempt::Done(Answer::There(response)),
+        Err(status) if is_not_leader(&status) => Attempt::Again,
+        Err(status) if is_ours(&status) => Attempt::Failed(status),
         Err(_) => {
             failed(node);
-            Try::Again
+            Attempt::Again
         }
     }
 }
@@ -281,9 +281,9 @@ mod tests {
                 std::future::ready(if node == 2 { &first } else { &second }.clone().map(Response::new))
             };
             let outcome = match there(NodeId(1), NodeId(2), &call, |node| failed = Some(node.0)).await {
-                Try::Done(_) => "done",
-                Try::Failed(_) => "failed",
-                Try::Again => "again",
+                Attempt::Done(_) => "done",
+                Attempt::Failed(_) => "failed",
+                Attempt::Again => "again",
             };
             assert_eq!((asked.into_inner(), outcome, failed), expected);
         }
@@ -291,7 +291,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_deposed_leader_has_time_to_answer_an_act_but_not_a_read() {
-        for (kind, after_ms) in [(Kind::Read { stale: false }, 100), (Kind::Act, 1600)] {
+        for (kind, after_ms) in [(CallKind::Read { stale: false }, 100), (CallKind::Write, 1600)] {
             let begin = clock::monotonic();
             given_up(tokio::time::sleep(Duration::from_millis(100)), kind).await;
             assert_eq!(begin.elapsed().as_millis(), after_ms);

@@ -8,8 +8,8 @@ use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_proto::v1;
 
-use super::caller::Caller;
-use super::{Api, convert};
+use super::context::CallContext;
+use super::{Operations, convert};
 use muster_auth::api_error::ApiError;
 use muster_cluster::secrets::{self, MAX_VALUE_BYTES, SecretError};
 
@@ -43,11 +43,11 @@ fn secret_name(name: &str) -> Result<SecretName, ApiError> {
     SecretName::new(name).map_err(|error| ApiError::Invalid(error.to_string()))
 }
 
-impl Api {
+impl Operations {
     /// On the leader: encrypts the value, and nothing but that is proposed.
     pub(super) async fn put_secret_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::PutSecretRequest,
     ) -> Result<v1::PutSecretReply, ApiError> {
         let name = secret_name(&request.name)?;
@@ -55,55 +55,56 @@ impl Api {
         let id = convert::request_id(request.request);
         let how = if request.create { SecretWrite::Create } else { SecretWrite::Set };
         if self.state().sealing_key().is_none() {
-            self.make_first_key(caller).await?;
+            self.make_first_key(context).await?;
         }
         let turn = tokio::time::timeout(ROTATION_WAIT, self.secret_key_turn.read()).await;
         let key = self.state().sealing_key().ok_or(Refusal::StaleSecretKey)?.id;
         let sealing = self.handles.keyring.get(key).ok_or(SecretError::NoKey(key))?;
         let sealed = secrets::seal(&self.state(), (key, &sealing), &name, &request.value)?;
         let put = PutSecret { name: name.clone(), key, sealed, how };
-        let reply = self.submit(caller, id, Command::PutSecret(put)).await?;
+        let reply = self.submit(context, id, Command::PutSecret(put)).await?;
         drop(turn);
-        let state = self.state_at(caller, reply.revision).await?;
+        let state = self.state_at(context, reply.revision).await?;
         Ok(v1::PutSecretReply { revision: reply.revision.0, used_by: used_by(&state, &name) })
     }
 
     pub(super) async fn remove_secret_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RemoveSecretRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = secret_name(&request.name)?;
         let done = format!("secret {name} was removed");
         let command = Command::RemoveSecret { name, forced: request.force };
-        self.act(caller, request.request, command, done, "nothing to change").await
+        self.act(context, request.request, command, done, "nothing to change").await
     }
 
     /// On the leader: makes another key, and waits until all values are encrypted with it.
     pub(super) async fn rotate_secret_key_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RotateSecretKeyRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let _turn = self.secret_key_turn.write().await;
-        let key = self.offer_key(caller, convert::request_id(request.request)).await?;
+        let key = self.offer_key(context, convert::request_id(request.request)).await?;
         let all_done = |state: &State| {
             state.sealing_key().is_some_and(|newest| newest.id == key)
                 && state.secrets.values().all(|secret| secret.key == key)
         };
-        let state = self.state_when(caller, "all secrets to be encrypted with the new key", all_done).await?;
+        let state =
+            self.state_when(context, "all secrets to be encrypted with the new key", all_done).await?;
         let message = format!("{} secrets are encrypted with the key {key}", state.secrets.len());
         let (revision, changed) = (state.revision.0, true);
         Ok(v1::ActReply { revision, changed, message, warnings: Vec::new() })
     }
 
     /// Two callers at once get one key: the later one finds it made.
-    async fn make_first_key(&self, caller: &Caller) -> Result<(), ApiError> {
+    async fn make_first_key(&self, context: &CallContext) -> Result<(), ApiError> {
         let _turn = self.secret_key_turn.write().await;
         let counts = |state: &State| state.sealing_key().is_some();
         if !counts(&self.state()) {
-            self.offer_key(caller, convert::own_request()?).await?;
-            self.state_when(caller, "a majority to have the key of the secrets", counts).await?;
+            self.offer_key(context, convert::own_request()?).await?;
+            self.state_when(context, "a majority to have the key of the secrets", counts).await?;
         }
         Ok(())
     }
@@ -112,7 +113,7 @@ impl Api {
     /// another one when this is a retry. One at a time: making a key forgets the one before that nobody heard of.
     async fn offer_key(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: muster_core::id::RequestId,
     ) -> Result<SecretKeyId, ApiError> {
         let keyring = self.handles.keyring.clone();
@@ -120,24 +121,24 @@ impl Api {
         let made = muster_base::blocking::run(move || keyring.make(&named)).await;
         let made = made.map_err(|error| ApiError::Internal(error.to_string()))?;
         let key = made.map_err(|error| ApiError::Internal(error.to_string()))?;
-        let reply = self.submit(caller, request, Command::OfferSecretKey { key }).await?;
-        let state = self.state_at(caller, reply.revision).await?;
+        let reply = self.submit(context, request, Command::OfferSecretKey { key }).await?;
+        let state = self.state_at(context, reply.revision).await?;
         Ok(state.secret_keys.last().map_or(key, |newest| newest.id))
     }
 
     /// What a node needs to start a task: judged by the replicated state, in one place.
     pub(super) async fn secrets_for(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::GetSecretsRequest,
     ) -> Result<v1::GetSecretsReply, ApiError> {
-        let node = caller.node()?;
+        let node = context.node()?;
         if !self.state().is_in_raft(self.handles.me) {
             return Err(self.not_leader());
         }
         let slot = muster_wire::slot_from_proto(request.slot, "get_secrets.slot")?;
         let task = TaskName::new(&request.task).map_err(|error| ApiError::Invalid(error.to_string()))?;
-        let state = self.state_at(&caller.within(CATCH_UP), Revision(request.generation)).await?;
+        let state = self.state_at(&context.within(CATCH_UP), Revision(request.generation)).await?;
         let mut found = Vec::new();
         let judged = state.secrets_for(node, &slot, Generation(request.generation), &task);
         let judged = judged.inspect_err(|refusal| tracing::warn!(%refusal, "secrets were asked for"));
@@ -152,10 +153,10 @@ impl Api {
     /// A key, for another member.
     pub(super) fn secret_key_for(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: &v1::GetSecretKeyRequest,
     ) -> Result<v1::GetSecretKeyReply, ApiError> {
-        let node = caller.node()?;
+        let node = context.node()?;
         let state = self.state();
         if !state.is_in_raft(node) {
             let needs = "the certificate of a member of Raft";

@@ -14,16 +14,16 @@ use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
 
-use super::caller::Caller;
-use super::writes::acted;
-use super::{Api, convert, planner};
+use super::context::CallContext;
+use super::writes::act_reply;
+use super::{Operations, convert, planner};
 use muster_auth::api_error::ApiError;
 
-impl Api {
+impl Operations {
     /// Declares services.
     pub(super) async fn apply_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyReply, ApiError> {
         let specs = specs(&self.state(), request.services)?;
@@ -31,8 +31,8 @@ impl Api {
         let (request, if_revision) =
             (convert::request_id(request.request), request.if_revision.map(Revision));
         let command = Command::PutServices { services: specs, if_revision };
-        let command = self.shorten_if_unchanged(caller, &command).await.unwrap_or(command);
-        let reply = self.submit(caller, request, command).await?;
+        let command = self.shorten_if_unchanged(context, &command).await.unwrap_or(command);
+        let reply = self.submit(context, request, command).await?;
         let services = match &reply.value {
             ReplyValue::Services(all) => {
                 all.iter().map(|(name, what)| muster_wire::declared_to_proto(name, *what)).collect()
@@ -46,7 +46,7 @@ impl Api {
     ///
     /// Even then the request must pass through the log. Otherwise its id is not recorded, and a delayed copy of the request
     /// would overwrite a newer apply.
-    async fn shorten_if_unchanged(&self, caller: &Caller, command: &Command) -> Option<Command> {
+    async fn shorten_if_unchanged(&self, context: &CallContext, command: &Command) -> Option<Command> {
         let Command::PutServices { services, .. } = command else { return None };
         let is_known = |state: &State| {
             services
@@ -57,10 +57,10 @@ impl Api {
         if !self.state().has_features(features::KEEP_SERVICES) || !is_known(&self.state()) {
             return None;
         }
-        let newest = Revision(self.newest_revision(caller).await.ok()?);
-        let state = self.state_soon(caller, newest).await.ok()?;
+        let newest = Revision(self.newest_revision(context).await.ok()?);
+        let state = self.state_at_or_lagging(context, newest).await.ok()?;
         let now = self.handles.proposer.now(&state);
-        let (request, actor, command) = (RequestId::default(), caller.actor.clone(), command.clone());
+        let (request, actor, command) = (RequestId::default(), context.actor.clone(), command.clone());
         // Judged as it would be, on a copy.
         let outcome = State::clone(&state)
             .apply(Revision(state.revision.0 + 1), &Proposal { stamp: now, request, actor, command });
@@ -71,7 +71,7 @@ impl Api {
 
     pub(super) async fn act_on_service_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::ActOnServiceRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = convert::service_name(&request.service)?;
@@ -111,7 +111,7 @@ impl Api {
                 (Command::DecideRollout { service, wish }, done.into(), "has no rollout that waits".into())
             }
             Act::RollbackTo(made) => {
-                self.check_ways_back(&name)?;
+                self.check_rollback_is_active(&name)?;
                 let command = Command::RollbackTo { service, made: Revision(made) };
                 let done = format!("went back to its declaration of revision {made}");
                 (command, done, format!("has the declaration of revision {made} already"))
@@ -123,11 +123,11 @@ impl Api {
             ),
         };
         let done = format!("service {name} {done}");
-        self.act(caller, request.request, command, done, format!("service {name} {nothing}")).await
+        self.act(context, request.request, command, done, format!("service {name} {nothing}")).await
     }
 
     /// An older agent would stop at a command that it does not know.
-    fn check_ways_back(&self, service: &ServiceName) -> Result<(), ApiError> {
+    fn check_rollback_is_active(&self, service: &ServiceName) -> Result<(), ApiError> {
         let state = self.state();
         if state.has_features(features::PROGRAMS) {
             return Ok(());
@@ -138,14 +138,14 @@ impl Api {
 
     pub(super) async fn annotate_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::AnnotateRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let service = convert::service_name(&request.service)?;
         let key = request.key;
         let done = format!("service {service}: annotation {key} changed");
         let command = Command::AnnotateService { service, key, value: request.value };
-        self.act(caller, request.request, command, done, "nothing to change").await
+        self.act(context, request.request, command, done, "nothing to change").await
     }
 
     /// A move or failover, on the leader's newest state: checked by the scheduler first, so that a wish that can't
@@ -153,7 +153,7 @@ impl Api {
     /// LEASES.md R7.
     pub(super) async fn move_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
         request: v1::MoveRequest,
     ) -> Result<v1::ActReply, ApiError> {
@@ -166,7 +166,7 @@ impl Api {
             let done = format!("instance {slot} moves to {}", request.to);
             let nothing = format!("instance {slot} is on {} already", request.to);
             let command = Command::MoveInstance { slot, to: from };
-            return self.act(caller, request.request, command, done, nothing).await;
+            return self.act(context, request.request, command, done, nothing).await;
         }
         let source_is_there = from.is_some_and(|node| state.session_of(node).is_some());
         if !source_is_there && !request.failover {
@@ -177,19 +177,19 @@ impl Api {
         let whither = to.map_or_else(|| "elsewhere".to_owned(), |node| format!("to {}", node.name));
         let command = Command::MoveInstance { slot: slot.clone(), to: destination };
         let done = format!("instance {slot} moves {whither}");
-        self.act(caller, request.request, command, done, "nothing to move").await
+        self.act(context, request.request, command, done, "nothing to move").await
     }
 
     pub(super) async fn set_timing_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::SetTimingRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let timing = muster_wire::timing_from_proto(&convert::required(request.timing, "timing")?);
         let timing = timing.feasible().map_err(Refusal::from)?;
         let command = Command::SetTiming(timing);
-        let reply = self.submit(caller, convert::request_id(request.request), command).await?;
-        let mut answer = acted(&reply, format!("timing of new sessions: {timing}"));
+        let reply = self.submit(context, convert::request_id(request.request), command).await?;
+        let mut answer = act_reply(&reply, format!("timing of new sessions: {timing}"));
         if reply.changed {
             answer.warnings.push("open sessions keep the timing that they were opened with".to_owned());
         }
@@ -220,7 +220,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
         if is_new {
             futile::check(&spec).map_err(invalid)?;
         }
-        check_in_force(state, &spec)?;
+        check_features(state, &spec)?;
         check_addresses(state, &spec)?;
         if !names.insert(spec.name.clone()) {
             return Err(Refusal::DuplicateService(spec.name).into());
@@ -231,7 +231,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
 }
 
 /// An older replica would pass over a key that it does not know, and come to another state.
-fn check_in_force(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     let needed = spec.features();
     if needed <= features::LOWEST || state.has_features(needed) {
         return Ok(());
@@ -335,7 +335,7 @@ mod tests {
         let mut db = muster_fixtures::service("db");
         db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
         let state = State { features: features::EDGES, ..muster_fixtures::newest() };
-        assert_eq!(check_in_force(&state, &db), Err(ApiError::NotInForce("db".into())));
+        assert_eq!(check_features(&state, &db), Err(ApiError::NotInForce("db".into())));
     }
 
     #[test]

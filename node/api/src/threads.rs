@@ -21,7 +21,7 @@ use muster_auth::principal::Caller;
 use muster_base::raft_thread::offload;
 
 /// Hands each connection to its server.
-pub(super) async fn divide<C: Connected<ConnectInfo = Caller>>(
+pub(super) async fn dispatch<C: Connected<ConnectInfo = Caller>>(
     incoming: impl Stream<Item = io::Result<C>>,
     state: &watch::Receiver<Arc<State>>,
     to_workers: &mpsc::Sender<io::Result<C>>,
@@ -98,7 +98,7 @@ mod tests {
         state.nodes.insert(NodeId(2), state.nodes[&NodeId(1)].clone());
         let ((to_workers, mut workers), (to_others, others)) = (mpsc::channel(3), mpsc::channel(3));
         let incoming = futures::stream::iter([1, 2, 3].map(|node| Ok(OfNode(node))));
-        divide(incoming, &watch::channel(Arc::new(state)).1, &to_workers, &to_others).await;
+        dispatch(incoming, &watch::channel(Arc::new(state)).1, &to_workers, &to_others).await;
         assert_eq!((workers.try_recv().unwrap().unwrap().0, others.len()), (2, 2));
     }
 

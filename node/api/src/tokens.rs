@@ -9,8 +9,8 @@ use muster_core::state::State;
 use muster_proto::v1;
 use muster_tls::Certificate;
 
-use super::Api;
-use super::caller::Caller;
+use super::Operations;
+use super::context::CallContext;
 use muster_auth::api_error::ApiError;
 use muster_auth::token::Token;
 
@@ -21,10 +21,10 @@ const LONGEST_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The most hosts that may join with one token.
 const MAX_USES: u32 = 1000;
 
-impl Api {
+impl Operations {
     pub(super) async fn create_token_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenReply, ApiError> {
         let ttl = if request.ttl_ms == 0 { DEFAULT_TTL } else { Duration::from_millis(request.ttl_ms) };
@@ -52,28 +52,28 @@ impl Api {
         // Not the caller's request id: the answer to a retry would name a token whose secret is lost. A token
         // that nobody got expires by itself.
         let request = super::convert::own_request()?;
-        self.submit(caller, request, Command::CreateToken(grant)).await?;
+        self.submit(context, request, Command::CreateToken(grant)).await?;
         Ok(v1::CreateTokenReply {
             token: token.text,
             id: token.id,
             expires_ms: expires.0,
-            addresses: where_to_join(&self.state()),
+            addresses: join_addresses(&self.state()),
         })
     }
 
     pub(super) async fn revoke_token_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::RevokeTokenRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let done = format!("token {} was revoked", request.id);
         let command = Command::RevokeToken { id: request.id };
-        self.act(caller, request.request, command, done, "nothing to change").await
+        self.act(context, request.request, command, done, "nothing to change").await
     }
 }
 
 /// The addresses of all voters: whoever joins asks one after the other. Names stand first: they outlive addresses.
-pub(super) fn where_to_join(state: &State) -> Vec<String> {
+pub(super) fn join_addresses(state: &State) -> Vec<String> {
     let voters = state.membership.voters();
     let nodes = voters.iter().filter_map(|id| state.nodes.get(id));
     let mut all: Vec<String> = nodes.flat_map(|node| node.description.addresses.iter().cloned()).collect();

@@ -11,7 +11,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tonic::Status;
 
-use super::{Answers, Api, Told};
+use super::{Operations, ResponseSender, ResponseStream};
 use crate::handles::Handles;
 use muster_storage::history::{self, Query};
 
@@ -25,15 +25,15 @@ const MAX_LIMIT: usize = 100_000;
 /// An event's place: its revision, and its number among the events of that revision.
 type Place = (u64, u32);
 
-impl Api {
+impl Operations {
     /// Past events, then, with `follow`, new ones.
-    pub(super) fn watch_here(&self, request: v1::WatchRequest) -> Result<Answers<v1::Event>, Status> {
-        let place = self.stream_place()?;
+    pub(super) fn watch_here(&self, request: v1::WatchRequest) -> Result<ResponseStream<v1::Event>, Status> {
+        let place = self.stream_permit()?;
         let live = self.handles.published.events.subscribe();
         let handles = self.handles.clone();
         let services = request.service.iter().chain(&request.services).cloned().collect();
         let nodes = request.node.iter().chain(&request.nodes).cloned().collect();
-        let watcher = |out| Watcher { handles, request, services, nodes, told: None, out }.run(live);
+        let watcher = |out| Watcher { handles, request, services, nodes, last_sent: None, out }.run(live);
         Ok(self.stream(place, EVENTS_AHEAD, watcher))
     }
 }
@@ -46,26 +46,26 @@ struct Watcher {
     /// The same.
     nodes: Vec<String>,
     /// The place of the last event that was told or passed over.
-    told: Option<Place>,
-    out: Told<v1::Event>,
+    last_sent: Option<Place>,
+    out: ResponseSender<v1::Event>,
 }
 
 /// The reader has gone, or was told that nothing more comes from here.
-struct Gone;
+struct Closed;
 
 impl Watcher {
     async fn run(mut self, live: broadcast::Receiver<Arc<Vec<Event>>>) {
-        if self.tell_past().await.is_ok() && self.request.follow {
+        if self.send_past().await.is_ok() && self.request.follow {
             // It ends when the reader goes.
-            let _gone = self.tell_live(live).await;
+            let _gone = self.send_live(live).await;
         }
     }
 
-    async fn tell_past(&mut self) -> Result<(), Gone> {
+    async fn send_past(&mut self) -> Result<(), Closed> {
         let request = &self.request;
         let from_now_on = request.follow && request.since_revision == 0 && request.since_ms.is_none();
         if from_now_on {
-            self.told = Some((self.handles.published.state.borrow().revision.0, u32::MAX));
+            self.last_sent = Some((self.handles.published.state.borrow().revision.0, u32::MAX));
             return Ok(());
         }
         let limit = match usize::try_from(request.limit) {
@@ -73,17 +73,17 @@ impl Watcher {
             limit => limit.unwrap_or(MAX_LIMIT).min(MAX_LIMIT),
         };
         let after_revision = Some(request.since_revision);
-        self.tell_kept(after_revision, limit).await
+        self.send_history(after_revision, limit).await
     }
 
-    async fn tell_live(&mut self, mut live: broadcast::Receiver<Arc<Vec<Event>>>) -> Result<(), Gone> {
+    async fn send_live(&mut self, mut live: broadcast::Receiver<Arc<Vec<Event>>>) -> Result<(), Closed> {
         loop {
             match live.recv().await {
                 Ok(batch) => {
                     for (seq, event) in (0u32..).zip(batch.iter()) {
                         let message = muster_wire::event_to_proto(event, seq);
                         if self.is_wanted(&message.node, &message.service) {
-                            self.tell(message).await?;
+                            self.send(message).await?;
                         }
                     }
                 }
@@ -94,35 +94,35 @@ impl Watcher {
     }
 
     /// This reader was too slow: what it missed is in the history.
-    async fn catch_up(&mut self) -> Result<(), Gone> {
-        let told = self.told.map(|(revision, _)| revision.saturating_sub(1));
-        self.tell_kept(told.or(Some(self.request.since_revision)), 0).await
+    async fn catch_up(&mut self) -> Result<(), Closed> {
+        let last_sent = self.last_sent.map(|(revision, _)| revision.saturating_sub(1));
+        self.send_history(last_sent.or(Some(self.request.since_revision)), 0).await
     }
 
     /// What the history has of it, the newest `limit` events; 0: all.
-    async fn tell_kept(&mut self, after_revision: Option<u64>, limit: usize) -> Result<(), Gone> {
+    async fn send_history(&mut self, after_revision: Option<u64>, limit: usize) -> Result<(), Closed> {
         let (services, nodes) = (self.services.clone(), self.nodes.clone());
         let query = Query { after_revision, since_ms: self.request.since_ms, services, nodes, limit };
         let Some(events) = self.handles.history.query(query).await else {
             // Better an end that is heard than a gap that is not: who follows goes on elsewhere.
             let why = Status::unavailable("the history has too much to do; ask again");
             let _told = self.out.send(Err(why)).await;
-            return Err(Gone);
+            return Err(Closed);
         };
         for event in events {
-            self.tell(past_event(event)).await?;
+            self.send(past_event(event)).await?;
         }
         Ok(())
     }
 
     /// Tells an event unless it was told before.
-    async fn tell(&mut self, event: v1::Event) -> Result<(), Gone> {
+    async fn send(&mut self, event: v1::Event) -> Result<(), Closed> {
         let place = (event.revision, event.seq);
-        if self.told.is_some_and(|told| place <= told) {
+        if self.last_sent.is_some_and(|last_sent| place <= last_sent) {
             return Ok(());
         }
-        self.told = Some(place);
-        self.out.send(Ok(event)).await.map_err(|_| Gone)
+        self.last_sent = Some(place);
+        self.out.send(Ok(event)).await.map_err(|_| Closed)
     }
 
     fn is_wanted(&self, node: &str, service: &str) -> bool {

@@ -9,23 +9,23 @@ use muster_core::state::State;
 use muster_core::state::apply::Reply;
 use muster_proto::v1;
 
-use super::Api;
-use super::caller::Caller;
+use super::Operations;
+use super::context::CallContext;
 use super::route::LEADER_WAIT;
 use muster_auth::api_error::ApiError;
 use muster_base::catch_up::{self, Behind, state_when};
 use muster_base::submit::SubmitError;
 
-impl Api {
+impl Operations {
     /// Submits a command of a caller and waits until it is applied or refused.
     pub(super) async fn submit(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: RequestId,
         command: Command,
     ) -> Result<Reply, ApiError> {
-        self.cluster_is_made(caller).await?;
-        let submitted = self.handles.proposer.submit_for(&caller.actor, request, command, caller.timeout);
+        self.wait_for_bootstrap(context).await?;
+        let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
         let outcome = tokio::select! {
             outcome = submitted => outcome,
             // Under its request id it is applied once, however often it is tried, here or elsewhere.
@@ -37,15 +37,15 @@ impl Api {
             Err(SubmitError::Unavailable(why)) => {
                 tracing::debug!(why, "a write was not taken in time");
                 // Boxed: it is large and rare, and every write would carry it around.
-                Err(Box::pin(self.why_no_leader()).await)
+                Err(Box::pin(self.no_leader_error()).await)
             }
         }
     }
 
     /// Waits for the entry that makes the cluster: what comes before it is refused, and stays so under its request id.
-    async fn cluster_is_made(&self, caller: &Caller) -> Result<(), ApiError> {
+    async fn wait_for_bootstrap(&self, context: &CallContext) -> Result<(), ApiError> {
         let mut states = self.handles.published.state.clone();
-        let made = state_when(&mut states, LEADER_WAIT.min(caller.timeout), |state| state.cluster.is_some());
+        let made = state_when(&mut states, LEADER_WAIT.min(context.timeout), |state| state.cluster.is_some());
         made.await.map(drop).map_err(|_| Refusal::NoCluster.into())
     }
 
@@ -57,7 +57,7 @@ impl Api {
             if self.handles.raft.status().leader.is_some() {
                 continue;
             }
-            let why = Box::pin(self.why_no_leader()).await;
+            let why = Box::pin(self.no_leader_error()).await;
             if matches!(why, ApiError::NoQuorum { .. }) {
                 return why;
             }
@@ -65,18 +65,22 @@ impl Api {
     }
 
     /// The state that knows the entry of a write. An answer may be here before this node has published it.
-    pub(super) async fn state_at(&self, caller: &Caller, revision: Revision) -> Result<Arc<State>, ApiError> {
-        self.state_when(caller, "this agent to catch up", |state| state.revision >= revision).await
+    pub(super) async fn state_at(
+        &self,
+        context: &CallContext,
+        revision: Revision,
+    ) -> Result<Arc<State>, ApiError> {
+        self.state_when(context, "this agent to catch up", |state| state.revision >= revision).await
     }
 
     /// The same for whoever can do without this agent: one that lags behind says so soon, and another one is asked.
-    pub(super) async fn state_soon(
+    pub(super) async fn state_at_or_lagging(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         revision: Revision,
     ) -> Result<Arc<State>, ApiError> {
         let (mut states, patience) =
-            (self.handles.published.state.clone(), LEADER_WAIT.min(caller.timeout / 2));
+            (self.handles.published.state.clone(), LEADER_WAIT.min(context.timeout / 2));
         let lags_behind = |_| ApiError::LagsBehind(self.handles.name.to_string());
         catch_up::state_at(&mut states, patience, revision).await.map_err(lags_behind)
     }
@@ -84,12 +88,12 @@ impl Api {
     /// The state as soon as something is true of it; `what` says that in an error.
     pub(super) async fn state_when(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         what: &str,
         so: impl Fn(&State) -> bool,
     ) -> Result<Arc<State>, ApiError> {
         let mut states = self.handles.published.state.clone();
-        state_when(&mut states, caller.timeout, so).await.map_err(|behind| match behind {
+        state_when(&mut states, context.timeout, so).await.map_err(|behind| match behind {
             Behind::Late => ApiError::TimedOut(what.to_owned()),
             Behind::Stopping => ApiError::Internal("the agent stops".to_owned()),
         })
@@ -98,18 +102,18 @@ impl Api {
     /// [`Self::submit`] for writes that answer only whether something changed.
     pub(super) async fn act(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: Option<v1::RequestId>,
         command: Command,
         done: impl Into<String>,
         nothing: impl Into<String>,
     ) -> Result<v1::ActReply, ApiError> {
-        let reply = self.submit(caller, super::convert::request_id(request), command).await?;
-        Ok(acted(&reply, if reply.changed { done.into() } else { nothing.into() }))
+        let reply = self.submit(context, super::convert::request_id(request), command).await?;
+        Ok(act_reply(&reply, if reply.changed { done.into() } else { nothing.into() }))
     }
 }
 
 /// The answer to an act.
-pub(super) fn acted(reply: &Reply, message: String) -> v1::ActReply {
+pub(super) fn act_reply(reply: &Reply, message: String) -> v1::ActReply {
     v1::ActReply { revision: reply.revision.0, changed: reply.changed, message, warnings: Vec::new() }
 }

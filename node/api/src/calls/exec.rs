@@ -18,11 +18,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::Whom;
+use super::TaskSelector;
 use crate::call_summary::Summarize;
-use crate::caller::Caller;
+use crate::context::CallContext;
 use crate::route::Client;
-use crate::{Answers, Api, Told, convert};
+use crate::{Operations, ResponseSender, ResponseStream, convert};
 use muster_auth::api_error::ApiError;
 use muster_host::driver::TaskId;
 use muster_host::driver::calls::CallError;
@@ -44,59 +44,59 @@ const BY_SIGNAL: i32 = 128;
 const MAX_TERM_BYTES: usize = 64;
 
 /// What is typed, and how large the terminal is meanwhile.
-type Typed = BoxStream<'static, Input>;
-type Outputs = Told<v1::ExecOutput>;
+type InputStream = BoxStream<'static, Input>;
+type OutputSender = ResponseSender<v1::ExecOutput>;
 
-impl Api {
+impl Operations {
     /// Runs a command beside a task, wherever that runs.
     pub(crate) async fn exec_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         mut input: Streaming<v1::ExecInput>,
-    ) -> Result<Answers<v1::ExecOutput>, Status> {
+    ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
         let first = tokio::time::timeout(BEGIN_TIMEOUT, input.message()).await;
         let first = first.map_err(|_| ApiError::TimedOut("the command".to_owned()))??;
         let Some(Input::Order(order)) = first.and_then(|message| message.input) else {
             return Err(ApiError::Invalid("the first message has no order".to_owned()).into());
         };
-        order.summary().into_iter().for_each(|summary| caller.note.summarize(summary));
+        order.summary().into_iter().for_each(|summary| context.note.summarize(summary));
         check_command(&order.command)?;
         let terminal = order.terminal.as_ref().map(terminal).transpose()?;
-        let whom = Whom::read(&order.service, order.index, &order.task)?;
-        let typed = typed(input);
+        let selector = TaskSelector::read(&order.service, order.index, &order.task)?;
+        let input_stream = input_stream(input);
         if order.local_only {
-            let (Some(index), Some([task])) = (whom.index, whom.tasks.as_deref()) else {
+            let (Some(index), Some([task])) = (selector.index, selector.tasks.as_deref()) else {
                 return Err(ApiError::Invalid("no task is named".to_owned()).into());
             };
-            let id = TaskId { slot: SlotId { service: whom.service, index }, task: task.clone() };
-            return self.exec_own(id, order.command, terminal, typed).await;
+            let id = TaskId { slot: SlotId { service: selector.service, index }, task: task.clone() };
+            return self.exec_local(id, order.command, terminal, input_stream).await;
         }
-        let state = self.find(caller, &whom).await?;
+        let state = self.find(context, &selector).await?;
         let slot = convert::slot(&state, &order.service, order.index)?;
-        let id = TaskId { task: only_task(&state, &whom)?, slot };
+        let id = TaskId { task: only_task(&state, &selector)?, slot };
         let placement = state.slots.get(&id.slot).and_then(|slot| slot.current());
         let nowhere = || ApiError::NotCalled(format!("instance {} runs nowhere", id.slot));
         let node = placement.ok_or_else(nowhere)?.node;
         if node == self.handles.me {
-            return self.exec_own(id, order.command, terminal, typed).await;
+            return self.exec_local(id, order.command, terminal, input_stream).await;
         }
         let (index, task) = (Some(id.slot.index), id.task.to_string());
         let there = v1::ExecOrder { index, task, local_only: true, ..order };
-        self.exec_there(caller, &state, node, there, typed).await
+        self.exec_there(context, &state, node, there, input_stream).await
     }
 
     /// Has the agent of another host run it.
     async fn exec_there(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         state: &State,
         node: NodeId,
         order: v1::ExecOrder,
-        typed: Typed,
-    ) -> Result<Answers<v1::ExecOutput>, Status> {
-        let place = self.stream_place()?;
+        input_stream: InputStream,
+    ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+        let permit = self.stream_permit()?;
         let in_terminal = order.terminal.is_some();
-        let mut request = caller.forward(inputs(order, typed));
+        let mut request = context.forward(inputs(order, input_stream));
         // The command may take longer than its beginning.
         request.metadata_mut().remove("grpc-timeout");
         let call = |mut client: Client| async move {
@@ -106,27 +106,27 @@ impl Api {
         let outputs = self.with_client(client, (state, node), BEGIN_TIMEOUT, call).await?;
         let stop = self.stop.clone().cancelled_owned();
         let outputs = outputs.take_until(stop).map(move |output| {
-            let _held = &place;
+            let _held = &permit;
             output
         });
         Ok(Box::pin(outputs))
     }
 
     /// Runs it beside a task of this host.
-    async fn exec_own(
+    async fn exec_local(
         &self,
         id: TaskId,
         command: Vec<String>,
         terminal: Option<Terminal>,
-        typed: Typed,
-    ) -> Result<Answers<v1::ExecOutput>, Status> {
-        let place = self.stream_place()?;
+        input_stream: InputStream,
+    ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+        let permit = self.stream_permit()?;
         let what = format!("task {} of {}", id.task, id.slot);
         let refused = |error: CallError| ApiError::NotCalled(format!("{what}: {error}"));
-        let beside = self.handles.agent.exec(id, command, terminal).await.map_err(refused)?;
+        let session = self.handles.agent.exec(id, command, terminal).await.map_err(refused)?;
         // When the stream ends, what is dropped with it ends the command.
-        let attend = |out| async move { attend(beside, typed, &out, &what).await };
-        Ok(self.stream(place, CHUNKS_AHEAD, attend))
+        let relay_io = |out| async move { relay_io(session, input_stream, &out, &what).await };
+        Ok(self.stream(permit, CHUNKS_AHEAD, relay_io))
     }
 }
 
@@ -145,19 +145,21 @@ fn check_command(command: &[String]) -> Result<(), ApiError> {
 
 /// The named task, or else the only one that runs the user's program. Tasks that run once, and then virtual IP tasks, count
 /// only if the service has no others.
-fn only_task(state: &State, whom: &Whom) -> Result<TaskName, ApiError> {
-    let mut tasks = whom.targets(state);
+fn only_task(state: &State, selector: &TaskSelector) -> Result<TaskName, ApiError> {
+    let mut tasks = selector.targets(state);
     if tasks.iter().any(|task| task.restart != Restart::Once) {
         tasks.retain(|task| task.restart != Restart::Once);
     }
     if tasks.is_empty() {
-        tasks.extend(state.services.get(&whom.service).into_iter().flat_map(|service| &service.spec.tasks));
+        tasks.extend(
+            state.services.get(&selector.service).into_iter().flat_map(|service| &service.spec.tasks),
+        );
     }
     if let [only] = tasks.as_slice() {
         return Ok(only.name.clone());
     }
     let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
-    let (service, names) = (&whom.service, names.join(", "));
+    let (service, names) = (&selector.service, names.join(", "));
     Err(ApiError::Invalid(format!("service {service} has the tasks {names}: name one with --task")))
 }
 
@@ -175,13 +177,13 @@ fn size(size: v1::TerminalSize) -> Size {
 }
 
 /// What comes behind the order, until the caller ends it.
-fn typed(input: Streaming<v1::ExecInput>) -> Typed {
+fn input_stream(input: Streaming<v1::ExecInput>) -> InputStream {
     let inputs = input.take_while(|message| std::future::ready(message.is_ok()));
     inputs.filter_map(|message| async move { message.ok()?.input }).boxed()
 }
 
 /// What another agent is sent: the order, then what is typed.
-fn inputs(order: v1::ExecOrder, mut typed: Typed) -> ReceiverStream<v1::ExecInput> {
+fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream<v1::ExecInput> {
     let (out, inputs) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(async move {
         let passed_on = async {
@@ -190,7 +192,7 @@ fn inputs(order: v1::ExecOrder, mut typed: Typed) -> ReceiverStream<v1::ExecInpu
                 if out.send(v1::ExecInput { input: Some(input) }).await.is_err() {
                     return;
                 }
-                next = typed.next().await;
+                next = input_stream.next().await;
             }
         };
         // The call may end before the input does.
@@ -203,12 +205,12 @@ fn inputs(order: v1::ExecOrder, mut typed: Typed) -> ReceiverStream<v1::ExecInpu
 }
 
 /// Hands on what the command reads and writes, and at last how it ended.
-async fn attend(beside: ExecSession, typed: Typed, out: &Outputs, what: &str) {
-    let ExecSession { stdin, stdout, stderr, screen, mut watcher } = beside;
+async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, what: &str) {
+    let ExecSession { stdin, stdout, stderr, screen, mut watcher } = session;
     let ended = async {
         let mut written = std::pin::pin!(futures::future::join(
-            tell(stdout, out, Output::Stdout),
-            tell(stderr, out, Output::Stderr)
+            send_output(stdout, out, Output::Stdout),
+            send_output(stderr, out, Output::Stderr)
         ));
         tokio::select! {
             _ = &mut written => watcher.outcome().await,
@@ -220,7 +222,7 @@ async fn attend(beside: ExecSession, typed: Typed, out: &Outputs, what: &str) {
     };
     let outcome = tokio::select! {
         outcome = ended => outcome,
-        never = feed(stdin, screen, typed) => match never {},
+        never = write_input(stdin, screen, input_stream) => match never {},
     };
     let last = match outcome {
         Ok(RunOutcome::Ended(how)) => Ok(status_of(how)),
@@ -247,8 +249,12 @@ fn output(output: Output) -> v1::ExecOutput {
 }
 
 /// Writes what comes to the command, as long as it reads; never done, because the end of the command is another matter.
-async fn feed(mut stdin: pipe::Sender, screen: Option<Screen>, mut typed: Typed) -> std::convert::Infallible {
-    while let Some(input) = typed.next().await {
+async fn write_input(
+    mut stdin: pipe::Sender,
+    screen: Option<Screen>,
+    mut input_stream: InputStream,
+) -> std::convert::Infallible {
+    while let Some(input) = input_stream.next().await {
         let taken = match (input, &screen) {
             (Input::Stdin(bytes), _) => stdin.write_all(&bytes).await,
             (Input::Size(new), Some(screen)) => screen.resize(size(new)),
@@ -263,7 +269,7 @@ async fn feed(mut stdin: pipe::Sender, screen: Option<Screen>, mut typed: Typed)
 }
 
 /// Hands on what the command writes, to its end.
-async fn tell(mut from: impl AsyncRead + Unpin, out: &Outputs, kind: fn(Bytes) -> Output) {
+async fn send_output(mut from: impl AsyncRead + Unpin, out: &OutputSender, kind: fn(Bytes) -> Output) {
     let mut chunk = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = from.read(&mut chunk).await {
         let bytes = Bytes::copy_from_slice(chunk.get(..count).unwrap_or_default());

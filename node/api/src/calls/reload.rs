@@ -9,37 +9,38 @@ use muster_proto::v1;
 use muster_unit_ocf::unit::{Work, load, values};
 use tonic::Status;
 
-use super::Whom;
-use crate::Api;
-use crate::caller::Caller;
+use super::TaskSelector;
+use crate::Operations;
+use crate::context::CallContext;
 use crate::route::Client;
 use muster_auth::api_error::ApiError;
 use muster_host::driver::calls::Delivered;
 
 const NO_RELOAD: &str = "its unit has no ExecReload: restart it, or write one in a drop-in";
 
-impl Api {
+impl Operations {
     /// Has all tasks that are meant, and declare how, read their configuration anew.
     pub(crate) async fn reload_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::ReloadRequest,
     ) -> Result<v1::CallReply, Status> {
-        let mut whom = Whom::read(&request.service, request.index, &request.task)?;
-        let state = if request.local_only { self.state() } else { self.find(caller, &whom).await? };
-        let declared = declared(&state, &whom.service);
-        let tasks: Vec<TaskName> = declared.keys().filter(|task| whom.means_task(task)).cloned().collect();
+        let mut selector = TaskSelector::read(&request.service, request.index, &request.task)?;
+        let state = if request.local_only { self.state() } else { self.find(context, &selector).await? };
+        let declared = declared(&state, &selector.service);
+        let tasks: Vec<TaskName> =
+            declared.keys().filter(|task| selector.matches_task(task)).cloned().collect();
         if tasks.is_empty() {
-            let service = &whom.service;
+            let service = &selector.service;
             let why = format!(
                 "service {service} does not declare how to reload it: add reload = \"HUP\" to its task"
             );
             return Err(ApiError::NotCalled(why).into());
         }
-        whom.tasks = Some(tasks);
+        selector.tasks = Some(tasks);
         let agent = &self.handles.agent;
         // A task that is slow to reload is reported before the caller gives up.
-        let limit = caller.timeout / 10 * 9;
+        let limit = context.timeout / 10 * 9;
         let here = || {
             let reload = |id: muster_host::driver::TaskId| {
                 let driver = declared.get(&id.task).cloned();
@@ -47,8 +48,9 @@ impl Api {
                     let Some(driver) = driver else { return Ok(Delivered::Done) };
                     let Some(how) = driver.reload().cloned() else { return Ok(Delivered::Done) };
                     let has_runner = matches!(driver, Driver::Unit(_) | Driver::Ocf(_));
-                    let is_in_vain = tokio::task::spawn_blocking(move || has_nothing_to_do(&driver)).await;
-                    if is_in_vain.unwrap_or_default() {
+                    let lacks_reload =
+                        tokio::task::spawn_blocking(move || lacks_reload_command(&driver)).await;
+                    if lacks_reload.unwrap_or_default() {
                         return Err(NO_RELOAD.to_owned());
                     }
                     let result = if has_runner {
@@ -59,16 +61,16 @@ impl Api {
                     result.map_err(|error| error.to_string())
                 }
             };
-            self.call_own(&whom, reload)
+            self.call_local(&selector, reload)
         };
         if request.local_only {
             return Ok(here().await);
         }
         let there = |mut client: Client| {
-            let request = caller.forward(v1::ReloadRequest { local_only: true, ..request.clone() });
+            let request = context.forward(v1::ReloadRequest { local_only: true, ..request.clone() });
             async move { client.reload(request).await }
         };
-        self.call_everywhere(caller, &state, &whom, here, there).await
+        self.call_all_nodes(context, &state, &selector, here, there).await
     }
 }
 
@@ -80,7 +82,7 @@ fn declared(state: &State, service: &ServiceName) -> BTreeMap<TaskName, Driver> 
 }
 
 /// Whether this host's unit does not say how it is reloaded.
-fn has_nothing_to_do(driver: &Driver) -> bool {
+fn lacks_reload_command(driver: &Driver) -> bool {
     let Driver::Unit(unit) = driver else { return false };
     let work = load::find(unit.name()).map(|found| Work::read(&found, values::of_this_host()));
     matches!(work, Ok(Ok(work)) if !work.reloads())
@@ -95,9 +97,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("db.service");
         let unit = Driver::Unit(muster_core::spec::UnitSpec::new(path.display().to_string()));
-        for (line, is_in_vain) in [("", true), ("ExecReload=/bin/true", false)] {
+        for (line, lacks_reload) in [("", true), ("ExecReload=/bin/true", false)] {
             std::fs::write(&path, format!("[Service]\nExecStart=/bin/serve\n{line}\n")).unwrap();
-            assert_eq!(has_nothing_to_do(&unit), is_in_vain);
+            assert_eq!(lacks_reload_command(&unit), lacks_reload);
         }
     }
 }

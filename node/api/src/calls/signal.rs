@@ -3,40 +3,40 @@
 use muster_proto::v1;
 use tonic::{Response, Status};
 
-use super::Whom;
-use crate::Api;
-use crate::caller::Caller;
+use super::TaskSelector;
+use crate::Operations;
+use crate::context::CallContext;
 use crate::route::Client;
 use muster_auth::api_error::ApiError;
 use muster_host::driver::calls::Delivered;
 use muster_runners::signal::signal_number;
 
-impl Api {
+impl Operations {
     /// Sends a signal to all tasks that are meant.
     pub(crate) async fn signal_here(
         &self,
-        caller: &Caller,
+        context: &CallContext,
         request: v1::SignalRequest,
     ) -> Result<v1::CallReply, Status> {
-        let mut whom = Whom::read(&request.service, request.index, &request.task)?;
+        let mut selector = TaskSelector::read(&request.service, request.index, &request.task)?;
         let unknown = || ApiError::Invalid(format!("there is no signal '{}'", request.signal));
         let (number, to_all) = (signal_number(&request.signal).ok_or_else(unknown)?, request.all_processes);
-        let state = if request.local_only { self.state() } else { self.find(caller, &whom).await? };
-        let tasks: Vec<_> = whom.targets(&state).into_iter().map(|task| task.name.clone()).collect();
+        let state = if request.local_only { self.state() } else { self.find(context, &selector).await? };
+        let tasks: Vec<_> = selector.targets(&state).into_iter().map(|task| task.name.clone()).collect();
         if tasks.is_empty() && !request.local_only {
-            let service = &whom.service;
+            let service = &selector.service;
             let why =
                 format!("service {service} has only virtual IP tasks: name one with --task to signal it");
             return Err(ApiError::Invalid(why).into());
         }
-        whom.tasks = Some(tasks.clone());
+        selector.tasks = Some(tasks.clone());
         let agent = &self.handles.agent;
         let here = || {
             let signal = |id| async move {
                 let sent = agent.signal(id, number, to_all).await;
                 sent.map(|()| Delivered::Done).map_err(|error| error.to_string())
             };
-            self.call_own(&whom, signal)
+            self.call_local(&selector, signal)
         };
         if request.local_only {
             return Ok(here().await);
@@ -47,10 +47,10 @@ impl Api {
             let mut reply = v1::CallReply::default();
             for task in tasks {
                 let named = v1::SignalRequest { local_only: true, task: task.to_string(), ..request.clone() };
-                reply.tasks.extend(client.signal(caller.forward(named)).await?.into_inner().tasks);
+                reply.tasks.extend(client.signal(context.forward(named)).await?.into_inner().tasks);
             }
             Ok(Response::new(reply))
         };
-        self.call_everywhere(caller, &state, &whom, here, there).await
+        self.call_all_nodes(context, &state, &selector, here, there).await
     }
 }

@@ -10,13 +10,13 @@ use muster_guard::protocol::LeasePhase;
 
 use crate::handles::Handles;
 
-type Answer = (StatusCode, String);
+type Reply = (StatusCode, String);
 
-pub(super) async fn leader(State(handles): State<Handles>, Path(name): Path<String>) -> Answer {
+pub(super) async fn leader(State(handles): State<Handles>, Path(name): Path<String>) -> Reply {
     let state = handles.published.state.borrow().clone();
-    let session = match held_here(&state, &name, handles.me) {
+    let session = match local_session(&state, &name, handles.me) {
         Ok(session) => session,
-        Err(answer) => return answer,
+        Err(reply) => return reply,
     };
     // The guard is asked, not believed to be as it was: the answer must not outlive the lease.
     let lease = handles.agent.status().await.lease;
@@ -31,7 +31,7 @@ pub(super) async fn leader(State(handles): State<Handles>, Path(name): Path<Stri
 }
 
 /// The session under which this node runs the service, by its copy of the state.
-fn held_here(state: &ClusterState, name: &str, me: NodeId) -> Result<SessionId, Answer> {
+fn local_session(state: &ClusterState, name: &str, me: NodeId) -> Result<SessionId, Reply> {
     let service = ServiceName::new(name).ok().and_then(|name| state.services.get(&name).cloned());
     let Some(service) = service else {
         return Err((StatusCode::NOT_FOUND, format!("there is no service {name}\n")));
@@ -48,6 +48,6 @@ fn held_here(state: &ClusterState, name: &str, me: NodeId) -> Result<SessionId, 
         .ok_or_else(|| unavailable(&format!("not here; it is placed on {}", state.name_of(placement.node))))
 }
 
-fn unavailable(why: &str) -> Answer {
+fn unavailable(why: &str) -> Reply {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
 }

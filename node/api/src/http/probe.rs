@@ -14,7 +14,7 @@ const BEHIND_MAX: u64 = 64;
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
     let state = handles.published.state.borrow().clone();
     let is_in_touch = *handles.is_in_touch.borrow();
-    match why_not(
+    match not_ready_reason(
         &state,
         &handles.raft.status(),
         is_in_touch,
@@ -26,7 +26,7 @@ pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String
     }
 }
 
-fn why_not(
+fn not_ready_reason(
     state: &ClusterState,
     raft: &RaftStatus,
     is_in_touch: bool,

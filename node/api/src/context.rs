@@ -29,9 +29,9 @@ const RESERVE: Duration = Duration::from_millis(100);
 
 /// What the metadata and the connection say about a call.
 #[derive(Clone, Debug)]
-pub(super) struct Caller {
+pub(super) struct CallContext {
     /// Who is on the other end of the connection.
-    pub who: Principal,
+    pub principal: Principal,
     /// For the audit trail: who it is, or for whom an agent passes the call on.
     pub actor: Actor,
     /// How long the call may take.
@@ -42,15 +42,15 @@ pub(super) struct Caller {
     pub note: CallNote,
 }
 
-impl Caller {
+impl CallContext {
     /// Reads them from a request.
     pub fn of<T>(request: &Request<T>) -> Self {
         let metadata = request.metadata();
         let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
         let note = request.extensions().get::<CallNote>().cloned().unwrap_or_default();
-        let caller = request.extensions().get::<principal::Caller>();
-        let who = caller.map_or(Principal::Stranger, |caller| caller.principal.clone());
-        let forwarded = who.node().is_some() && text(FORWARDED_KEY).is_some();
+        let context = request.extensions().get::<principal::Caller>();
+        let principal = context.map_or(Principal::Stranger, |context| context.principal.clone());
+        let forwarded = principal.node().is_some() && text(FORWARDED_KEY).is_some();
         // An agent that passes a call on names the caller; nobody else is asked who they are, nor is a worker.
         let mut actor = note.actor.clone();
         if forwarded
@@ -64,7 +64,7 @@ impl Caller {
                 via: note.via.clone(),
             };
         }
-        Self { who, actor, timeout: timeout_of(metadata), forwarded, note }
+        Self { principal, actor, timeout: timeout_of(metadata), forwarded, note }
     }
 
     /// The same caller, for a step that may take no longer than that.
@@ -75,8 +75,8 @@ impl Caller {
     /// The node that speaks.
     pub fn node(&self) -> Result<NodeId, ApiError> {
         let not_allowed =
-            || ApiError::NotAllowed { who: self.who.to_string(), needs: "the certificate of a node" };
-        self.who.node().ok_or_else(not_allowed)
+            || ApiError::NotAllowed { who: self.principal.to_string(), needs: "the certificate of a node" };
+        self.principal.node().ok_or_else(not_allowed)
     }
 
     /// Refuses a node that speaks as another one.
@@ -90,7 +90,7 @@ impl Caller {
 
     /// Refuses a worker that acts on another node than its own.
     pub fn check_may_touch(&self, state: &State, node: NodeId) -> Result<(), ApiError> {
-        match self.who.node() {
+        match self.principal.node() {
             Some(speaker) if speaker != node && !may_be_member(state, speaker) => {
                 let (who, whom) = (state.name_of(speaker), format!("node {}", state.name_of(node)));
                 Err(ApiError::SpeaksForAnother { who, whom })
@@ -101,7 +101,7 @@ impl Caller {
 
     /// Refuses a worker that would speak as an operator: what it says of itself stands in its `agent.toml`.
     pub fn check_is_no_worker(&self, state: &State) -> Result<(), ApiError> {
-        match self.who.node() {
+        match self.principal.node() {
             Some(speaker) if !may_be_member(state, speaker) => {
                 Err(ApiError::WorkerPassesNothingOn(state.name_of(speaker)))
             }
@@ -111,7 +111,7 @@ impl Caller {
 
     /// Whether nothing is known of the caller.
     pub fn is_stranger(&self) -> bool {
-        self.who == Principal::Stranger
+        self.principal == Principal::Stranger
     }
 
     /// A request that passes a message of this caller on.
@@ -190,16 +190,16 @@ mod tests {
             from: "local socket uid 0".into(),
             via: "n2".into(),
         };
-        let caller = Caller {
-            who: Principal::Local { uid: 0 },
+        let context = CallContext {
+            principal: Principal::Local { uid: 0 },
             actor: actor.clone(),
             timeout: Duration::from_secs(5),
             forwarded: false,
             note: CallNote::default(),
         };
-        let there = Caller::of(&from_node(caller.forward(())));
+        let there = CallContext::of(&from_node(context.forward(())));
         assert_eq!((&there.actor, there.forwarded, there.node()), (&actor, true, Ok(NodeId(2))));
-        assert!(there.timeout < caller.timeout, "the answer needs some of the time");
+        assert!(there.timeout < context.timeout, "the answer needs some of the time");
     }
 
     #[test]
@@ -210,9 +210,9 @@ mod tests {
         request.metadata_mut().insert(FROM_KEY, MetadataValue::from_static("10.0.0.1"));
         let alice = Actor { from: "10.0.0.9".into(), ..Actor::from("user alice") };
         request.extensions_mut().insert(CallNote::new(alice.clone(), "n1".to_owned(), false));
-        let caller = Caller::of(&request);
-        assert_eq!((&caller.actor, caller.forwarded), (&alice, false));
-        assert!(caller.node().is_err());
+        let context = CallContext::of(&request);
+        assert_eq!((&context.actor, context.forwarded), (&alice, false));
+        assert!(context.node().is_err());
     }
 
     #[test]
@@ -230,15 +230,15 @@ mod tests {
 
     #[test]
     fn a_node_speaks_as_itself_only() {
-        let caller = Caller::of(&from_node(Request::new(())));
-        assert_eq!(caller.check_is(NodeId(2)), Ok(()));
-        assert!(matches!(caller.check_is(NodeId(3)), Err(ApiError::SpeaksForAnother { .. })));
+        let context = CallContext::of(&from_node(Request::new(())));
+        assert_eq!(context.check_is(NodeId(2)), Ok(()));
+        assert!(matches!(context.check_is(NodeId(3)), Err(ApiError::SpeaksForAnother { .. })));
     }
 
     #[test]
     fn a_member_is_neither_a_stranger_nor_a_worker() {
-        let member = Caller::of(&from_node(Request::new(())));
+        let member = CallContext::of(&from_node(Request::new(())));
         assert_eq!((member.is_stranger(), member.check_is_no_worker(&State::default())), (false, Ok(())));
-        assert!(Caller::of(&Request::new(())).is_stranger());
+        assert!(CallContext::of(&Request::new(())).is_stranger());
     }
 }

@@ -1,4 +1,4 @@
-//! Where the parts of an agent meet: api, controller and agent don't know each other, only these handles.
+//! The handles through which the API reaches the other parts of the agent.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! HTTP for probes, load balancers and Prometheus: reads only, answered by this node alone, no operator needed.
+//! The HTTP server for probes, load balancers and Prometheus. It is read-only, unauthenticated and uses only local state.
 
 mod leader;
 mod metrics;

@@ -1,4 +1,4 @@
-//! Where a load balancer should send what is for the one instance of an exclusive service.
+//! `/v1/services/NAME/leader`: lets a load balancer find the node that runs an exclusive service.
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;

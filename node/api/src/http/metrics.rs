@@ -1,5 +1,4 @@
-//! `/metrics` for Prometheus, read from the handles when it is asked for: nothing is counted for it meanwhile, and
-//! a service that is gone leaves no series behind.
+//! `/metrics` for Prometheus. Values are read from the handles at each scrape, so a removed service leaves no series behind.
 
 use std::sync::atomic::Ordering;
 

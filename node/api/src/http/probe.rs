@@ -1,4 +1,4 @@
-//! Whether this agent is ready: it follows a leader or leads a quorum, and its log is caught up.
+//! `/readyz`: reports whether this agent follows a leader or leads a quorum, and has caught up with the log.
 
 use axum::extract::State;
 use axum::http::StatusCode;

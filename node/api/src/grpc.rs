@@ -1,0 +1,152 @@
+//! The gRPC server, on TCP and on a Unix socket. Each method is a short adapter that calls one operation.
+
+mod cluster;
+mod context;
+mod joining;
+mod link;
+mod threads;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryStreamExt};
+use muster_auth::principal::Caller;
+use muster_base::raft_thread::offload;
+use muster_cluster::peers::{MAX_ANSWER_BYTES, MAX_MESSAGE_BYTES};
+use muster_cluster::raft::RaftService;
+use muster_proto::v1::cluster_server::ClusterServer;
+use muster_proto::v1::joining_server::JoiningServer;
+use muster_proto::v1::node_link_server::NodeLinkServer;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixListener;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
+use tonic::transport::server::Connected;
+use tonic::{Response, Status};
+use tower::layer::layer_fn;
+
+use crate::handles::Handles;
+use crate::ops::{OpResult, Operations, ResponseStream};
+
+/// The largest message of an operator, in bytes: a few thousand services.
+const MAX_OPERATOR_MESSAGE_BYTES: usize = 4 << 20;
+/// The largest message of a host that asks to join, in bytes: it has no certificate yet.
+const MAX_JOIN_MESSAGE_BYTES: usize = 64 << 10;
+/// The largest list of headers, in bytes.
+const MAX_HEADER_BYTES: u32 = 16 << 10;
+/// How many calls one connection may have under way: a follower passes all of its clients' writes on over one.
+const CALLS_PER_CONNECTION: u32 = 1024;
+/// How long a client may be silent before it is asked whether it is still there.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long it may take to say so.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long calls under way may take to end when the agent stops.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of a gRPC method.
+type GrpcResult<T> = Result<Response<T>, Status>;
+
+/// The response of a streaming gRPC method.
+type GrpcStream<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Implements the gRPC services by calling the operations.
+#[derive(Clone)]
+struct Adapter(Arc<Operations>);
+
+/// Converts the result of an operation to a gRPC response.
+fn respond<T>(result: OpResult<T>) -> GrpcResult<T> {
+    result.map(Response::new).map_err(Status::from)
+}
+
+/// Converts the result of a streaming operation to a gRPC response.
+fn respond_stream<T: 'static>(result: OpResult<ResponseStream<T>>) -> GrpcResult<GrpcStream<T>> {
+    respond(result.map(|stream| stream.map_err(Status::from).boxed()))
+}
+
+/// Serves connections whose callers are known until `shutdown`. Errors of single connections end those.
+pub async fn serve<C>(
+    handles: Handles,
+    incoming: impl Stream<Item = io::Result<C>>,
+    unix: Option<UnixListener>,
+    raft_service: RaftService,
+    shutdown: CancellationToken,
+) where
+    C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
+{
+    let authorizer = handles.authorizer.clone();
+    let state = handles.published.state.clone();
+    let adapter = Adapter(Arc::new(Operations::new(handles, shutdown.clone())));
+    let remote = || {
+        let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
+        let serving = server()
+            .layer(layer_fn(threads::Offload))
+            .layer(authorizer.clone())
+            .add_service(cluster_service(&adapter))
+            .add_service(link_service(&adapter))
+            .add_service(joining_service(&adapter))
+            .add_service(raft_service.clone().into_server())
+            .serve_with_incoming_shutdown(
+                ReceiverStream::new(connections),
+                shutdown.clone().cancelled_owned(),
+            );
+        (queue, serving)
+    };
+    let ((to_others, others), (to_workers, workers)) = (remote(), remote());
+    let dispatching = threads::dispatch(incoming, &state, &to_workers, &to_others);
+    let dispatching = shutdown.run_until_cancelled(dispatching);
+    let local = OptionFuture::from(unix.map(|listener| {
+        server()
+            .layer(authorizer.clone())
+            .add_service(cluster_service(&adapter))
+            .add_service(link_service(&adapter))
+            .serve_with_incoming_shutdown(
+                UnixListenerStream::new(listener),
+                shutdown.clone().cancelled_owned(),
+            )
+    }));
+    let all = async {
+        // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
+        let (_, others, workers, local) = tokio::join!(dispatching, others, offload(workers), offload(local));
+        for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
+            tracing::error!(%error, "the API's server ended");
+        }
+    };
+    let overdue = async {
+        shutdown.cancelled().await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = all => {}
+        () = overdue => tracing::debug!("calls under way were cut off"),
+    }
+}
+
+fn server() -> Server {
+    Server::builder()
+        .max_concurrent_streams(CALLS_PER_CONNECTION)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_max_header_list_size(Some(MAX_HEADER_BYTES))
+}
+
+fn joining_service(adapter: &Adapter) -> JoiningServer<Adapter> {
+    JoiningServer::new(adapter.clone()).max_decoding_message_size(MAX_JOIN_MESSAGE_BYTES)
+}
+
+fn cluster_service(adapter: &Adapter) -> ClusterServer<Adapter> {
+    // Answers are larger than questions.
+    ClusterServer::new(adapter.clone())
+        .max_decoding_message_size(MAX_OPERATOR_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_ANSWER_BYTES)
+}
+
+fn link_service(adapter: &Adapter) -> NodeLinkServer<Adapter> {
+    NodeLinkServer::new(adapter.clone())
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+}

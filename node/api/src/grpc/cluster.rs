@@ -1,0 +1,190 @@
+//! The gRPC adapters of the `Cluster` service, which operators call.
+
+use futures::{StreamExt, TryStreamExt};
+use muster_proto::v1;
+use muster_proto::v1::cluster_server::Cluster;
+use tonic::{Request, Streaming};
+
+use super::context::context_of;
+use super::{Adapter, GrpcResult, GrpcStream, respond, respond_stream};
+use crate::ops::OpError;
+
+#[tonic::async_trait]
+impl Cluster for Adapter {
+    type WatchStream = GrpcStream<v1::Event>;
+    type LogsStream = GrpcStream<v1::LogLine>;
+    type ExecStream = GrpcStream<v1::ExecOutput>;
+    type ExecInTerminalStream = GrpcStream<v1::ExecOutput>;
+
+    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> GrpcResult<v1::ClusterStatus> {
+        respond(self.0.get_status(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_services(
+        &self,
+        request: Request<v1::ListServicesRequest>,
+    ) -> GrpcResult<v1::ListServicesReply> {
+        respond(self.0.list_services(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_raft(&self, request: Request<v1::GetRaftRequest>) -> GrpcResult<v1::RaftView> {
+        respond(self.0.get_raft(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> GrpcResult<v1::ListTokensReply> {
+        respond(self.0.list_tokens(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> GrpcResult<v1::ApplyReply> {
+        respond(self.0.apply(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn act_on_service(&self, request: Request<v1::ActOnServiceRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.act_on_service(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn annotate(&self, request: Request<v1::AnnotateRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.annotate(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn r#move(&self, request: Request<v1::MoveRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.move_instance(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn act_on_node(&self, request: Request<v1::ActOnNodeRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.act_on_node(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn drain(&self, request: Request<v1::DrainRequest>) -> GrpcResult<v1::PlanReply> {
+        respond(self.0.drain(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateTokenRequest>,
+    ) -> GrpcResult<v1::CreateTokenReply> {
+        respond(self.0.create_token(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.revoke_token(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn transfer_leader(&self, request: Request<v1::HandOverRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.transfer_leader(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn set_timing(&self, request: Request<v1::SetTimingRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.set_timing(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_certificates(
+        &self,
+        request: Request<v1::ListCertificatesRequest>,
+    ) -> GrpcResult<v1::ListCertificatesReply> {
+        respond(self.0.list_certificates(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn issue_user(&self, request: Request<v1::IssueUserRequest>) -> GrpcResult<v1::IssuedUser> {
+        respond(self.0.issue_user(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<v1::RenewCertificateRequest>,
+    ) -> GrpcResult<v1::IssuedUser> {
+        respond(self.0.renew_certificate(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.remove_user(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn revoke_certificates(
+        &self,
+        request: Request<v1::RevokeCertificatesRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.revoke_certificates(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn rotate_authority(
+        &self,
+        request: Request<v1::RotateAuthorityRequest>,
+    ) -> GrpcResult<v1::RotateAuthorityReply> {
+        respond(self.0.rotate_authority(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_secrets(
+        &self,
+        request: Request<v1::ListSecretsRequest>,
+    ) -> GrpcResult<v1::ListSecretsReply> {
+        respond(self.0.list_secrets(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn put_secret(&self, request: Request<v1::PutSecretRequest>) -> GrpcResult<v1::PutSecretReply> {
+        respond(self.0.put_secret(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn remove_secret(&self, request: Request<v1::RemoveSecretRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.remove_secret(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn rotate_secret_key(
+        &self,
+        request: Request<v1::RotateSecretKeyRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.rotate_secret_key(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn read_audit(&self, request: Request<v1::ReadAuditRequest>) -> GrpcResult<v1::ReadAuditReply> {
+        respond(self.0.read_audit(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> GrpcResult<v1::PlanReply> {
+        respond(self.0.explain(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn simulate(&self, request: Request<v1::SimulateRequest>) -> GrpcResult<v1::PlanReply> {
+        respond(self.0.simulate(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> GrpcResult<v1::PlanReply> {
+        respond(self.0.rebalance(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> GrpcResult<Self::WatchStream> {
+        respond_stream(self.0.watch(&context_of(&request), request.into_inner()))
+    }
+
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> GrpcResult<Self::LogsStream> {
+        respond_stream(self.0.logs(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_processes(
+        &self,
+        request: Request<v1::ListProcessesRequest>,
+    ) -> GrpcResult<v1::ListProcessesReply> {
+        respond(self.0.list_processes(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn signal(&self, request: Request<v1::SignalRequest>) -> GrpcResult<v1::CallReply> {
+        respond(self.0.signal(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn reload(&self, request: Request<v1::ReloadRequest>) -> GrpcResult<v1::CallReply> {
+        respond(self.0.reload(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn exec(&self, request: Request<Streaming<v1::ExecInput>>) -> GrpcResult<Self::ExecStream> {
+        let (context, input) = (context_of(&request), request.into_inner().map_err(OpError::Relayed));
+        respond_stream(self.0.exec(&context, input.boxed()).await)
+    }
+
+    /// A separate method, so that an agent without terminal support rejects the call.
+    async fn exec_in_terminal(
+        &self,
+        request: Request<Streaming<v1::ExecInput>>,
+    ) -> GrpcResult<Self::ExecInTerminalStream> {
+        self.exec(request).await
+    }
+}

@@ -1,0 +1,15 @@
+//! The gRPC adapter of the `Joining` service, which hosts call without a certificate.
+
+use muster_proto::v1;
+use muster_proto::v1::joining_server::Joining;
+use tonic::Request;
+
+use super::context::context_of;
+use super::{Adapter, GrpcResult, respond};
+
+#[tonic::async_trait]
+impl Joining for Adapter {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> GrpcResult<v1::JoinReply> {
+        respond(self.0.join(&context_of(&request), request.into_inner()).await)
+    }
+}

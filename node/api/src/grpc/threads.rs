@@ -1,0 +1,115 @@
+//! Decides which connections and calls stay on Raft's thread (decision 37).
+
+mod encode;
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt};
+use hyper::{Request, Response};
+use muster_core::state::State;
+use tokio::sync::{mpsc, watch};
+use tonic::body::Body;
+use tonic::transport::server::Connected;
+use tower::Service;
+
+use self::encode::encode_offloaded;
+use muster_auth::authorizer::RAFT;
+use muster_auth::principal::Caller;
+use muster_base::raft_thread::offload;
+
+/// Hands each connection to its server.
+pub(super) async fn dispatch<C: Connected<ConnectInfo = Caller>>(
+    incoming: impl Stream<Item = io::Result<C>>,
+    state: &watch::Receiver<Arc<State>>,
+    to_workers: &mpsc::Sender<io::Result<C>>,
+    to_others: &mpsc::Sender<io::Result<C>>,
+) {
+    let mut incoming = std::pin::pin!(incoming);
+    while let Some(connection) = incoming.next().await {
+        let queue = match &connection {
+            Ok(open) if is_outside_raft(&state.borrow(), &open.connect_info()) => to_workers,
+            _ => to_others,
+        };
+        // A server is gone only when the agent stops.
+        drop(queue.send(connection).await);
+    }
+}
+
+/// Whether the caller is a node that is known to follow by stream.
+fn is_outside_raft(state: &State, caller: &Caller) -> bool {
+    caller.principal.node().is_some_and(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
+}
+
+/// A service whose calls are answered off Raft's thread, except Raft's own.
+#[derive(Clone)]
+pub(super) struct Offload<S>(pub S);
+
+impl<S, B, E: Send + 'static> Service<Request<B>> for Offload<S>
+where
+    S: Service<Request<B>, Error = E, Future = BoxFuture<'static, Result<Response<Body>, E>>>,
+{
+    type Response = Response<Body>;
+    type Error = E;
+    type Future = BoxFuture<'static, Result<Response<Body>, E>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), E>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        if request.uri().path().starts_with(RAFT) {
+            return self.0.call(request);
+        }
+        let answering = self.0.call(request);
+        Box::pin(async { Ok(offload(answering).await?.map(encode_offloaded)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use muster_core::id::{CertificateId, NodeId, Revision};
+    use muster_core::time::Stamp;
+
+    use super::*;
+    use muster_auth::principal::{ListenerKind, Principal};
+    use muster_base::raft_thread::{self, RaftThread};
+
+    struct OfNode(u64);
+
+    impl Connected for OfNode {
+        type ConnectInfo = Caller;
+
+        fn connect_info(&self) -> Caller {
+            let principal =
+                Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Stamp(0) };
+            Caller { principal, remote: None, uid: None, listener_kind: ListenerKind::Any }
+        }
+    }
+
+    /// A node that has just joined does not know yet that its caller leads.
+    #[tokio::test]
+    async fn only_known_workers_go_to_the_server_of_workers() {
+        let mut state = muster_fixtures::newest();
+        state.apply_membership(Revision(2), vec![[NodeId(1)].into()], [].into());
+        state.nodes.insert(NodeId(2), state.nodes[&NodeId(1)].clone());
+        let ((to_workers, mut workers), (to_others, others)) = (mpsc::channel(3), mpsc::channel(3));
+        let incoming = futures::stream::iter([1, 2, 3].map(|node| Ok(OfNode(node))));
+        dispatch(incoming, &watch::channel(Arc::new(state)).1, &to_workers, &to_others).await;
+        assert_eq!((workers.try_recv().unwrap().unwrap().0, others.len()), (2, 2));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_raft_calls_are_answered_on_its_thread() {
+        let thread = RaftThread::start().await.unwrap();
+        let is_rafts = || std::thread::current().name() == Some("raft");
+        let mut service = Offload(tower::service_fn(move |_| async move { Err(is_rafts()) }.boxed()));
+        for (method, stays) in [("Raft/Vote", true), ("Cluster/Annotate", false), ("Cluster/Apply", false)] {
+            let call = service.call(Request::post(format!("/muster.v1.{method}")).body(()).unwrap());
+            assert_eq!(raft_thread::on(&thread.runtime, call).await.err(), Some(stays), "{method}");
+        }
+    }
+}

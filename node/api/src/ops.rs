@@ -1,0 +1,133 @@
+//! The operations of the API, independent of the transport that delivers a call.
+//!
+//! An operation is a `pub(crate)` method of [`Operations`]. It takes a [`CallContext`] and a request message, and returns a
+//! response message or an [`OpError`]. The transport has already checked the caller's role. The operation summarizes a
+//! write for the audit trail, chooses the node that handles the request ([`forward`]), converts between messages and the
+//! core's types, and leaves every decision to the core.
+
+mod audit;
+mod call_summary;
+mod certificates;
+mod context;
+mod convert;
+mod dry_run;
+mod error;
+mod follow;
+pub(crate) mod forward;
+mod heartbeat_load;
+pub mod joining;
+mod link;
+mod logs;
+mod nodes;
+mod planner;
+mod plans;
+mod quorum;
+mod removal;
+mod secrets;
+mod services;
+mod status;
+mod submit;
+mod tasks;
+mod tokens;
+mod view;
+mod watch;
+
+use std::future::Future;
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use muster_auth::api_error::ApiError;
+use muster_core::state::State;
+use muster_proto::v1;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::context::CallContext;
+use self::dry_run::DryRunQueue;
+pub(crate) use self::error::{OpError, OpResult};
+use crate::handles::Handles;
+
+/// How many streams (watch, logs) this agent serves at once; each holds a task and a small queue.
+const MAX_STREAMS: usize = 1024;
+/// How many nodes outside Raft may follow this agent at once. Places of their own: else whoever may watch could keep
+/// every worker from the state by watching often enough.
+const MAX_FOLLOWERS: usize = 1024;
+
+/// The response of a streaming operation.
+pub(crate) type ResponseStream<T> = BoxStream<'static, OpResult<T>>;
+
+/// The sending half of a [`ResponseStream`].
+type ResponseSender<T> = mpsc::Sender<OpResult<T>>;
+
+/// The operations of one agent, and the state that they share.
+pub(crate) struct Operations {
+    handles: Handles,
+    /// Ends all streams.
+    stop: CancellationToken,
+    streams: Arc<Semaphore>,
+    followers: Arc<Semaphore>,
+    dry_runs: DryRunQueue,
+    /// Held exclusively to create a secrets key, and shared to write a value that is encrypted with the current key.
+    secret_key_turn: tokio::sync::RwLock<()>,
+    /// The latest probe of the voters.
+    voter_probe: tokio::sync::Mutex<Option<quorum::VoterProbe>>,
+}
+
+impl Operations {
+    pub(crate) fn new(handles: Handles, stop: CancellationToken) -> Self {
+        let streams = Arc::new(Semaphore::new(MAX_STREAMS));
+        let followers = Arc::new(Semaphore::new(MAX_FOLLOWERS));
+        let (dry_runs, secret_key_turn, voter_probe) = Default::default();
+        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, voter_probe }
+    }
+
+    /// The newest state that this node has applied.
+    fn state(&self) -> Arc<State> {
+        self.handles.published.state.borrow().clone()
+    }
+
+    /// Reserves one of the streams that may be open at once.
+    fn stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let permit = Arc::clone(&self.streams).try_acquire_owned();
+        permit.map_err(|_| ApiError::TooManyStreams { limit: MAX_STREAMS })
+    }
+
+    /// Reserves one of the streams for nodes outside Raft.
+    fn follower_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let permit = Arc::clone(&self.followers).try_acquire_owned();
+        permit.map_err(|_| ApiError::TooManyStreams { limit: MAX_FOLLOWERS })
+    }
+
+    /// Streams the items of `produce` until it returns, the reader disconnects or the agent stops. Buffers `ahead` items.
+    fn stream<T, Fut>(
+        &self,
+        permit: OwnedSemaphorePermit,
+        ahead: usize,
+        produce: impl FnOnce(ResponseSender<T>) -> Fut,
+    ) -> ResponseStream<T>
+    where
+        T: Send + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        let (out, responses) = mpsc::channel(ahead);
+        let producing = produce(out.clone());
+        let stop = self.stop.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            // Whichever is first.
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = out.closed() => {}
+                () = producing => {}
+            }
+        });
+        Box::pin(ReceiverStream::new(responses))
+    }
+}
+
+/// Returns the cluster status from this node's state, without contacting the leader.
+pub(crate) async fn local_status(handles: &Handles) -> v1::ClusterStatus {
+    let operations = Operations::new(handles.clone(), CancellationToken::new());
+    operations.status(operations.state(), &v1::GetStatusRequest { stale: true, ..Default::default() }).await
+}

@@ -1,0 +1,100 @@
+//! The context of a call: the authenticated caller, the timeout, the forwarding state and the audit note.
+
+use std::time::Duration;
+
+use muster_auth::admission::may_be_member;
+use muster_auth::api_error::ApiError;
+use muster_auth::note::CallNote;
+use muster_auth::principal::Principal;
+use muster_core::audit::Actor;
+use muster_core::id::NodeId;
+use muster_core::state::State;
+
+use super::call_summary::Summarize;
+
+/// How long a call is tried when the caller does not say.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time that a call is tried.
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// What is kept of the caller's time for the answer's way back.
+const RESERVE: Duration = Duration::from_millis(100);
+
+/// Everything that an operation needs to know about a call, apart from its request.
+#[derive(Clone, Debug)]
+pub(crate) struct CallContext {
+    /// The authenticated peer of the connection.
+    pub principal: Principal,
+    /// The actor for the audit trail: the principal, or the original caller of a forwarded call.
+    pub actor: Actor,
+    /// The time that the operation may take.
+    pub timeout: Duration,
+    /// Whether another agent forwarded the call. Such a call is not forwarded to the leader again.
+    pub forwarded: bool,
+    /// The note from which the authorizer makes an audit record.
+    pub note: CallNote,
+}
+
+impl CallContext {
+    /// Creates the context of a direct call. `timeout` is the time that the client waits, if it states one.
+    pub fn new(principal: Principal, note: CallNote, timeout: Option<Duration>) -> Self {
+        let timeout = timeout.map_or(DEFAULT_TIMEOUT, |timeout| {
+            let reserve = RESERVE.min(timeout / 4);
+            timeout.min(LONGEST_TIMEOUT).saturating_sub(reserve)
+        });
+        Self { principal, actor: note.actor.clone(), timeout, forwarded: false, note }
+    }
+
+    /// Notes what a write requests, so that the audit trail can describe it if it is rejected.
+    pub(super) fn summarize(&self, request: &impl Summarize) {
+        if let Some(summary) = request.summary() {
+            self.note.summarize(summary);
+        }
+    }
+
+    /// The same caller, for a step that may take no longer than that.
+    pub fn within(&self, limit: Duration) -> Self {
+        Self { timeout: self.timeout.min(limit), ..self.clone() }
+    }
+
+    /// The node that speaks.
+    pub fn node(&self) -> Result<NodeId, ApiError> {
+        let not_allowed =
+            || ApiError::NotAllowed { who: self.principal.to_string(), needs: "the certificate of a node" };
+        self.principal.node().ok_or_else(not_allowed)
+    }
+
+    /// Refuses a node that speaks as another one.
+    pub fn check_is(&self, node: NodeId) -> Result<(), ApiError> {
+        let speaker = self.node()?;
+        if speaker == node {
+            return Ok(());
+        }
+        Err(ApiError::SpeaksForAnother { who: format!("node #{speaker}"), whom: format!("node #{node}") })
+    }
+
+    /// Refuses a worker that acts on another node than its own.
+    pub fn check_may_touch(&self, state: &State, node: NodeId) -> Result<(), ApiError> {
+        match self.principal.node() {
+            Some(speaker) if speaker != node && !may_be_member(state, speaker) => {
+                let (who, whom) = (state.name_of(speaker), format!("node {}", state.name_of(node)));
+                Err(ApiError::SpeaksForAnother { who, whom })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a worker that would speak as an operator: what it says of itself stands in its `agent.toml`.
+    pub fn check_is_no_worker(&self, state: &State) -> Result<(), ApiError> {
+        match self.principal.node() {
+            Some(speaker) if !may_be_member(state, speaker) => {
+                Err(ApiError::WorkerPassesNothingOn(state.name_of(speaker)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether nothing is known of the caller.
+    pub fn is_stranger(&self) -> bool {
+        self.principal == Principal::Stranger
+    }
+}

@@ -1,0 +1,187 @@
+//! Runs dry runs and simulations on this agent's copy of the state, so that they put no load on the leader.
+//! They run on a blocking thread, one at a time, and callers take turns.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_core::id::Revision;
+use muster_core::scheduler::Budget;
+use muster_core::state::State;
+use muster_core::time::Stamp;
+use tokio::sync::Semaphore;
+
+use super::{CallContext, OpResult, Operations};
+use muster_auth::api_error::ApiError;
+use muster_base::blocking;
+use muster_base::clock;
+
+/// How long a question waits for the one before it: longer than that one may take. Another agent may be free.
+const TURN_WAIT: Duration = Duration::from_secs(12);
+/// How long one question is thought about, however long its caller waits.
+pub(super) const MAX_DRY_RUN_TIME: Duration = Duration::from_secs(10);
+
+impl Operations {
+    /// Answers from this agent's own copy, which first learns all that was acknowledged before the call, unless `stale`.
+    pub(super) async fn dry_run<T: Send + 'static>(
+        &self,
+        context: &CallContext,
+        stale: bool,
+        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+    ) -> OpResult<T> {
+        if stale {
+            return Ok(self.dry_run_on(context, self.state(), context.timeout, dry_run).await?);
+        }
+        let begun = clock::monotonic();
+        let newest = self.newest_revision(context).await?;
+        let state = self.state_at_or_lagging(context, Revision(newest)).await?;
+        Ok(self.dry_run_on(context, state, context.timeout.saturating_sub(begun.elapsed()), dry_run).await?)
+    }
+
+    /// The same from a state that is at hand.
+    pub(super) async fn dry_run_on<T: Send + 'static>(
+        &self,
+        context: &CallContext,
+        state: Arc<State>,
+        timeout: Duration,
+        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let now = self.handles.proposer.now(&state);
+        self.dry_runs.run(&context.actor.name, timeout, move |budget| dry_run(&state, now, budget)).await
+    }
+}
+
+/// Lets one question be thought about at a time.
+pub(super) struct DryRunQueue {
+    turn: Arc<Semaphore>,
+    /// The place of each caller who has a question: one may wait for the turn, and the caller's others for that one.
+    places: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+impl Default for DryRunQueue {
+    fn default() -> Self {
+        Self { turn: Arc::new(Semaphore::new(1)), places: Mutex::default() }
+    }
+}
+
+impl DryRunQueue {
+    fn place_of(&self, who: &str) -> Arc<Semaphore> {
+        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        // A place that nobody has or waits for is held here alone.
+        places.retain(|_, place| Arc::strong_count(place) > 1);
+        Arc::clone(places.entry(who.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+
+    /// Thinks until it is done, most of the time is over, or nobody waits for the answer any more.
+    async fn run<T: Send + 'static>(
+        &self,
+        who: &str,
+        timeout: Duration,
+        dry_run: impl FnOnce(&Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let ends = clock::monotonic() + timeout;
+        let (place, turn) = (self.place_of(who), Arc::clone(&self.turn));
+        let turn = async move {
+            // Dropped before the turn is: whoever else waits for that is before this caller's next question.
+            let place = place.acquire_owned().await;
+            (place, turn.acquire_owned().await)
+        };
+        let turn = tokio::time::timeout(TURN_WAIT.min(timeout / 2), turn).await;
+        let turn = turn.map_err(|_| ApiError::Busy)?;
+        let begins = clock::monotonic();
+        // The rest of the time is for the step that is under way then, and for the answer.
+        let lasts = (ends.saturating_duration_since(begins) * 3 / 4).min(MAX_DRY_RUN_TIME);
+        // It goes with this call, which is dropped when its caller has gone.
+        let asked = Arc::new(());
+        let is_asked = Arc::downgrade(&asked);
+        let running = blocking::run(move || {
+            let _turn = turn;
+            let is_awaited_for =
+                |time: Duration| is_asked.strong_count() > 0 && clock::monotonic() < begins + time;
+            let (is_awaited, is_early) = (|| is_awaited_for(lasts), || is_awaited_for(lasts / 2));
+            dry_run(&Budget::in_halves(&is_awaited, &is_early))
+        });
+        let result = running.await;
+        drop(asked);
+        result.unwrap_or_else(|error| Err(ApiError::Internal(error.to_string())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// A question that is thought about until it is not awaited any more; says so when it begins and when it ends.
+    fn endless(told: mpsc::SyncSender<&'static str>) -> impl FnOnce(&Budget<'_>) -> Result<(), ApiError> {
+        move |budget| {
+            told.send("begins").unwrap();
+            while budget.lasts() {
+                std::thread::yield_now();
+            }
+            told.send("ends").unwrap();
+            Ok(())
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_question_waits_for_the_one_before_it_and_then_is_refused() {
+        let dry_runs = Arc::new(DryRunQueue::default());
+        let (told, hears) = mpsc::sync_channel(2);
+        let first = Arc::clone(&dry_runs);
+        let first = tokio::spawn(async move { first.run("ann", PATIENCE, endless(told)).await });
+        assert_eq!(hears.recv(), Ok("begins"));
+        let hasty = dry_runs.run("bob", Duration::from_millis(20), |_| Ok(())).await;
+        assert_eq!(hasty, Err(ApiError::Busy));
+        // Its caller goes, and the next one has its turn.
+        first.abort();
+        assert_eq!(dry_runs.run("bob", PATIENCE, |budget| Ok(budget.lasts())).await, Ok(true));
+        assert_eq!(hears.recv(), Ok("ends"));
+        drop(dry_runs.place_of("eve"));
+        let places = dry_runs.places.lock().unwrap();
+        assert_eq!(places.keys().collect::<Vec<_>>(), ["eve"], "who asks no more has no place");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_asks_much_keeps_nobody_out() {
+        let dry_runs = DryRunQueue::default();
+        let (told, hears) = mpsc::sync_channel(3);
+        let (all_wait, waits) = mpsc::sync_channel(1);
+        let ask = |who: &'static str, waits: Option<mpsc::Receiver<()>>| {
+            let told = told.clone();
+            dry_runs.run(who, PATIENCE, move |_| {
+                told.send(who).unwrap();
+                waits.into_iter().for_each(|waits| waits.recv().unwrap());
+                Ok(())
+            })
+        };
+        // Polled in this order: the first thought lasts until the others wait.
+        let all = async { all_wait.send(()).unwrap() };
+        let answers = tokio::join!(ask("ann", Some(waits)), ask("ann", None), ask("bob", None), all);
+        assert_eq!(answers, (Ok(()), Ok(()), Ok(()), ()));
+        assert_eq!(hears.try_iter().collect::<Vec<_>>(), ["ann", "bob", "ann"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_ends_while_its_caller_still_waits() {
+        let (dry_runs, timeout) = (DryRunQueue::default(), Duration::from_secs(8));
+        let seconds = dry_runs.run("ann", timeout, move |budget| {
+            let seconds_of = |budget: &Budget<'_>| {
+                let second = |_: &u32| _ = tokio::time::advance(Duration::from_secs(1)).now_or_never();
+                (0..99).take_while(|_| budget.lasts()).inspect(second).count()
+            };
+            Ok([seconds_of(&budget.first_half()), seconds_of(budget)])
+        });
+        assert_eq!(seconds.await, Ok([3, 3]));
+        let (_taken, begun) = (dry_runs.turn.acquire().await, clock::monotonic());
+        assert_eq!(
+            (dry_runs.run("ann", timeout, |_| Ok(())).await, begun.elapsed().as_secs()),
+            (Err(ApiError::Busy), 4)
+        );
+    }
+}

@@ -1,0 +1,140 @@
+//! Streams the replicated state to nodes outside Raft: a snapshot if necessary, then entries as they are applied.
+//! Session keys and CA keys never leave the members of Raft.
+
+use std::time::Duration;
+
+use muster_core::id::{NodeId, Revision};
+use muster_core::state::State;
+use muster_core::time::Timing;
+use muster_proto::v1;
+use muster_proto::v1::follow_entry::Content;
+use muster_proto::v1::follow_item::Item;
+use muster_wire::SessionKeys;
+
+use super::{CallContext, OpError, OpResult, Operations, ResponseSender, ResponseStream};
+use muster_base::clock;
+use muster_cluster::follow;
+use muster_cluster::raft::RaftHandle;
+use muster_cluster::replica::Published;
+
+/// How many items wait for a slow follower; the entries behind them are kept by the replica.
+const ITEMS_AHEAD: usize = 256;
+
+/// The follower has gone, or can't be served.
+struct Closed;
+
+impl Operations {
+    /// Streams the replicated state to a node outside Raft.
+    pub(crate) fn follow(
+        &self,
+        context: &CallContext,
+        request: v1::FollowRequest,
+    ) -> OpResult<ResponseStream<v1::FollowItem>> {
+        self.check_sender(context, request.sender.as_ref())?;
+        let (node, after) =
+            (NodeId(request.sender.unwrap_or_default().node), Revision(request.after_revision));
+        let (permit, following) = (self.follower_permit()?, self.handles.followers.begin(node));
+        let (published, raft) = (self.handles.published.clone(), self.handles.raft.clone());
+        Ok(self.stream(permit, ITEMS_AHEAD, |out| async move {
+            let _following = following;
+            let _ended = Feed { published, raft, last_sent: after, out }.run().await;
+        }))
+    }
+}
+
+struct Feed {
+    published: Published,
+    raft: RaftHandle,
+    last_sent: Revision,
+    out: ResponseSender<v1::FollowItem>,
+}
+
+impl Feed {
+    async fn run(mut self) -> Result<(), Closed> {
+        let mut states = self.published.state.clone();
+        let mut keepalive_at = clock::monotonic() + self.speaks_every();
+        loop {
+            let newest = states.borrow_and_update().revision;
+            self.send_up_to(newest).await?;
+            if clock::monotonic() >= keepalive_at {
+                // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
+                // An election is no such case: they might go to the very host that it is about.
+                if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
+                    let why = OpError::Interrupted("the agent that is followed hears no leader");
+                    return self.out.send(Err(why)).await.map_err(|_| Closed);
+                }
+                // Also between entries: only this says that they are not the past of one who is cut off.
+                self.send(Item::Alive(newest.0)).await?;
+                keepalive_at = clock::monotonic() + self.speaks_every();
+            }
+            if let Ok(Err(_)) = tokio::time::timeout_at(keepalive_at, states.changed()).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// How often a follower hears something at least.
+    fn speaks_every(&self) -> Duration {
+        let state = self.published.state.borrow();
+        follow::speaks_every(&state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing))
+    }
+
+    /// No further, though there may be more by then: nothing that is published is older than what was told, and in between
+    /// the follower hears that its leader is heard.
+    async fn send_up_to(&mut self, newest: Revision) -> Result<(), Closed> {
+        while self.last_sent < newest {
+            let last_sent = Some(self.last_sent).filter(|last_sent| *last_sent > Revision(0));
+            let Some(entries) = last_sent.and_then(|last_sent| self.published.entries.after(last_sent))
+            else {
+                return self.send_snapshot().await;
+            };
+            if entries.is_empty() {
+                return Ok(());
+            }
+            for entry in entries {
+                self.send_entry(entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_entry(&mut self, mut entry: v1::FollowEntry) -> Result<(), Closed> {
+        self.last_sent = Revision(entry.revision);
+        if let Some(Content::Proposal(proposal)) = &mut entry.content
+            && muster_wire::carries_secret(proposal)
+        {
+            *proposal = muster_wire::redact_proposal(proposal);
+        }
+        self.send(Item::Entry(entry)).await
+    }
+
+    async fn send_snapshot(&mut self) -> Result<(), Closed> {
+        let state = self.published.state.borrow().clone();
+        if state.cluster.is_none() {
+            return Ok(());
+        }
+        for record in records(&state) {
+            self.send(Item::Record(record)).await?;
+        }
+        self.send(Item::SnapshotEnd(true)).await?;
+        self.last_sent = state.revision;
+        Ok(())
+    }
+
+    async fn send(&self, item: Item) -> Result<(), Closed> {
+        self.out.send(Ok(v1::FollowItem { item: Some(item) })).await.map_err(|_| Closed)
+    }
+}
+
+/// The state as records, without the keys of sessions and CAs.
+fn records(state: &State) -> Vec<v1::StateRecord> {
+    let mut records = Vec::new();
+    let written: Result<(), std::convert::Infallible> =
+        muster_wire::write_state(state, SessionKeys::Redact, |record| {
+            records.push(record);
+            Ok(())
+        });
+    match written {
+        Ok(()) => records,
+    }
+}

@@ -1,0 +1,242 @@
+//! Runs an operation on the leader: locally if this node leads, otherwise by forwarding the request once.
+//!
+//! ```text
+//!   caller ──▶ any agent ──(whole request, marked as forwarded)──▶ leader ──▶ read barrier ──▶ response
+//! ```
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_auth::api_error::{ApiError, is_ours, leader_of};
+use muster_base::clock;
+use muster_cluster::raft::ReadError;
+use muster_core::id::NodeId;
+use muster_core::state::State;
+use muster_proto::v1;
+use tonic::Status;
+
+use super::Forwardable;
+use crate::ops::{CallContext, OpError, OpResult, Operations};
+
+/// An act that itself changes the leader is answered within this time; a leader that is gone never answers.
+const ACT_GRACE: Duration = Duration::from_millis(1500);
+/// How long a call waits for a leader: longer than an election, short enough for somebody who looks at a
+/// broken cluster.
+pub(in crate::ops) const LEADER_WAIT: Duration = Duration::from_millis(1500);
+/// How long a leader may take to hear from a quorum.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between two tries.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// Whether a call changes anything, which decides what happens when the leader changes during the call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::ops) enum CallKind {
+    /// The call changes nothing, and is retried as soon as the contacted node loses the leadership.
+    Read {
+        /// Any node responds from its local state.
+        stale: bool,
+    },
+    /// The call may change something, even the leader. A deposed leader gets [`ACT_GRACE`] to respond.
+    Write,
+}
+
+/// The outcome of routing a request.
+enum Routed<A> {
+    /// This node handles the request, from this state.
+    Local(Arc<State>),
+    /// The leader has responded.
+    Forwarded(A),
+}
+
+/// The outcome of one attempt to reach the leader.
+enum Attempt<A> {
+    Done(Routed<A>),
+    Failed(OpError),
+    Again,
+}
+
+impl Operations {
+    /// Runs `handle` if this node leads and a quorum confirms it, or if the call is a stale read. Otherwise forwards the
+    /// request to the leader.
+    pub(in crate::ops) async fn on_leader<Q, Fut>(
+        &self,
+        context: &CallContext,
+        kind: CallKind,
+        request: Q,
+        handle: impl FnOnce(Arc<State>, Q) -> Fut,
+    ) -> OpResult<Q::Response>
+    where
+        Q: Forwardable,
+        Fut: Future<Output = Result<Q::Response, ApiError>>,
+    {
+        let state = match self.route(context, kind, &request).await? {
+            Routed::Local(state) => state,
+            Routed::Forwarded(response) => return Ok(response),
+        };
+        Ok(handle(state, request).await?)
+    }
+
+    /// Decides which node handles a request, and forwards the request if that is another one.
+    async fn route<Q: Forwardable>(
+        &self,
+        context: &CallContext,
+        kind: CallKind,
+        request: &Q,
+    ) -> OpResult<Routed<Q::Response>> {
+        if kind == (CallKind::Read { stale: true }) {
+            return Ok(Routed::Local(self.state()));
+        }
+        let call = |node| self.send(context, node, request.clone());
+        let until = clock::monotonic() + LEADER_WAIT.min(context.timeout);
+        let mut turn = 0;
+        loop {
+            let tried = match self.handles.leader_view.whom_to_ask(turn) {
+                Some(node) if node == self.handles.me => self.try_locally().await,
+                Some(_) if context.forwarded => return Err(self.not_leader().into()),
+                Some(node) => tokio::select! {
+                    tried = try_peer(self.handles.me, node, &call, |gone| self.handles.peers.failed(gone)) => tried,
+                    () = given_up(self.handles.leader_view.deposed(node), kind) => match kind {
+                        CallKind::Read { .. } => Attempt::Again,
+                        // It may be applied already; only the caller knows whether its request can be repeated.
+                        CallKind::Write => Attempt::Failed(self.leader_changed(node).into()),
+                    },
+                },
+                None => Attempt::Again,
+            };
+            match tried {
+                Attempt::Done(answer) => return Ok(answer),
+                Attempt::Failed(error) => return Err(error),
+                Attempt::Again => turn += 1,
+            }
+            if clock::monotonic() >= until {
+                return Err(self.no_leader_error().await.into());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// A barrier: whoever has applied this revision knows all that was acknowledged before the call.
+    pub(in crate::ops) async fn newest_revision(&self, context: &CallContext) -> OpResult<u64> {
+        let request = v1::GetRaftRequest { stale: false };
+        Ok(match self.route(context, CallKind::Read { stale: false }, &request).await? {
+            Routed::Local(state) => state.revision.0,
+            Routed::Forwarded(view) => view.applied_index,
+        })
+    }
+
+    async fn try_locally<A>(&self) -> Attempt<A> {
+        match tokio::time::timeout(BARRIER_TIMEOUT, self.handles.raft.read_barrier()).await {
+            Ok(Ok(())) => Attempt::Done(Routed::Local(self.state())),
+            Ok(Err(ReadError::Fatal { reason })) => {
+                Attempt::Failed(ApiError::Internal(format!("Raft has stopped: {reason}")).into())
+            }
+            Ok(Err(ReadError::NotLeader { .. } | ReadError::NoQuorum)) | Err(_) => Attempt::Again,
+        }
+    }
+
+    fn leader_changed(&self, old: NodeId) -> ApiError {
+        let name = self.state().name_of(old);
+        ApiError::NoLeader(format!(
+            "{name}, which was asked, leads no longer; whether it was done is not known"
+        ))
+    }
+
+    pub(in crate::ops) fn not_leader(&self) -> ApiError {
+        ApiError::NotLeader {
+            me: self.handles.name.to_string(),
+            leader: self.handles.leader_view.leader().map(|leader| leader.0),
+        }
+    }
+}
+
+/// Waits until the answer of a leader is not worth waiting for.
+async fn given_up(deposed: impl Future<Output = ()>, kind: CallKind) {
+    deposed.await;
+    if kind == CallKind::Write {
+        tokio::time::sleep(ACT_GRACE).await;
+    }
+}
+
+/// Asks a node, and whom that one names as the leader. `failed` is told who could not be reached.
+async fn try_peer<A, F, Fut>(
+    me: NodeId,
+    mut node: NodeId,
+    call: &F,
+    failed: impl FnOnce(NodeId),
+) -> Attempt<A>
+where
+    F: Fn(NodeId) -> Fut,
+    Fut: Future<Output = Result<A, Status>>,
+{
+    let mut answer = call(node).await;
+    let named = answer.as_ref().err().and_then(leader_of).map(NodeId);
+    if let Some(leader) = named.filter(|leader| *leader != node && *leader != me) {
+        (node, answer) = (leader, call(leader).await);
+    }
+    match answer {
+        Ok(response) => Attempt::Done(Routed::Forwarded(response)),
+        Err(status) if is_not_leader(&status) => Attempt::Again,
+        Err(status) if is_ours(&status) => Attempt::Failed(OpError::Relayed(status)),
+        Err(_) => {
+            failed(node);
+            Attempt::Again
+        }
+    }
+}
+
+fn is_not_leader(status: &Status) -> bool {
+    let not_leader = ApiError::NotLeader { me: String::new(), leader: None };
+    status.metadata().get(muster_auth::api_error::CODE_KEY).is_some_and(|code| code == not_leader.code())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_does_not_lead_sends_a_caller_on() {
+        let not_leader = ApiError::NotLeader { me: "n1".to_owned(), leader: None };
+        assert!(is_not_leader(&not_leader.into()));
+        assert!(!is_not_leader(&ApiError::NoLeader(String::new()).into()));
+        assert!(!is_not_leader(&Status::unavailable("it is gone")));
+    }
+
+    #[tokio::test]
+    async fn a_call_goes_on_once_to_who_is_named_and_only_who_is_silent_has_failed() {
+        let names = |leader| Err(ApiError::NotLeader { me: String::new(), leader }.into());
+        let (refuses, is_gone) = (|| Err(ApiError::TooManyJoins.into()), || Err(Status::unavailable("")));
+        // What node 2 and anybody else answer; who is asked, what comes of it, and who has failed.
+        for (first, second, expected) in [
+            (Ok(()), is_gone(), (vec![2], "done", None)),
+            (refuses(), Ok(()), (vec![2], "failed", None)),
+            (is_gone(), Ok(()), (vec![2], "again", Some(2))),
+            (names(Some(1)), Ok(()), (vec![2], "again", None)),
+            (names(Some(2)), Ok(()), (vec![2], "again", None)),
+            (names(Some(3)), Ok(()), (vec![2, 3], "done", None)),
+            (names(Some(3)), names(Some(4)), (vec![2, 3], "again", None)),
+            (names(Some(3)), is_gone(), (vec![2, 3], "again", Some(3))),
+        ] {
+            let (asked, mut failed) = (std::cell::RefCell::new(Vec::new()), None);
+            let call = |NodeId(node)| {
+                asked.borrow_mut().push(node);
+                std::future::ready(if node == 2 { &first } else { &second }.clone())
+            };
+            let outcome = match try_peer(NodeId(1), NodeId(2), &call, |node| failed = Some(node.0)).await {
+                Attempt::Done(_) => "done",
+                Attempt::Failed(_) => "failed",
+                Attempt::Again => "again",
+            };
+            assert_eq!((asked.into_inner(), outcome, failed), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deposed_leader_has_time_to_answer_an_act_but_not_a_read() {
+        for (kind, after_ms) in [(CallKind::Read { stale: false }, 100), (CallKind::Write, 1600)] {
+            let begin = clock::monotonic();
+            given_up(tokio::time::sleep(Duration::from_millis(100)), kind).await;
+            assert_eq!(begin.elapsed().as_millis(), after_ms);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Warns when a timing causes more heartbeats than a voter can process.
+
+use muster_core::state::State;
+use muster_core::time::Timing;
+
+/// So many a second take about half of the one thread that answers them (docs/reference/benchmarks.md).
+const ANSWERED_MAX: u64 = 40_000;
+
+/// What to tell operators if all nodes had this timing.
+pub(super) fn warning(state: &State, timing: &Timing) -> Option<String> {
+    let links = state.voter_list().voters.iter().map(|voter| voter.addresses.len()).max().unwrap_or(1);
+    of(state.nodes.len() as u64, links as u64, timing)
+}
+
+/// A heartbeat goes to each address of a voter.
+fn of(nodes: u64, links: u64, timing: &Timing) -> Option<String> {
+    let rate = |timing: &Timing| nodes * links * 1000 / u64::from(timing.heartbeat_ms.max(1));
+    let asked = Some(rate(timing)).filter(|asked| *asked > ANSWERED_MAX)?;
+    let (slower, _) = Timing::PROFILES.into_iter().find(|(_, profile)| rate(profile) <= ANSWERED_MAX)?;
+    Some(format!(
+        "{nodes} nodes send a voter {asked} heartbeats a second; above {ANSWERED_MAX} leases may end for want of an \
+         answer: 'musterctl cluster set timing.profile={slower}'"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_heartbeats_are_told_with_the_quickest_profile_that_can_be_kept() {
+        assert_eq!(of(1000, 2, &Timing::LAN), None);
+        assert_eq!(of(400, 1, &Timing::FASTEST), None);
+        let told = of(401, 1, &Timing::FASTEST).unwrap();
+        assert!(told.starts_with("401 nodes send a voter 40100 ") && told.ends_with("=fast'"), "{told}");
+        assert!(of(1000, 4, &Timing::LAN).unwrap().ends_with("=cloud'"));
+    }
+}

@@ -1,0 +1,178 @@
+//! Decides which commands another agent may forward to the leader.
+//!
+//! An agent may send commands about its own node: its session, reports and description. It may forward the commands of its
+//! callers only if it may be a member of Raft, because members hold the CA key and are trusted anyway. The leader's own
+//! commands are never accepted from another agent.
+
+use muster_core::audit::Actor;
+use muster_core::command::{Command, NewCertificate};
+use muster_core::id::NodeId;
+use muster_core::state::State;
+
+use crate::ops::{CallContext, Operations};
+use muster_auth::admission::may_be_member;
+use muster_auth::api_error::ApiError;
+
+/// Whose words a command is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// This node's own.
+    Node(NodeId),
+    /// A user's, or a host's that joins.
+    Caller,
+    /// The leader's.
+    Leader,
+}
+
+fn origin(command: &Command) -> Origin {
+    match command {
+        Command::DescribeNode { node, .. } => Origin::Node(*node),
+        Command::VoterUp { voter, .. } => Origin::Node(*voter),
+        Command::OpenSession(open) => Origin::Node(open.node),
+        Command::NotePaths { node, .. } | Command::ReportHost { node, .. } => Origin::Node(*node),
+        Command::Stopped(stopped) => Origin::Node(stopped.node),
+        Command::Observe(seen) => Origin::Node(seen.node),
+        Command::HoldSecretKey { node, .. } => Origin::Node(*node),
+        Command::RecordCalls(told) => Origin::Node(told.node),
+        // A member of Raft asks for another node too, when that one has asked it.
+        Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
+        | Command::AddNode(_)
+        | Command::RemoveNode { .. }
+        | Command::ChangeNode { .. }
+        | Command::PutServices { .. }
+        | Command::KeepServices { .. }
+        | Command::RemoveService { .. }
+        | Command::SetServiceWanted { .. }
+        | Command::RestartService { .. }
+        | Command::ScaleService { .. }
+        | Command::RollbackService { .. }
+        | Command::DecideRollout { .. }
+        | Command::RollbackTo { .. }
+        | Command::AnnotateService { .. }
+        | Command::MoveInstance { .. }
+        | Command::ClearFailures { .. }
+        | Command::CreateToken(_)
+        | Command::RevokeToken { .. }
+        | Command::SetTiming(_)
+        | Command::AddAuthority(_)
+        | Command::RetireAuthority { .. }
+        | Command::RevokeCertificates(_)
+        | Command::RemoveUser { .. }
+        | Command::OfferSecretKey { .. }
+        | Command::PutSecret(_)
+        | Command::RemoveSecret { .. } => Origin::Caller,
+        Command::Bootstrap(_)
+        | Command::CloseSession(_)
+        | Command::Fenced { .. }
+        | Command::Reopen { .. }
+        | Command::NoteAgent { .. }
+        | Command::CorrectClock { .. }
+        | Command::RaiseFeatures { .. }
+        | Command::ApplyPlan(_) => Origin::Leader,
+    }
+}
+
+impl Operations {
+    /// Whether a node may pass this command on. For its own ones, who is on record as the actor.
+    pub(super) fn check_proposal(
+        &self,
+        context: &CallContext,
+        command: &Command,
+    ) -> Result<Option<Actor>, ApiError> {
+        let state = self.state();
+        let sender = context.node()?;
+        let about = |whom: String| ApiError::SpeaksForAnother { who: state.name_of(sender), whom };
+        match origin(command) {
+            Origin::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),
+            Origin::Node(node) => Err(about(format!("node {}", state.name_of(node)))),
+            Origin::Caller if may_be_member(&state, sender) => Ok(None),
+            Origin::Caller => Err(about("its callers".to_owned())),
+            Origin::Leader => Err(about("the leader".to_owned())),
+        }
+    }
+}
+
+/// Whether a node tells what the state says already: a node whose copy of the state is old would fill the log with it.
+pub(super) fn is_redundant(state: &State, command: &Command) -> bool {
+    match command {
+        Command::DescribeNode { node, description } => {
+            state.nodes.get(node).is_some_and(|known| known.description == *description)
+        }
+        Command::ReportHost { node, report } => {
+            state.nodes.get(node).is_some_and(|known| known.report == *report)
+        }
+        Command::VoterUp { voter, boot, .. } => {
+            state.nodes.get(voter).is_some_and(|known| known.boot == Some(*boot))
+        }
+        Command::NotePaths { session, missing, looked, .. } => {
+            state.sessions.get(session).is_some_and(|s| s.missing == *missing && s.looked >= *looked)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::id::{Reopens, SessionId};
+    use muster_core::plan::Plan;
+
+    use super::*;
+
+    #[test]
+    fn only_what_the_state_does_not_say_yet_is_news() {
+        use muster_core::command::NodeDescription;
+        use muster_core::id::BootId;
+        use muster_core::time::Stamp;
+        let here = NodeDescription { addresses: vec!["10.0.0.1:1".into()], ..NodeDescription::default() };
+        let mut state = muster_fixtures::founded(Stamp(0), here.clone());
+        let (node, boot) = (NodeId(1), BootId(7));
+        let describe = |node, description| Command::DescribeNode { node, description };
+        assert!(is_redundant(&state, &describe(node, here.clone())));
+        assert!(!is_redundant(&state, &describe(NodeId(2), here)), "nobody knows that node");
+        assert!(!is_redundant(&state, &describe(node, NodeDescription::default())));
+        let up = Command::VoterUp { voter: node, boot, replaces: None };
+        assert!(!is_redundant(&state, &up));
+        muster_fixtures::write(&mut state, Stamp(0), up.clone());
+        assert!(is_redundant(&state, &up));
+    }
+
+    #[test]
+    fn what_a_host_lacks_is_news_once() {
+        use muster_core::command::{NodeDescription, OpenSession, SessionKey};
+        use muster_core::id::{BootId, Revision};
+        use muster_core::spec::{Enforcement, HostPath};
+        use muster_core::state::features;
+        use muster_core::time::Stamp;
+        let here = NodeDescription { features: (1, features::HIGHEST), ..NodeDescription::default() };
+        let mut state = muster_fixtures::founded(Stamp(0), here);
+        let node = NodeId(1);
+        let (guard_boot, key, enforcement) = (BootId(1), SessionKey([0; 32]), Enforcement::Kernel);
+        let open = OpenSession { node, guard_boot, key, inventory: Vec::new(), enforcement };
+        let opened = muster_fixtures::write(&mut state, Stamp(0), Command::OpenSession(open));
+        let note = |paths: &[&str], looked| {
+            let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect();
+            Command::NotePaths { node, session: SessionId(opened.0), missing, looked: Revision(looked) }
+        };
+        assert!(!is_redundant(&state, &note(&["/data"], 5)));
+        muster_fixtures::write(&mut state, Stamp(0), note(&["/data"], 5));
+        assert!(is_redundant(&state, &note(&["/data"], 5)));
+        assert!(is_redundant(&state, &note(&["/data"], 4)), "from a copy of the state that is old");
+        assert!(!is_redundant(&state, &note(&["/data"], 6)));
+        assert!(!is_redundant(&state, &note(&[], 5)));
+    }
+
+    #[test]
+    fn a_node_s_own_commands_name_it_and_the_leader_s_own_are_nobody_else_s() {
+        let up = Command::VoterUp { voter: NodeId(7), boot: muster_core::id::BootId(1), replaces: None };
+        assert_eq!(origin(&up), Origin::Node(NodeId(7)));
+        assert_eq!(origin(&Command::RevokeToken { id: String::new() }), Origin::Caller);
+        let plan = Plan { base: muster_core::id::Revision(1), actions: Vec::new() };
+        for command in [
+            Command::ApplyPlan(plan.clone()),
+            Command::Fenced { session: SessionId(1), plan },
+            Command::Reopen { session: SessionId(1), to: Reopens(1) },
+        ] {
+            assert_eq!(origin(&command), Origin::Leader);
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! Collects the output of tasks from the nodes that run them.
+//!
+//! A reader that follows is connected to all nodes from the start, so that it misses no output of an instance that moves.
+//! Each node sends past lines only for the instances placed on it, and then every new line. After an agent has been
+//! unreachable, reading resumes after the last line sent for each task.
+//!
+//! The nodes are looked up in the local state once it has caught up with the leader. Without a leader the local state is
+//! used as it is, so logs can be read as long as their node responds.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use muster_core::id::{NodeId, Revision, ServiceName, SlotId, TaskName};
+use muster_core::refusal::Refusal;
+use muster_core::state::State;
+use muster_core::state::slot::Slot;
+use muster_proto::v1;
+use muster_wire::{LogPositions, TAIL_LINES};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+use super::forward::logs_on_node;
+use super::{CallContext, OpError, OpResult, Operations, ResponseSender, ResponseStream, convert};
+use crate::handles::Handles;
+use muster_auth::api_error::ApiError;
+use muster_base::catch_up::state_at;
+use muster_host::task_logs::{LogQuery, Past, Position};
+
+/// How many lines wait for a slow reader.
+const LINES_AHEAD: usize = 256;
+/// How long another agent may take to begin, and the leader to answer.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long this node may take to apply what the leader has: one that has just started needs a heartbeat or two.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// A host that could not be followed is tried again this often.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long a host may be silent that is to tell what a service wrote last that is forgotten already.
+const LAST_LINES: Duration = Duration::from_secs(2);
+/// How long whoever follows may take to hear that the agent stops.
+const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Lines = ResponseSender<v1::LogLine>;
+
+impl Operations {
+    /// The logs of a service's instances, from all hosts that have or had them last, merged as they come.
+    pub(crate) async fn logs(
+        &self,
+        context: &CallContext,
+        mut request: v1::LogsRequest,
+    ) -> OpResult<ResponseStream<v1::LogLine>> {
+        let permit = self.stream_permit()?;
+        let service = convert::service_name(&request.service)?;
+        if !request.local_only {
+            request.revision = self.catch_up_for(context, &service).await?;
+        } else if !self.has_applied(request.revision).await {
+            tracing::info!(%service, "this node is behind: its logs are read as far as it knows of them");
+        }
+        let state = self.state();
+        // Another agent that has told a part asks for the rest, also of a service that was removed meanwhile.
+        let goes_on = request.local_only && !request.after.is_empty();
+        if !state.services.contains_key(&service) && !goes_on {
+            return Err(Refusal::NoSuchService(service).into());
+        }
+        let task = if request.task.is_empty() {
+            None
+        } else {
+            Some(TaskName::new(&request.task).map_err(|error| ApiError::Invalid(error.to_string()))?)
+        };
+        if let Some(index) = request.index {
+            let slot = SlotId { service: service.clone(), index };
+            // A stopped service has no slots, but logs.
+            let is_unknown = !state.slots.contains_key(&slot) && state.slots_of(&service).next().is_some();
+            if is_unknown && !request.all_hosts && !request.local_only {
+                return Err(Refusal::NoSuchInstance(slot).into());
+            }
+        }
+        let (out, lines) = mpsc::channel(LINES_AHEAD);
+        let states = self.handles.published.state.clone();
+        let reader = Reader::new(self.handles.clone(), request, (service, task), out.clone());
+        let (stop, stopping) = (self.stop.clone(), reader.clone());
+        tokio::spawn(async move {
+            let _permit = permit;
+            tokio::select! {
+                () = stop.cancelled() => stopping.send_shutdown_notice().await,
+                () = out.closed() => {}
+                () = reader.run(states) => {}
+            }
+        });
+        Ok(Box::pin(ReceiverStream::new(lines)))
+    }
+
+    /// Waits until this node's state holds what the leader knows, and says which revision that is. Without a leader, or far
+    /// behind it, what is known here of the service must do.
+    pub(super) async fn catch_up_for(&self, context: &CallContext, service: &ServiceName) -> OpResult<u64> {
+        let (obstacle, revision) = match self.newest_revision(&context.within(ASK_TIMEOUT)).await {
+            Ok(revision) if self.has_applied(revision).await => return Ok(revision),
+            Ok(revision) => {
+                let behind = ApiError::TimedOut(format!("{} to catch up with the leader", self.handles.name));
+                (OpError::from(behind), revision)
+            }
+            Err(error) if error.is_without_leader() => (error, 0),
+            Err(error) => return Err(error),
+        };
+        if !self.state().services.contains_key(service) {
+            return Err(obstacle);
+        }
+        tracing::info!(%service, why = %obstacle.message(), "its logs are read from where it is known to be");
+        Ok(revision)
+    }
+
+    /// Waits until this node has applied a revision; whether it has in time.
+    pub(super) async fn has_applied(&self, revision: u64) -> bool {
+        let mut states = self.handles.published.state.clone();
+        state_at(&mut states, APPLY_TIMEOUT, Revision(revision)).await.is_ok()
+    }
+}
+
+/// Where a service's output may be.
+struct Hosts {
+    /// Where its instances are now, and where those without a place failed last.
+    placed: BTreeSet<NodeId>,
+    /// Where others may have been: whoever can be asked, which is this host, and those with a session.
+    askable: BTreeSet<NodeId>,
+}
+
+impl Hosts {
+    fn of(state: &State, me: NodeId, service: &ServiceName, index: Option<u64>) -> Self {
+        let mut placed = BTreeSet::new();
+        for (id, slot) in state.slots_of(service) {
+            if index.is_some_and(|wanted| wanted != id.index) {
+                continue;
+            }
+            placed.extend(slot.placements.iter().map(|p| p.node));
+            placed.extend(slot.failures.iter().map(|f| f.node).filter(|_| slot.placements.is_empty()));
+        }
+        let askable = state.sessions.values().map(|session| session.node).chain([me]).collect();
+        Self { placed, askable }
+    }
+}
+
+#[derive(Clone)]
+struct Reader {
+    handles: Handles,
+    request: v1::LogsRequest,
+    service: ServiceName,
+    task: Option<TaskName>,
+    out: Lines,
+    positions: Arc<Mutex<LogPositions>>,
+    /// The service is: each host tells what is left, and ends.
+    removed: CancellationToken,
+}
+
+/// How reading from one host ended.
+type Ended = (NodeId, Result<(), ApiError>);
+
+impl Reader {
+    fn new(
+        handles: Handles,
+        request: v1::LogsRequest,
+        (service, task): (ServiceName, Option<TaskName>),
+        out: Lines,
+    ) -> Self {
+        let positions = Arc::new(Mutex::new(LogPositions::from(request.after.as_slice())));
+        Self { handles, request, service, task, out, positions, removed: CancellationToken::new() }
+    }
+
+    async fn run(mut self, mut states: watch::Receiver<Arc<State>>) {
+        // Of a stopped service there is nothing but its past. This is not asked again: who follows is not told amid a
+        // failover, when nothing is placed, what was written long ago.
+        let begins = self.request.after.is_empty() && !self.request.local_only;
+        let state = states.borrow().clone();
+        let Hosts { placed, .. } = Hosts::of(&state, self.handles.me, &self.service, self.request.index);
+        self.request.all_hosts |= begins && placed.is_empty();
+        if self.request.follow { self.follow(&mut states).await } else { self.read(&state).await }
+    }
+
+    /// Reads what there is.
+    async fn read(self, state: &State) {
+        let mut sources = JoinSet::new();
+        for node in self.wanted(state) {
+            self.begin(&mut sources, node, state);
+        }
+        let mut failed = None;
+        while let Some(ended) = sources.join_next().await {
+            // A source that panicked has ended the process.
+            failed = failed.or(ended.ok().and_then(|(_, result)| result.err()));
+        }
+        // What the other hosts had has been told; only now is it said which could not be asked.
+        if let Some(error) = failed {
+            let _gone = self.out.send(Err(error.into())).await;
+        }
+    }
+
+    /// Goes on until the service is forgotten.
+    async fn follow(mut self, states: &mut watch::Receiver<Arc<State>>) {
+        let mut sources = JoinSet::new();
+        let (mut begun, mut complained) = (BTreeSet::new(), BTreeSet::new());
+        loop {
+            let state = states.borrow_and_update().clone();
+            let is_removed = !state.services.contains_key(&self.service);
+            if is_removed {
+                self.removed.cancel();
+            }
+            for node in self.wanted(&state).difference(&begun.clone()) {
+                begun.insert(*node);
+                self.begin(&mut sources, *node, &state);
+            }
+            if is_removed {
+                return self.end(sources, &state).await;
+            }
+            // Who comes later, or again, may have written more meanwhile than was asked for of the past.
+            self.request.tail = self.tail().map_or(0, |tail| tail.max(TAIL_LINES));
+            tokio::select! {
+                Some(Ok((node, result))) = sources.join_next() => {
+                    begun.remove(&node);
+                    if let Err(error) = result && complained.insert(node) {
+                        tracing::info!(service = %self.service, %error, "logs can't be followed; it is tried again");
+                    }
+                }
+                changed = states.changed() => if changed.is_err() { return self.send_shutdown_notice().await },
+            }
+        }
+    }
+
+    /// Hears all sources to their ends, and once more those that could not be read just now.
+    async fn end(&self, mut sources: JoinSet<Ended>, state: &State) {
+        let mut again = BTreeSet::new();
+        while let Some(ended) = sources.join_next().await {
+            if let Ok((node, Err(_))) = ended
+                && again.insert(node)
+            {
+                self.begin(&mut sources, node, state);
+            }
+        }
+    }
+
+    /// The agent stops: who follows goes on elsewhere; an end without a word is that of the service.
+    async fn send_shutdown_notice(&self) {
+        let send_shutdown_notice =
+            ApiError::Unreachable { node: self.handles.name.to_string(), why: "its agent stops".to_owned() };
+        let _gone = self.out.send_timeout(Err(send_shutdown_notice.into()), SHUTDOWN_NOTICE_TIMEOUT).await;
+    }
+
+    /// The hosts to read from.
+    fn wanted(&self, state: &State) -> BTreeSet<NodeId> {
+        if self.request.local_only {
+            return [self.handles.me].into();
+        }
+        let Hosts { placed, askable } = Hosts::of(state, self.handles.me, &self.service, self.request.index);
+        let asks_all = self.request.follow || self.request.all_hosts;
+        if asks_all { placed.union(&askable).copied().collect() } else { placed }
+    }
+
+    /// Begins to read from a host, or goes on with it.
+    fn begin(&self, sources: &mut JoinSet<Ended>, node: NodeId, state: &State) {
+        let mut reader = self.clone();
+        let name = state.name_of(node);
+        reader.request.after = self.positions_of(&name);
+        sources.spawn(async move {
+            let (is_here, follows) = (node == reader.handles.me, reader.request.follow);
+            let removed = reader.removed.clone();
+            let ended =
+                if is_here { reader.read_local().await } else { reader.read_remote(node, name).await };
+            if follows {
+                removed.run_until_cancelled(tokio::time::sleep(AGAIN_AFTER)).await;
+            }
+            (node, ended)
+        });
+    }
+
+    /// Whose past is told of this host.
+    fn past_here(&self) -> Past {
+        if self.request.all_hosts {
+            return Past::All;
+        }
+        let state = self.handles.published.state.borrow().clone();
+        let me = self.handles.me;
+        let is_here = |slot: &Slot| {
+            let failed = slot.placements.is_empty() && slot.failures.iter().any(|f| f.node == me);
+            failed || slot.placements.iter().any(|p| p.node == me)
+        };
+        let here = state.slots_of(&self.service).filter(|(_, slot)| is_here(slot));
+        Past::Of(here.map(|(id, _)| id.index).collect())
+    }
+
+    fn positions_of(&self, node: &str) -> Vec<v1::LogPosition> {
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner).of_node(node)
+    }
+
+    /// Hands a line on; whether anybody still listens.
+    async fn send(&self, line: v1::LogLine) -> bool {
+        let Ok(permit) = self.out.reserve().await else { return false };
+        if self.request.follow {
+            self.positions.lock().unwrap_or_else(PoisonError::into_inner).record(&line);
+        }
+        permit.send(Ok(line));
+        true
+    }
+
+    /// How many lines of the past are told. Since a time means all since then.
+    fn tail(&self) -> Option<u32> {
+        match self.request.tail {
+            0 if self.request.since_ms == 0 => Some(TAIL_LINES),
+            0 => None,
+            tail => Some(tail),
+        }
+    }
+
+    async fn read_local(self) -> Result<(), ApiError> {
+        let query = LogQuery {
+            service: self.service.clone(),
+            index: self.request.index,
+            task: self.task.clone(),
+            after: self.request.after.iter().filter_map(position_here).collect(),
+            tail: self.tail().and_then(|tail| usize::try_from(tail).ok()),
+            since_ms: self.request.since_ms,
+            follow: self.request.follow.then(|| self.removed.clone()),
+        };
+        let reader = self.clone();
+        let mut lines = std::pin::pin!(self.handles.agent.read_logs(query, move || reader.past_here()));
+        while let Some(line) = lines.next().await {
+            let line = line.map_err(|error| {
+                let (service, name) = (&self.service, &self.handles.name);
+                ApiError::Internal(format!("the logs of {service} on {name} can't be read: {error}"))
+            })?;
+            let message = v1::LogLine {
+                node: self.handles.name.to_string(),
+                instance: line.slot.to_string(),
+                task: line.task.to_string(),
+                line: line.line.into_bytes().into(),
+                file: line.end.file,
+                offset: line.end.offset,
+                time_ms: line.time_ms.unwrap_or_default(),
+            };
+            if !self.send(message).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_remote(self, node: NodeId, name: String) -> Result<(), ApiError> {
+        let unreachable = |why: &str| ApiError::Unreachable { node: name.clone(), why: why.to_owned() };
+        let request = v1::LogsRequest { local_only: true, ..self.request.clone() };
+        let opening = logs_on_node(&self.handles.peers, node, request);
+        let mut lines = match tokio::time::timeout(ASK_TIMEOUT, opening).await {
+            Ok(lines) => lines.map_err(|error| unreachable(&error.message()))?,
+            Err(_) => return Err(unreachable("no answer")),
+        };
+        let silent = || async {
+            self.removed.cancelled().await;
+            tokio::time::sleep(LAST_LINES).await;
+        };
+        loop {
+            let message = tokio::select! {
+                message = lines.try_next() => message,
+                () = silent() => return Ok(()),
+            };
+            match message {
+                Ok(Some(line)) => {
+                    if !self.send(line).await {
+                        return Ok(());
+                    }
+                }
+                Ok(None) => return Ok(()),
+                Err(error) => return Err(unreachable(&error.message())),
+            }
+        }
+    }
+}
+
+/// Which instance's which task goes on where; nothing when that can't be read.
+fn position_here(at: &v1::LogPosition) -> Option<((u64, TaskName), Position)> {
+    let index = at.instance.rsplit_once('/')?.1.parse().ok()?;
+    // An agent that does not tell positions leaves them out.
+    let is_known = at.file != 0;
+    is_known
+        .then_some(((index, TaskName::new(&at.task).ok()?), Position { file: at.file, offset: at.offset }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agent_that_has_just_started_reads_its_own_files_too() {
+        let service = ServiceName::new("talker").unwrap();
+        let hosts = Hosts::of(&State::default(), NodeId(1), &service, None);
+        assert_eq!(hosts.askable, BTreeSet::from([NodeId(1)]), "it may have no session yet");
+        assert!(hosts.placed.is_empty());
+    }
+}

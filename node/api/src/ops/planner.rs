@@ -1,0 +1,186 @@
+//! Queries the scheduler for operators, and converts its results to the plan format that all dry runs share.
+
+use std::collections::BTreeMap;
+
+use muster_core::id::{NodeId, ServiceName, SlotId};
+use muster_core::plan::Plan;
+use muster_core::scheduler::{self, Budget, Item, ItemAction, NodeVerdict};
+use muster_core::state::State;
+use muster_core::time::Stamp;
+use muster_proto::v1;
+
+use super::dry_run::MAX_DRY_RUN_TIME;
+use muster_auth::api_error::ApiError;
+
+/// How many nodes are named when one line says why none can take an instance.
+const NODES_NAMED: usize = 4;
+
+/// For each service that should run and has an instance without a place: why, in one line.
+pub(super) fn unplaced(state: &State, now: Stamp) -> BTreeMap<ServiceName, String> {
+    let nothing_planned = Plan { base: state.topology, actions: Vec::new() };
+    let budget = Budget::patient();
+    let mut reasons = BTreeMap::new();
+    for item in scheduler::items_of_plan(state, &nothing_planned, now, &budget) {
+        if item.action == ItemAction::Unplaced {
+            let reason = with_nodes(&item.reason, &item.refusals);
+            reasons.entry(item.service).or_insert(reason);
+        }
+    }
+    reasons
+}
+
+/// A reason, and the first thing that speaks against each of a few nodes.
+fn with_nodes(reason: &str, verdicts: &[NodeVerdict]) -> String {
+    let told = verdicts.iter().filter_map(|v| Some(format!("{} {}", v.node, v.reasons.first()?)));
+    let mut named: Vec<String> = told.take(NODES_NAMED).collect();
+    if named.is_empty() {
+        return reason.to_owned();
+    }
+    if verdicts.len() > NODES_NAMED {
+        named.push("…".to_owned());
+    }
+    format!("{reason}: {}", named.join("; "))
+}
+
+/// Where an operator's wish leads, if it can come true; to nowhere in particular means to any other node, which is chosen
+/// once the old copy is gone. Where the new copy comes first, nothing would happen without a node: it is chosen now.
+pub(super) fn destination(
+    state: &State,
+    slot: &SlotId,
+    to: Option<NodeId>,
+    now: Stamp,
+) -> Result<Option<NodeId>, ApiError> {
+    if let Some(to) = to {
+        scheduler::check_move(state, slot, to, now)?;
+        return Ok(Some(to));
+    }
+    match scheduler::best_elsewhere(state, slot, now) {
+        Some(_) if state.is_exclusive(&slot.service) => Ok(None),
+        Some(best) => Ok(Some(best)),
+        None => Err(ApiError::NowhereToGo(with_refusals(state, slot, now))),
+    }
+}
+
+/// The instance, and what speaks against a few nodes.
+fn with_refusals(state: &State, slot: &SlotId, now: Stamp) -> String {
+    let items = scheduler::explain_service(state, &slot.service, Some(slot), now, &Budget::patient());
+    let verdicts = items.into_iter().flatten().flat_map(|item| item.refusals);
+    let refused: Vec<NodeVerdict> = verdicts.filter(|v| !v.reasons.is_empty()).collect();
+    with_nodes(&slot.to_string(), &refused)
+}
+
+/// Lines as the API answers them.
+pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Budget<'_>) -> v1::PlanReply {
+    let incomplete = incomplete_reason(budget);
+    let lacks = if incomplete.is_empty() { String::new() } else { format!("; not complete: {incomplete}") };
+    v1::PlanReply {
+        changes: items.iter().any(|item| item.action != ItemAction::Keep),
+        items: items.iter().map(item).collect(),
+        summary: summary + &lacks,
+        revision: state.revision.0,
+        quorum_lost: false,
+        incomplete,
+        cut_short: budget.has_ended(),
+    }
+}
+
+/// Why an answer is not complete; empty: it is.
+fn incomplete_reason(budget: &Budget<'_>) -> String {
+    match budget.left_out() {
+        _ if budget.has_ended() => format!(
+            "the time was up, which is three quarters of --timeout and at most {} s",
+            MAX_DRY_RUN_TIME.as_secs()
+        ),
+        0 => String::new(),
+        instances => format!(
+            "it is too long to tell what the nodes say to {instances} more instances; 'musterctl service explain SERVICE/INDEX' tells it of one"
+        ),
+    }
+}
+
+fn item(item: &Item) -> v1::PlanItem {
+    v1::PlanItem {
+        service: item.service.to_string(),
+        instance: item.instance.as_ref().map(ToString::to_string).unwrap_or_default(),
+        node: item.node.clone().unwrap_or_default(),
+        to: item.to.clone().unwrap_or_default(),
+        action: item.action.as_str().to_owned(),
+        reason: item.reason.clone(),
+        refusals: item.refusals.iter().map(verdict).collect(),
+    }
+}
+
+fn verdict(verdict: &NodeVerdict) -> v1::NodeRefusal {
+    v1::NodeRefusal {
+        node: verdict.node.clone(),
+        reasons: verdict.reasons.clone(),
+        score: verdict.score,
+        scores: verdict.scores.clone(),
+    }
+}
+
+/// How many of what, as `2 move, 1 unplaced`; `nothing` when there is none, and enough time to know that.
+pub(super) fn tally(items: &[Item], nothing: &str, budget: &Budget<'_>) -> String {
+    let mut counts: BTreeMap<ItemAction, usize> = BTreeMap::new();
+    for item in items.iter().filter(|item| item.action != ItemAction::Keep) {
+        *counts.entry(item.action).or_default() += 1;
+    }
+    let told: Vec<String> = counts.iter().map(|(action, n)| format!("{n} {}", action.as_str())).collect();
+    if !told.is_empty() {
+        return told.join(", ");
+    }
+    let nothing = if budget.has_ended() { "nothing found in time" } else { nothing };
+    nothing.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(action: ItemAction) -> Item {
+        Item {
+            service: ServiceName::new("db").unwrap(),
+            instance: None,
+            node: None,
+            to: None,
+            action,
+            reason: String::new(),
+            refusals: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_stays_is_no_change() {
+        let state = State::default();
+        let kept = [line(ItemAction::Keep)];
+        let patient = Budget::patient();
+        assert!(!reply(&state, &kept, String::new(), &patient).changes);
+        assert_eq!(tally(&kept, "nothing to do", &patient), "nothing to do");
+        let both = [line(ItemAction::Unplaced), line(ItemAction::Move), line(ItemAction::Move)];
+        assert!(reply(&state, &both, String::new(), &patient).changes);
+        assert_eq!(tally(&both, "", &patient), "2 move, 1 unplaced");
+    }
+
+    #[test]
+    fn when_the_time_was_up_nothing_is_said_to_be_well() {
+        let ended = Budget::new(&|| false);
+        assert!(!ended.lasts());
+        let answer = reply(&State::default(), &[], tally(&[], "nothing to do", &ended), &ended);
+        assert!(answer.cut_short && answer.incomplete.starts_with("the time was up"), "{answer:?}");
+        assert!(answer.summary.starts_with("nothing found in time; not complete: "), "{answer:?}");
+    }
+
+    #[test]
+    fn a_few_nodes_are_named_and_the_others_hinted_at() {
+        let verdict = |node: usize| NodeVerdict {
+            node: format!("n{node}"),
+            reasons: vec!["is full".to_owned()],
+            score: 0,
+            scores: Vec::new(),
+        };
+        let told = |nodes| with_nodes("no room", &(1..=nodes).map(verdict).collect::<Vec<_>>());
+        assert_eq!(told(0), "no room");
+        assert_eq!(told(NODES_NAMED), "no room: n1 is full; n2 is full; n3 is full; n4 is full");
+        assert_eq!(told(NODES_NAMED + 1), "no room: n1 is full; n2 is full; n3 is full; n4 is full; …");
+    }
+}

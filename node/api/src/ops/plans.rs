@@ -1,0 +1,429 @@
+//! Computes the plans for `plan`, `drain`, `explain`, `simulate` and `rebalance`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_core::command::Command;
+use muster_core::id::{NodeId, RequestId, Revision, SlotId};
+use muster_core::plan::{ActionKind, Plan};
+use muster_core::refusal::Refusal;
+use muster_core::scheduler::{self, Budget, Item, ItemAction};
+use muster_core::spec::ServiceSpec;
+use muster_core::state::State;
+use muster_core::state::node::Node;
+use muster_core::time::Stamp;
+use muster_proto::v1;
+use muster_proto::v1::declared_service::What;
+
+use super::forward::CallKind;
+use super::planner::{reply, tally};
+use super::{CallContext, OpResult, Operations, convert, services};
+use muster_auth::api_error::ApiError;
+
+/// The label whose values are lost together by `simulate --lose-zone`.
+const ZONE: &str = "zone";
+
+/// What applying these declarations would do. Steps that are to be done anyway are not its doing.
+pub(super) fn apply(
+    state: &State,
+    now: Stamp,
+    request: v1::ApplyRequest,
+    budget: &Budget<'_>,
+) -> Result<v1::ApplyReply, ApiError> {
+    let specs = services::specs(state, request.services)?;
+    check_revision(state, &specs, request.if_revision.map(Revision))?;
+    specs.iter().try_for_each(|spec| state.check_secrets(spec))?;
+    let mut items = scheduler::plan_for_services(state, &specs, now, budget)?;
+    let anyway = scheduler::items_of_plan(state, &scheduler::plan(state, now), now, &budget.beside());
+    if !budget.lasts() {
+        // What is to be done anyway is not known to its end, so any step may be one of those.
+        items.retain(|item| item.instance.is_none());
+    }
+    let mut steps: BTreeMap<_, Vec<&Item>> = BTreeMap::new();
+    anyway.iter().for_each(|item| steps.entry(&item.instance).or_default().push(item));
+    // What the nodes say may have been left out of one of them.
+    let told = |item: &Item| (item.action, item.node.clone(), item.to.clone(), item.reason.clone());
+    let is_planned =
+        |item: &Item| steps.get(&item.instance).into_iter().flatten().any(|step| told(step) == told(item));
+    items.retain(|item| item.instance.is_none() || !is_planned(item));
+    let declared = items.iter().filter(|item| item.instance.is_none()).map(|item| {
+        let what = match item.action {
+            ItemAction::Create => What::Created,
+            ItemAction::Keep => What::Unchanged,
+            _ => What::Changed,
+        };
+        v1::DeclaredService { service: item.service.to_string(), what: what.into() }
+    });
+    Ok(v1::ApplyReply {
+        revision: state.revision.0,
+        services: declared.collect(),
+        plan: Some(reply(state, &items, tally(&items, "nothing to change", budget), budget)),
+        warnings: services::warnings(state, &specs),
+    })
+}
+
+fn check_revision(state: &State, specs: &[ServiceSpec], expected: Option<Revision>) -> Result<(), Refusal> {
+    let Some(expected) = expected else { return Ok(()) };
+    let declared = specs.iter().filter_map(|spec| state.services.get(&spec.name));
+    match declared.max_by_key(|service| service.declared).filter(|service| service.declared > expected) {
+        None => Ok(()),
+        Some(newer) => Err(Refusal::RevisionMismatch {
+            expected,
+            actual: newer.declared,
+            service: newer.spec.name.clone(),
+        }),
+    }
+}
+
+/// What draining a node would do.
+pub(super) fn drain(
+    state: &State,
+    now: Stamp,
+    node: &str,
+    budget: &Budget<'_>,
+) -> Result<v1::PlanReply, ApiError> {
+    let node = convert::node(state, node)?;
+    let items = scheduler::drain_preview(state, node.id, now, budget)?;
+    let stuck = items.iter().filter(|item| item.action == ItemAction::Keep).count();
+    let mut summary = format!("draining {}: {}", node.name, tally(&items, "nothing to move", budget));
+    if stuck > 0 {
+        summary.push_str(&format!(
+            "; {stuck} can't go anywhere and would stay until the deadline, if there is one"
+        ));
+    }
+    let mut answer = reply(state, &items, summary, budget);
+    // What can't be moved is no change, but a drain with it is not done either.
+    answer.changes |= stuck > 0;
+    Ok(answer)
+}
+
+/// Where the instances of a service are, why there, and why not elsewhere.
+fn explain(
+    state: &State,
+    now: Stamp,
+    request: &v1::ExplainRequest,
+    budget: &Budget<'_>,
+) -> Result<v1::PlanReply, ApiError> {
+    let name = convert::service_name(&request.service)?;
+    let slot = request.index.map(|index| SlotId { service: name.clone(), index });
+    let items = scheduler::explain_service(state, &name, slot.as_ref(), now, budget)?;
+    if let Some(slot) = slot.filter(|_| items.is_empty() && !budget.has_ended()) {
+        return Err(Refusal::NoSuchInstance(slot).into());
+    }
+    let placed = items.iter().filter(|item| item.node.is_some()).count();
+    let summary = format!("service {name}: {placed} of {} instances have a place", items.len());
+    Ok(reply(state, &items, summary, budget))
+}
+
+/// What losing nodes would do: those that are named, or the worst of all combinations of so many.
+fn simulate(
+    state: &State,
+    now: Stamp,
+    request: &v1::SimulateRequest,
+    budget: &Budget<'_>,
+) -> Result<v1::PlanReply, ApiError> {
+    let lost = lost_nodes(state, request)?;
+    if request.survive == 0 {
+        if lost.is_empty() {
+            return Err(ApiError::Invalid("say which nodes or zones are lost, or how many".to_owned()));
+        }
+        let items = scheduler::simulate(state, &lost, now, budget);
+        let names: Vec<String> = lost.iter().map(|node| state.name_of(*node)).collect();
+        let keeps_quorum = scheduler::keeps_quorum(state, &lost);
+        let answer = reply(state, &items, losing(&names, &items, keeps_quorum, budget), budget);
+        return Ok(v1::PlanReply { quorum_lost: !keeps_quorum, ..answer });
+    }
+    if !lost.is_empty() {
+        return Err(ApiError::Invalid("survive stands alone: it tries all nodes".to_owned()));
+    }
+    let count = usize::try_from(request.survive).unwrap_or(usize::MAX);
+    if count > state.sessions.len() {
+        let alive = state.sessions.len();
+        return Err(ApiError::Invalid(format!("{alive} nodes are alive: no more can be lost")));
+    }
+    let worst = scheduler::survive(state, count, now, budget);
+    let summary = match (worst.tried, worst.complete) {
+        (0, _) => "no loss could be tried".to_owned(),
+        (tried, complete) => {
+            let which = if complete { "all" } else { "the first" };
+            let loss = losing(&worst.lost, &worst.items, worst.keeps_quorum, budget);
+            format!("the worst of {which} {tried} cases: {loss}")
+        }
+    };
+    let mut answer = reply(state, &worst.items, summary, budget);
+    if !worst.complete && !budget.has_ended() {
+        answer.incomplete = format!("there are more than {} cases", worst.tried);
+    }
+    Ok(v1::PlanReply { quorum_lost: !worst.keeps_quorum, ..answer })
+}
+
+fn losing(names: &[String], items: &[Item], keeps_quorum: bool, budget: &Budget<'_>) -> String {
+    if !keeps_quorum {
+        let names = names.join(", ");
+        return format!(
+            "losing {names}: the quorum is lost, exclusive services stop everywhere until it is back"
+        );
+    }
+    let unplaced = items.iter().any(|item| item.action == ItemAction::Unplaced);
+    let verdict = if unplaced || budget.has_ended() { "" } else { "; everything keeps a place" };
+    format!("losing {}: {}{verdict}", names.join(", "), tally(items, "nothing moves", budget))
+}
+
+fn lost_nodes(state: &State, request: &v1::SimulateRequest) -> Result<Vec<NodeId>, ApiError> {
+    let mut lost = Vec::new();
+    for name in &request.lose_nodes {
+        lost.push(convert::node(state, name)?.id);
+    }
+    for zone in &request.lose_zones {
+        let before = lost.len();
+        let inside = |node: &&Node| node.all_labels().get(ZONE) == Some(zone);
+        lost.extend(state.nodes.values().filter(inside).map(|node| node.id));
+        if lost.len() == before {
+            return Err(ApiError::NoSuchZone(zone.clone()));
+        }
+    }
+    lost.sort_unstable();
+    lost.dedup();
+    Ok(lost)
+}
+
+/// The instance of this slot is not moved after all.
+fn stays(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
+    let (slot, keep) = (slot.to_string(), ItemAction::Keep.as_str());
+    for item in answer.items.iter_mut().filter(|item| item.instance == slot) {
+        keep.clone_into(&mut item.action);
+        item.to.clear();
+        item.reason = refusal.to_string();
+    }
+    answer.changes = answer.items.iter().any(|item| item.action != keep);
+}
+
+/// The moves of a plan, as wishes.
+fn moves(plan: &Plan) -> Vec<(SlotId, NodeId)> {
+    let target = |kind: &ActionKind| match kind {
+        ActionKind::Assign(target) | ActionKind::Revoke { target: Some(target), .. } => Some(target.node),
+        ActionKind::Revoke { target: None, .. } | ActionKind::Abandon { .. } | ActionKind::Keep { .. } => {
+            None
+        }
+    };
+    plan.actions.iter().filter_map(|action| Some((action.slot.clone(), target(&action.kind)?))).collect()
+}
+
+/// Which instances would go to clearly better nodes.
+fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> (v1::PlanReply, Plan) {
+    let plan = scheduler::rebalance(state, now, budget);
+    let items = scheduler::items_of_plan(state, &plan, now, &budget.beside());
+    let items: Vec<Item> = items.into_iter().filter(|item| item.action != ItemAction::Unplaced).collect();
+    let summary = tally(&items, "nothing to move: the cluster is even", budget);
+    (reply(state, &items, summary, budget), plan)
+}
+
+impl Operations {
+    /// Explains the placement of a service's instances.
+    pub(crate) async fn explain(
+        &self,
+        context: &CallContext,
+        request: v1::ExplainRequest,
+    ) -> OpResult<v1::PlanReply> {
+        self.dry_run(context, request.stale, move |state, now, budget| explain(state, now, &request, budget))
+            .await
+    }
+
+    /// Predicts the effect of losing nodes.
+    pub(crate) async fn simulate(
+        &self,
+        context: &CallContext,
+        request: v1::SimulateRequest,
+    ) -> OpResult<v1::PlanReply> {
+        self.dry_run(context, request.stale, move |state, now, budget| simulate(state, now, &request, budget))
+            .await
+    }
+
+    /// Moves instances to clearly better nodes, or returns the plan for a dry run.
+    pub(crate) async fn rebalance(
+        &self,
+        context: &CallContext,
+        request: v1::RebalanceRequest,
+    ) -> OpResult<v1::PlanReply> {
+        context.summarize(&request);
+        if request.dry_run {
+            return self
+                .dry_run(context, false, |state, now, budget| Ok(rebalance(state, now, budget).0))
+                .await;
+        }
+        self.on_leader(context, CallKind::Write, request, |state, _| self.rebalance_on_leader(context, state))
+            .await
+    }
+
+    /// Moves instances to clearly better nodes. Each move is a wish of its own, judged when its turn comes: one
+    /// that can't come true any more stands against no other, and nothing depends on the state from which all were
+    /// computed.
+    async fn rebalance_on_leader(
+        &self,
+        context: &CallContext,
+        state: Arc<State>,
+    ) -> Result<v1::PlanReply, ApiError> {
+        let plan = |state: &State, now, budget: &Budget<'_>| Ok(rebalance(state, now, budget));
+        let (mut answer, plan) = self.dry_run_on(context, state, context.timeout, plan).await?;
+        for (slot, node) in moves(&plan) {
+            let command = Command::MoveInstance { slot: slot.clone(), to: Some(node) };
+            // A wish that is there already changes nothing, so that a retry needs no request id.
+            match self.submit(context, RequestId::default(), command).await {
+                Ok(reply) => answer.revision = reply.revision.0,
+                Err(ApiError::Judged(refusal)) => {
+                    answer.summary.push_str(&format!("; {slot} stays: {refusal}"));
+                    stays(&mut answer, &slot, &refusal);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::command::NodeDescription;
+    use muster_core::id::ServiceName;
+
+    use super::*;
+    use muster_fixtures::service;
+
+    /// One node; the services that are named run on it.
+    fn state(services: &[&str]) -> State {
+        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        muster_fixtures::open_session(&mut state);
+        let services = services.iter().map(|name| service(name)).collect();
+        muster_fixtures::write(&mut state, Stamp(0), Command::PutServices { services, if_revision: None });
+        let plan = scheduler::plan(&state, Stamp(0));
+        muster_fixtures::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+        state
+    }
+
+    #[test]
+    fn a_plan_is_refused_once_somebody_has_declared_the_service_anew() {
+        let state = state(&["web"]);
+        let declared = state.services.values().next().unwrap().declared;
+        let check = |expected| check_revision(&state, &[service("web"), service("new")], Some(expected));
+        assert_eq!((check(declared), check(Revision(declared.0 + 1))), (Ok(()), Ok(())));
+        assert!(matches!(check(Revision(declared.0 - 1)), Err(Refusal::RevisionMismatch { .. })));
+    }
+
+    #[test]
+    fn a_drain_that_would_leave_something_says_so() {
+        let look = |services: &[&str]| {
+            let state = state(services);
+            drain(&state, Stamp(0), "n1", &Budget::patient()).unwrap()
+        };
+        let (nothing, stuck) = (look(&[]), look(&["web"]));
+        assert_eq!((nothing.changes, nothing.summary.as_str()), (false, "draining n1: nothing to move"));
+        assert!(stuck.changes && stuck.summary.contains("1 can't go anywhere"), "{}", stuck.summary);
+    }
+
+    #[test]
+    fn a_loss_is_told_with_what_it_takes_away() {
+        let (names, patient) = (["n1".to_owned(), "n2".to_owned()], Budget::patient());
+        let told = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
+        assert_eq!(told(&[], true), "losing n1, n2: nothing moves; everything keeps a place");
+        assert!(told(&[], false).contains("the quorum is lost"));
+        let state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let lost = scheduler::plan_for_services(&state, &[service("web")], Stamp(0), &patient).unwrap();
+        assert!(!told(&lost, true).contains("keeps a place"), "{}", told(&lost, true));
+        let running = self::state(&["web"]);
+        let kept = scheduler::plan_for_services(&running, &[service("web")], Stamp(0), &patient).unwrap();
+        assert!(told(&kept, true).ends_with("everything keeps a place"));
+    }
+
+    #[test]
+    fn what_was_cut_short_says_so_and_blames_nobody() {
+        let state = state(&["web"]);
+        let lose = |survive, lose_nodes: &[&str]| {
+            let lose_nodes = lose_nodes.iter().map(|name| (*name).to_owned()).collect();
+            v1::SimulateRequest { survive, lose_nodes, ..Default::default() }
+        };
+        for request in [lose(1, &[]), lose(0, &["n1"])] {
+            let answer = simulate(&state, Stamp(0), &request, &Budget::new(&|| false)).unwrap();
+            assert!(answer.cut_short && !answer.summary.contains("keeps a place"), "{answer:?}");
+        }
+        let drained = drain(&state, Stamp(0), "n1", &Budget::new(&|| false)).unwrap();
+        assert!(drained.cut_short && !drained.changes, "{drained:?}");
+
+        // Something waits for a node already: a file that changes nothing is not to blame, however little time there is.
+        let mut waiting = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let services = vec![service("db"), service("web")];
+        muster_fixtures::write(&mut waiting, Stamp(0), Command::PutServices { services, if_revision: None });
+        for looks in 0..8_u32 {
+            let left = std::cell::Cell::new(looks);
+            let is_awaited = || left.replace(left.get().saturating_sub(1)) > 0;
+            let services = vec![muster_wire::spec_to_proto(&service("web"))];
+            let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
+            let answer = apply(&waiting, Stamp(0), request, &Budget::new(&is_awaited)).unwrap();
+            assert!(!answer.plan.unwrap().changes, "{looks} looks");
+        }
+    }
+
+    #[test]
+    fn a_move_that_is_refused_is_no_change() {
+        let item = |instance: &str| v1::PlanItem {
+            instance: instance.to_owned(),
+            action: "move".to_owned(),
+            to: "n2".to_owned(),
+            ..Default::default()
+        };
+        let mut answer =
+            v1::PlanReply { items: vec![item("web/0"), item("db/0")], changes: true, ..Default::default() };
+        let slot = |service: &str| SlotId { service: ServiceName::new(service).unwrap(), index: 0 };
+        let refusal = Refusal::NoSuchInstance(slot("web"));
+        stays(&mut answer, &slot("web"), &refusal);
+        assert_eq!((answer.items[0].to.as_str(), answer.items[1].to.as_str()), ("", "n2"));
+        assert!(answer.changes, "the other one moves");
+        stays(&mut answer, &slot("db"), &refusal);
+        assert!(!answer.changes);
+    }
+
+    #[test]
+    fn a_plan_tells_of_each_service_and_of_where_new_instances_go() {
+        let services = ["new", "web"].map(|name| muster_wire::spec_to_proto(&service(name))).into();
+        let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
+        let answer = apply(&state(&["web"]), Stamp(0), request, &Budget::patient()).unwrap();
+        assert_eq!(
+            answer.services.iter().map(|it| it.what()).collect::<Vec<_>>(),
+            [What::Created, What::Unchanged]
+        );
+        assert!(answer.plan.unwrap().items.iter().any(|item| item.instance == "new/0"));
+    }
+
+    #[test]
+    fn only_an_instance_that_exists_is_explained() {
+        let ask =
+            |index| v1::ExplainRequest { service: "web".into(), index: Some(index), ..Default::default() };
+        let is_explained =
+            |index| explain(&state(&["web"]), Stamp(0), &ask(index), &Budget::patient()).is_ok();
+        assert_eq!([0, 1].map(is_explained), [true, false]);
+    }
+
+    #[test]
+    fn more_losses_than_are_tried_are_admitted() {
+        let mut state = state(&[]);
+        for id in (100..111).map(NodeId) {
+            state.nodes.insert(id, Node { id, session: None, ..state.nodes[&NodeId(1)].clone() });
+            muster_fixtures::open_session_of(&mut state, id);
+        }
+        for (survive, told) in [(1, ""), (6, "there are more than 500 cases")] {
+            let request = v1::SimulateRequest { survive, ..Default::default() };
+            assert_eq!(simulate(&state, Stamp(0), &request, &Budget::patient()).unwrap().incomplete, told);
+        }
+    }
+
+    #[test]
+    fn the_steps_of_a_plan_become_wishes() {
+        let mut state = state(&[]);
+        muster_fixtures::write(
+            &mut state,
+            Stamp(0),
+            Command::PutServices { services: vec![service("db")], if_revision: None },
+        );
+        let slot = SlotId { service: service("db").name, index: 0 };
+        assert_eq!(moves(&scheduler::plan(&state, Stamp(0))), [(slot, NodeId(1))]);
+    }
+}

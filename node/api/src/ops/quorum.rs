@@ -1,0 +1,109 @@
+//! Determines which voters are reachable and whether they form a quorum.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use muster_core::id::{MembershipId, NodeId};
+use muster_core::lease::membership::majority_of;
+use muster_core::state::State;
+use tokio::time::Instant;
+
+use super::Operations;
+use muster_auth::api_error::ApiError;
+use muster_base::clock;
+
+/// How long a voter may take to show that it is there, and how long that is news.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// What was found last.
+pub(super) struct VoterProbe {
+    at: Instant,
+    membership: MembershipId,
+    voters: Vec<NodeId>,
+}
+
+impl VoterProbe {
+    fn is_fresh(&self, membership: MembershipId, now: Instant) -> bool {
+        self.membership == membership && now < self.at + PROBE_TIMEOUT
+    }
+}
+
+impl Operations {
+    /// Tells an election from a lost quorum: asks all voters whether they are there.
+    pub(super) async fn no_leader_error(&self) -> ApiError {
+        let state = self.state();
+        let reachable = self.reachable_voters(&state).await;
+        let enough = state.membership.is_majority(|voter| reachable.contains(&voter));
+        if state.membership.configs.is_empty() {
+            return ApiError::NoLeader(format!("{} has not heard of any voter yet", self.handles.name));
+        }
+        if enough {
+            let voters = state.membership.voters().len();
+            return ApiError::NoLeader(format!("{} of {voters} voters reachable", reachable.len()));
+        }
+        ApiError::NoQuorum {
+            reachable: reachable.len(),
+            voters: state.membership.voters().len(),
+            from: self.handles.name.to_string(),
+        }
+    }
+
+    /// The voters that answer, this node included. All who want to know at the same time ask once: without a quorum that
+    /// is every write that waits.
+    pub(super) async fn reachable_voters(&self, state: &State) -> Vec<NodeId> {
+        let mut last = self.voter_probe.lock().await;
+        let membership = state.membership.id;
+        if let Some(probe) = last.as_ref().filter(|probe| probe.is_fresh(membership, clock::monotonic())) {
+            return probe.voters.clone();
+        }
+        let voters = self.probe_voters(state).await;
+        *last = Some(VoterProbe { at: clock::monotonic(), membership, voters: voters.clone() });
+        voters
+    }
+
+    async fn probe_voters(&self, state: &State) -> Vec<NodeId> {
+        let me = self.handles.me;
+        let probes = state.membership.voters().into_iter().map(|voter| async move {
+            (voter == me || self.responds(voter, PROBE_TIMEOUT).await).then_some(voter)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+}
+
+/// How many voters may still fail before the quorum is lost; negative when it is lost already. In a joint
+/// membership the weaker half counts.
+pub(super) fn margin(state: &State, alive: impl Fn(NodeId) -> bool) -> i32 {
+    let of = |voters: &std::collections::BTreeSet<NodeId>| {
+        let up = voters.iter().filter(|voter| alive(**voter)).count();
+        let difference = |a: usize, b: usize| i32::try_from(a - b).unwrap_or(i32::MAX);
+        let needed = majority_of(voters.len());
+        if up >= needed { difference(up, needed) } else { -difference(needed, up) }
+    };
+    state.membership.configs.iter().map(of).min().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::lease::membership::Membership;
+
+    use super::*;
+
+    #[test]
+    fn the_margin_is_the_weaker_half_s() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let mut state =
+            State { membership: Membership::uniform(MembershipId(1), ids(&[1, 2, 3])), ..State::default() };
+        assert_eq!(margin(&state, |_| true), 1);
+        assert_eq!(margin(&state, |n| n.0 < 3), 0);
+        assert_eq!(margin(&state, |n| n.0 == 1), -1);
+        state.membership = Membership::joint(MembershipId(2), ids(&[1]), ids(&[1, 2, 3]));
+        assert_eq!(margin(&state, |_| true), 0);
+    }
+
+    #[test]
+    fn what_was_found_holds_for_a_moment_and_for_the_same_voters() {
+        let probe = VoterProbe { at: clock::monotonic(), membership: MembershipId(1), voters: Vec::new() };
+        let is_fresh = |(id, ms)| probe.is_fresh(MembershipId(id), probe.at + Duration::from_millis(ms));
+        assert_eq!([(1, 399), (1, 400), (2, 0)].map(is_fresh), [true, false, false]);
+    }
+}

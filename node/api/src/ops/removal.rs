@@ -1,0 +1,235 @@
+//! Removes a node permanently. A lost voter is first taken out of the control plane, one safe step at a time.
+//!
+//! ```text
+//!   lost voter ─▶ new voters (a majority of the old ones stays) ─▶ standby ─▶ outside Raft ─▶ RemoveNode
+//! ```
+//! The core derives each step from the applied state, so a retry resumes where the previous attempt stopped.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::control_plane::{Facts, MembershipChange, removal_step};
+use muster_core::id::NodeId;
+use muster_core::refusal::Refusal;
+use muster_core::state::State;
+use muster_core::state::node::Node;
+use muster_proto::v1;
+
+use super::{CallContext, Operations, convert};
+use muster_auth::api_error::ApiError;
+use muster_base::clock;
+use muster_cluster::raft::{ChangeError, ProposeError};
+
+/// Between two tries of a change while another one is under way.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+
+impl Operations {
+    /// Removes a node that is gone.
+    pub(super) async fn remove_node(
+        &self,
+        context: &CallContext,
+        request: Option<v1::RequestId>,
+        id: NodeId,
+        host_is_off: bool,
+    ) -> Result<v1::ActReply, ApiError> {
+        let until = clock::monotonic() + context.timeout;
+        let name = self.state().name_of(id);
+        loop {
+            let state = self.state();
+            let Some(node) = state.nodes.get(&id) else { break };
+            check_gone(&state, node, host_is_off)?;
+            if !state.membership.contains(id) && !state.standbys.contains(&id) {
+                break;
+            }
+            if clock::monotonic() >= until {
+                return Err(ApiError::TimedOut(format!("node {name} to leave the control plane")));
+            }
+            let facts = self.facts(&state);
+            let raft = &self.handles.raft;
+            let changed = match removal_step(&state, &facts, id) {
+                Some(MembershipChange::SetVoters(voters)) => {
+                    raft.change_voters(voters.into_iter().map(|voter| voter.0).collect()).await
+                }
+                Some(MembershipChange::RemoveStandby(standby)) => raft.remove_learner(standby.0).await,
+                // A joint membership is on its way to the next one; the controller finishes it.
+                Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None
+                    if state.membership.is_joint() =>
+                {
+                    Ok(())
+                }
+                Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None => {
+                    return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
+                }
+            };
+            let left = until.saturating_duration_since(clock::monotonic());
+            if let Some(error) = changed.err().filter(|error| is_final(error, &state, &self.state(), left)) {
+                return Err(self.not_changed(name, error).await);
+            }
+            self.wait_for_members(&state).await;
+        }
+        let command = Command::RemoveNode { node: id, host_is_off };
+        let reply = self.submit(context, convert::request_id(request), command).await?;
+        Ok(super::submit::act_reply(&reply, format!("node {name} was removed")))
+    }
+
+    /// Whether a node could be removed once nothing of it runs. Changes nothing: one that leaves asks before it ends
+    /// anything.
+    pub(super) fn may_be_removed(&self, id: NodeId) -> Result<v1::ActReply, ApiError> {
+        let state = self.state();
+        let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
+        check_not_last(&state, node)?;
+        let facts = self.facts(&state);
+        let is_member = state.membership.contains(id) || state.standbys.contains(&id);
+        if is_member && !state.membership.is_joint() && removal_step(&state, &facts, id).is_none() {
+            return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
+        }
+        let message = format!("node {} can be removed", node.name);
+        Ok(v1::ActReply { revision: state.revision.0, message, ..v1::ActReply::default() })
+    }
+
+    /// What the leader knows besides the state. A session that is overdue stands against any change: each makes
+    /// all ages begin anew (LEASES.md R6, R7). The removed node has none.
+    fn facts(&self, state: &State) -> Facts {
+        let raft = self.handles.raft.status();
+        Facts {
+            reachable: raft.up(),
+            caught_up: raft.caught_up(),
+            outdated: BTreeSet::new(),
+            sessions_in_time: self.suspects(state).is_empty(),
+            now: self.handles.proposer.now(state),
+        }
+    }
+
+    /// The nodes whose sessions are overdue.
+    fn suspects(&self, state: &State) -> Vec<String> {
+        let healths = self.handles.healths.borrow();
+        healths.values().filter(|h| h.overdue).map(|h| state.name_of(h.node)).collect()
+    }
+
+    async fn not_changed(&self, node: String, error: ChangeError) -> ApiError {
+        match error {
+            ChangeError::Busy { detail } | ChangeError::Refused { detail } => {
+                ApiError::UnsafeRemoval { node, why: detail }
+            }
+            ChangeError::Propose(ProposeError::NotLeader { leader }) => {
+                ApiError::NotLeader { me: self.handles.name.to_string(), leader }
+            }
+            ChangeError::Propose(ProposeError::Fatal { reason }) => ApiError::Internal(reason),
+            ChangeError::Propose(_) => self.no_leader_error().await,
+        }
+    }
+
+    /// Waits until the applied members differ from those of `old`; a change that was not possible yet shows nothing.
+    async fn wait_for_members(&self, old: &State) {
+        let mut states = self.handles.published.state.clone();
+        tokio::time::timeout(BUSY_PAUSE, states.wait_for(|new| differ(old, new))).await.ok();
+    }
+}
+
+/// Whether a change of the members is not worth another turn in the time that is `left`.
+fn is_final(error: &ChangeError, old: &State, new: &State, left: Duration) -> bool {
+    match error {
+        ChangeError::Busy { .. } => left <= BUSY_PAUSE,
+        // The controller looks after the members too, and may have been first.
+        ChangeError::Refused { .. } => !differ(old, new),
+        ChangeError::Propose(_) => true,
+    }
+}
+
+/// Whether the members, or who is alive, changed.
+fn differ(old: &State, new: &State) -> bool {
+    new.membership != old.membership || new.standbys != old.standbys || new.nodes != old.nodes
+}
+
+/// A node that may still run something is not removed.
+fn check_gone(state: &State, node: &Node, host_is_off: bool) -> Result<(), Refusal> {
+    check_not_last(state, node)?;
+    if node.session.is_some() {
+        return Err(Refusal::NodeAlive(node.name.clone()));
+    }
+    // Before it is taken out of the control plane, not after.
+    if host_is_off { Ok(()) } else { state.check_left_behind(node) }
+}
+
+fn check_not_last(state: &State, node: &Node) -> Result<(), Refusal> {
+    if state.membership.contains(node.id) && state.membership.voters().len() == 1 {
+        return Err(Refusal::LastVoter(node.name.clone()));
+    }
+    Ok(())
+}
+
+/// Why there is no next step.
+fn unsafe_removal(state: &State, facts: &Facts, node: &Node, suspects: &[String]) -> ApiError {
+    let why = if suspects.is_empty() {
+        let voters = state.membership.voters();
+        let stay = voters.iter().filter(|id| **id != node.id);
+        let up = stay.clone().filter(|id| facts.reachable.contains(id)).count();
+        format!(
+            "it is one of {} voters, {up} of the other {} are up, and no standby is ready to take its vote",
+            voters.len(),
+            stay.count()
+        )
+    } else {
+        format!("{} is suspect; wait until it is alive again or lost", suspects.join(", "))
+    };
+    ApiError::UnsafeRemoval { node: node.name.to_string(), why }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::command::{NodeDescription, OpenSession, SessionKey};
+    use muster_core::id::{BootId, Revision};
+    use muster_core::spec::Enforcement;
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn who_may_still_run_something_is_not_taken_out_of_the_control_plane() {
+        let node = NodeId(1);
+        let mut lost = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        lost.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
+        let judged = |state: &State| check_gone(state, &state.nodes[&node], true);
+        assert_eq!(judged(&lost), Ok(()));
+        let mut alive = lost.clone();
+        let (guard_boot, key, inventory) = (BootId(1), SessionKey::default(), Vec::new());
+        let open = OpenSession { node, guard_boot, key, inventory, enforcement: Enforcement::Kernel };
+        muster_fixtures::write(&mut alive, Stamp(0), Command::OpenSession(open));
+        let name = || lost.nodes[&node].name.clone();
+        assert_eq!(judged(&alive), Err(Refusal::NodeAlive(name())));
+        let mut alone = lost.clone();
+        alone.apply_membership(Revision(3), vec![[node].into()], [].into());
+        assert_eq!(judged(&alone), Err(Refusal::LastVoter(name())));
+        let mut with_standby = lost.clone();
+        with_standby.standbys.insert(NodeId(4));
+        for (new, is_other) in [(&lost, false), (&alive, true), (&alone, true), (&with_standby, true)] {
+            assert_eq!(differ(&lost, new), is_other);
+        }
+    }
+
+    #[test]
+    fn a_change_is_tried_again_while_that_may_help() {
+        let (old, new, long) = (State::default(), muster_fixtures::newest(), Duration::from_secs(1));
+        let (busy, refused) =
+            (ChangeError::Busy { detail: "".into() }, ChangeError::Refused { detail: "".into() });
+        assert_eq!([long, BUSY_PAUSE].map(|left| is_final(&busy, &old, &old, left)), [false, true]);
+        assert_eq!([&new, &old].map(|now| is_final(&refused, &old, now, long)), [false, true]);
+    }
+
+    #[test]
+    fn a_voter_that_has_to_stay_is_told_how_the_others_are() {
+        let mut state = muster_fixtures::newest();
+        state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
+        let (caught_up, outdated) = Default::default();
+        let facts = Facts {
+            reachable: [NodeId(2)].into(),
+            caught_up,
+            outdated,
+            sessions_in_time: true,
+            now: Stamp(0),
+        };
+        let told = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
+        assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");
+    }
+}

@@ -1,0 +1,385 @@
+//! Operations that change services, and the one that sets the cluster timing.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use muster_core::command::{Command, Proposal, RolloutWish};
+use muster_core::id::{RequestId, Revision, ServiceName};
+use muster_core::refusal::Refusal;
+use muster_core::spec::selector::NODE_LABEL;
+use muster_core::spec::validate::{self, SpecError};
+use muster_core::spec::{Driver, ServiceSpec, delegate, futile};
+use muster_core::state::apply::ReplyValue;
+use muster_core::state::{State, features};
+use muster_proto::v1;
+use muster_proto::v1::act_on_service_request::Act;
+
+use super::forward::CallKind;
+use super::submit::act_reply;
+use super::{CallContext, OpResult, Operations, convert, planner, plans};
+use muster_auth::api_error::ApiError;
+
+impl Operations {
+    /// Creates or updates services, or returns the plan for a dry run.
+    pub(crate) async fn apply(
+        &self,
+        context: &CallContext,
+        request: v1::ApplyRequest,
+    ) -> OpResult<v1::ApplyReply> {
+        context.summarize(&request);
+        if request.dry_run {
+            return self
+                .dry_run(context, false, move |state, now, budget| plans::apply(state, now, request, budget))
+                .await;
+        }
+        let specs = specs(&self.state(), request.services)?;
+        let warnings = warnings(&self.state(), &specs);
+        let (request, if_revision) =
+            (convert::request_id(request.request), request.if_revision.map(Revision));
+        let command = Command::PutServices { services: specs, if_revision };
+        let command = self.shorten_if_unchanged(context, &command).await.unwrap_or(command);
+        let reply = self.submit(context, request, command).await?;
+        let services = match &reply.value {
+            ReplyValue::Services(all) => {
+                all.iter().map(|(name, what)| muster_wire::declared_to_proto(name, *what)).collect()
+            }
+            ReplyValue::Nothing | ReplyValue::Node(_) | ReplyValue::Session(_) => Vec::new(),
+        };
+        Ok(v1::ApplyReply { revision: reply.revision.0, services, plan: None, warnings })
+    }
+
+    /// Returns a small command to submit instead of specs that the cluster already has; specs can be large.
+    ///
+    /// Even then the request must pass through the log. Otherwise its id is not recorded, and a delayed copy of the request
+    /// would overwrite a newer apply.
+    async fn shorten_if_unchanged(&self, context: &CallContext, command: &Command) -> Option<Command> {
+        let Command::PutServices { services, .. } = command else { return None };
+        let is_known = |state: &State| {
+            services
+                .iter()
+                .all(|spec| state.services.get(&spec.name).is_some_and(|known| *known.spec == *spec))
+        };
+        // Only what looks so here is worth asking the leader.
+        if !self.state().has_features(features::KEEP_SERVICES) || !is_known(&self.state()) {
+            return None;
+        }
+        let newest = Revision(self.newest_revision(context).await.ok()?);
+        let state = self.state_at_or_lagging(context, newest).await.ok()?;
+        let now = self.handles.proposer.now(&state);
+        let (request, actor, command) = (RequestId::default(), context.actor.clone(), command.clone());
+        // Judged as it would be, on a copy.
+        let outcome = State::clone(&state)
+            .apply(Revision(state.revision.0 + 1), &Proposal { stamp: now, request, actor, command });
+        let keep =
+            || Command::KeepServices { services: services.iter().map(|spec| spec.name.clone()).collect() };
+        outcome.reply.is_ok_and(|reply| !reply.changed).then(keep)
+    }
+
+    /// Starts, stops, restarts, scales, rolls back or removes a service, decides its rollout, or clears its failures.
+    pub(crate) async fn act_on_service(
+        &self,
+        context: &CallContext,
+        request: v1::ActOnServiceRequest,
+    ) -> OpResult<v1::ActReply> {
+        context.summarize(&request);
+        let name = convert::service_name(&request.service)?;
+        let service = name.clone();
+        let (command, done, nothing) = match convert::required(request.act, "act")? {
+            Act::Wanted(wanted) => {
+                let word = if wanted { "started" } else { "stopped" };
+                let command = Command::SetServiceWanted { service, wanted };
+                (command, format!("is to be {word}"), format!("was {word} already"))
+            }
+            Act::Remove(_) => (
+                Command::RemoveService { service },
+                "is being removed".into(),
+                "is being removed already".into(),
+            ),
+            Act::Restart(_) => (Command::RestartService { service }, "is started anew".into(), String::new()),
+            Act::Scale(count) => (
+                Command::ScaleService { service, count },
+                format!("is to have {count} instances"),
+                format!("has {count} instances already"),
+            ),
+            Act::Rollback(_) => (
+                Command::RollbackService { service },
+                "went back to its former declaration".into(),
+                String::new(),
+            ),
+            Act::Rollout(decision) => {
+                let state = self.state();
+                state.check_spoken(features::PROGRAMS)?;
+                if !state.has_features(features::PROGRAMS) {
+                    return Err(ApiError::NotInForce(service.to_string()).into());
+                }
+                let revert = decision == i32::from(v1::RolloutDecision::Revert);
+                let wish = if revert { RolloutWish::Revert } else { RolloutWish::Resume };
+                let done =
+                    if revert { "goes back to the declaration before" } else { "goes on with its rollout" };
+                (Command::DecideRollout { service, wish }, done.into(), "has no rollout that waits".into())
+            }
+            Act::RollbackTo(made) => {
+                self.check_rollback_is_active(&name)?;
+                let command = Command::RollbackTo { service, made: Revision(made) };
+                let done = format!("went back to its declaration of revision {made}");
+                (command, done, format!("has the declaration of revision {made} already"))
+            }
+            Act::ClearFailures(_) => (
+                Command::ClearFailures { service },
+                "may run on all nodes again".into(),
+                "has no failures".into(),
+            ),
+        };
+        let done = format!("service {name} {done}");
+        Ok(self.act(context, request.request, command, done, format!("service {name} {nothing}")).await?)
+    }
+
+    /// An older agent would stop at a command that it does not know.
+    fn check_rollback_is_active(&self, service: &ServiceName) -> Result<(), ApiError> {
+        let state = self.state();
+        if state.has_features(features::PROGRAMS) {
+            return Ok(());
+        }
+        state.check_spoken(features::PROGRAMS)?;
+        Err(ApiError::NotInForce(service.to_string()))
+    }
+
+    /// Sets or removes an annotation of a service.
+    pub(crate) async fn annotate(
+        &self,
+        context: &CallContext,
+        request: v1::AnnotateRequest,
+    ) -> OpResult<v1::ActReply> {
+        context.summarize(&request);
+        let service = convert::service_name(&request.service)?;
+        let key = request.key;
+        let done = format!("service {service}: annotation {key} changed");
+        let command = Command::AnnotateService { service, key, value: request.value };
+        Ok(self.act(context, request.request, command, done, "nothing to change").await?)
+    }
+
+    /// Moves an instance to another node, or fails it over.
+    pub(crate) async fn move_instance(
+        &self,
+        context: &CallContext,
+        request: v1::MoveRequest,
+    ) -> OpResult<v1::ActReply> {
+        context.summarize(&request);
+        self.on_leader(context, CallKind::Write, request, |state, request| async move {
+            self.move_instance_on_leader(context, &state, request).await
+        })
+        .await
+    }
+
+    /// A move or failover, on the leader's newest state: checked by the scheduler first, so that a wish that can't
+    /// come true is refused with its reason. Neither touches a session: what a lost host held is free only after
+    /// LEASES.md R7.
+    async fn move_instance_on_leader(
+        &self,
+        context: &CallContext,
+        state: &State,
+        request: v1::MoveRequest,
+    ) -> Result<v1::ActReply, ApiError> {
+        let slot = convert::slot(state, &request.service, request.index)?;
+        let to = convert::optional_node(state, &request.to)?;
+        let current = state.slots.get(&slot).and_then(|s| s.current()).filter(|p| p.session.is_some());
+        let from = current.map(|p| p.node);
+        if from.is_some() && from == to.map(|node| node.id) {
+            // This changes nothing, but records the request id: a delayed copy must not undo a later move.
+            let done = format!("instance {slot} moves to {}", request.to);
+            let nothing = format!("instance {slot} is on {} already", request.to);
+            let command = Command::MoveInstance { slot, to: from };
+            return self.act(context, request.request, command, done, nothing).await;
+        }
+        let source_is_there = from.is_some_and(|node| state.session_of(node).is_some());
+        if !source_is_there && !request.failover {
+            return Err(ApiError::NothingToMove(slot.to_string()));
+        }
+        let now = self.handles.proposer.now(state);
+        let destination = planner::destination(state, &slot, to.map(|node| node.id), now)?;
+        let whither = to.map_or_else(|| "elsewhere".to_owned(), |node| format!("to {}", node.name));
+        let command = Command::MoveInstance { slot: slot.clone(), to: destination };
+        let done = format!("instance {slot} moves {whither}");
+        self.act(context, request.request, command, done, "nothing to move").await
+    }
+
+    /// Sets the timing of new sessions.
+    pub(crate) async fn set_timing(
+        &self,
+        context: &CallContext,
+        request: v1::SetTimingRequest,
+    ) -> OpResult<v1::ActReply> {
+        context.summarize(&request);
+        let timing = muster_wire::timing_from_proto(&convert::required(request.timing, "timing")?);
+        let timing = timing.feasible().map_err(Refusal::from)?;
+        let command = Command::SetTiming(timing);
+        let reply = self.submit(context, convert::request_id(request.request), command).await?;
+        let mut answer = act_reply(&reply, format!("timing of new sessions: {timing}"));
+        if reply.changed {
+            answer.warnings.push("open sessions keep the timing that they were opened with".to_owned());
+        }
+        answer.warnings.extend(super::heartbeat_load::warning(&self.state(), &timing));
+        Ok(answer)
+    }
+}
+
+/// The declarations of a request, checked as `apply` will check them, so that a bad one costs no log entry.
+pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec<ServiceSpec>, ApiError> {
+    if messages.is_empty() {
+        return Err(ApiError::BadDeclaration("no service is declared".to_owned()));
+    }
+    let mut names = BTreeSet::new();
+    let mut specs = Vec::with_capacity(messages.len());
+    for message in messages {
+        let spec = muster_wire::spec_from_proto(message).map_err(|error| ApiError::of_declaration(&error))?;
+        let invalid = |error: SpecError| {
+            let (service, why) = (spec.name.clone(), error.to_string());
+            Refusal::InvalidService { service, why }
+        };
+        validate::check(&spec).map_err(invalid)?;
+        // What an older version accepted stays declared, and can be changed until all agents know the way out.
+        let is_new = state.services.get(&spec.name).is_none_or(|known| *known.spec != spec);
+        if is_new && state.has_features(features::EDGES) {
+            delegate::check(&spec).map_err(invalid)?;
+        }
+        if is_new {
+            futile::check(&spec).map_err(invalid)?;
+        }
+        check_features(state, &spec)?;
+        check_addresses(state, &spec)?;
+        if !names.insert(spec.name.clone()) {
+            return Err(Refusal::DuplicateService(spec.name).into());
+        }
+        specs.push(spec);
+    }
+    Ok(specs)
+}
+
+/// An older replica would pass over a key that it does not know, and come to another state.
+fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+    let needed = spec.features();
+    if needed <= features::LOWEST || state.has_features(needed) {
+        return Ok(());
+    }
+    state.check_spoken(needed)?;
+    Err(ApiError::NotInForce(spec.name.to_string()))
+}
+
+/// A node's own address would go to another host with the first failover.
+fn check_addresses(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+    for task in &spec.tasks {
+        let Driver::Vip(vip) = &task.driver else { continue };
+        let is_it = |text: &String| {
+            text.parse::<SocketAddr>().is_ok_and(|known| known.ip().to_canonical() == vip.address)
+        };
+        if let Some(node) = state.nodes.values().find(|node| node.description.addresses.iter().any(is_it)) {
+            let why = format!(
+                "task.{}.vip.address: {} is the address of node {}; use a free one of the hosts' network",
+                task.name, vip.address, node.name
+            );
+            return Err(Refusal::InvalidService { service: spec.name.clone(), why }.into());
+        }
+    }
+    Ok(())
+}
+
+/// What can be right but looks like a mistake: labels that no node has, services that nobody declared.
+pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
+    let mut known: BTreeSet<String> = BTreeSet::from([NODE_LABEL.to_owned()]);
+    for node in state.nodes.values() {
+        known.extend(node.all_labels().into_keys());
+    }
+    let declared =
+        |name: &ServiceName| state.services.contains_key(name) || specs.iter().any(|spec| spec.name == *name);
+    let mut warnings = Vec::new();
+    for spec in specs {
+        warnings.extend(futile::doubts(spec));
+        let placement = &spec.placement;
+        let required = placement.require.iter().map(|r| ("require", &r.label));
+        let preferred = placement.prefer.iter().map(|p| ("prefer", &p.label.label));
+        let spread = placement.spread.iter().map(|label| ("spread", label));
+        for (key, label) in required.chain(preferred).chain(spread) {
+            if !known.contains(label) {
+                warnings.push(format!("service {}: no node has the label '{label}' of {key}", spec.name));
+            }
+        }
+        for (key, names) in
+            [("with", &placement.with), ("apart", &placement.apart), ("after", &placement.after)]
+        {
+            for name in names.iter().filter(|name| !declared(name)) {
+                warnings.push(format!("service {}: there is no service {name} ({key})", spec.name));
+            }
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::command::NodeDescription;
+    use muster_core::spec::{Mode, TaskSpec, VipSpec};
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn a_service_that_nobody_declares_is_doubted() {
+        let name = |name: &str| ServiceName::new(name).unwrap();
+        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let known =
+            Command::PutServices { services: vec![muster_fixtures::service("known")], if_revision: None };
+        muster_fixtures::write(&mut state, Stamp(0), known);
+        let mut front = muster_fixtures::service("front");
+        front.placement.with = ["known", "beside", "unknown"].map(name).into();
+        let doubts = warnings(&state, &[front, muster_fixtures::service("beside")]);
+        assert_eq!(doubts, ["service front: there is no service unknown (with)"]);
+    }
+
+    #[test]
+    fn what_an_older_version_accepted_may_stay_as_it_is() {
+        for command in [&["/bin/server --port 1"][..], &["systemctl", "start", "db"]] {
+            let mut odd = muster_fixtures::service("odd");
+            odd.tasks[0].driver.as_exec_mut().unwrap().command =
+                command.iter().map(ToString::to_string).collect();
+            let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+            let declared = |state: &State| {
+                specs(
+                    &State { features: features::EDGES, ..state.clone() },
+                    vec![muster_wire::spec_to_proto(&odd)],
+                )
+            };
+            assert!(declared(&state).is_err());
+            let accepted = Command::PutServices { services: vec![odd.clone()], if_revision: None };
+            muster_fixtures::write(&mut state, Stamp(0), accepted);
+            assert_eq!(declared(&state).unwrap(), [odd.clone()]);
+        }
+    }
+
+    #[test]
+    fn a_key_that_all_agents_know_still_waits_until_it_is_in_force() {
+        let mut db = muster_fixtures::service("db");
+        db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
+        let state = State { features: features::EDGES, ..muster_fixtures::newest() };
+        assert_eq!(check_features(&state, &db), Err(ApiError::NotInForce("db".into())));
+    }
+
+    #[test]
+    fn the_address_of_a_node_is_not_given_away() {
+        let addresses = vec!["10.0.0.1:7420".to_owned(), "n1:7420".to_owned(), "[fd00::1]:7420".to_owned()];
+        let state =
+            muster_fixtures::founded(Stamp(0), NodeDescription { addresses, ..NodeDescription::default() });
+        let check = |address: &str| {
+            let vip = VipSpec::new(address.parse().unwrap());
+            let task = TaskSpec::new(muster_core::id::TaskName::new("address").unwrap(), Driver::Vip(vip));
+            let name = ServiceName::new("front").unwrap();
+            check_addresses(&state, &ServiceSpec::with_defaults(name, Mode::Exclusive, vec![task]))
+        };
+        assert_eq!(check("10.0.0.50"), Ok(()));
+        for address in ["10.0.0.1", "fd00::1"] {
+            let refused = check(address).unwrap_err().to_string();
+            let why =
+                format!("task.address.vip.address: {address} is the address of node n1; use a free one");
+            assert!(refused.contains(&why), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Operations that read the status of the cluster, its services and Raft.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_core::check;
+use muster_core::id::NodeId;
+use muster_core::refusal::Refusal;
+use muster_core::scheduler;
+use muster_core::state::State;
+use muster_core::state::secret::SecretKey;
+use muster_proto::v1;
+
+use super::forward::CallKind;
+use super::view::{LiveStatus, Page, View, raft_view};
+use super::{CallContext, OpResult, Operations, convert};
+use muster_auth::api_error::ApiError;
+use muster_base::blocking;
+use muster_base::clock;
+use muster_cluster::raft::{RaftStatus, Role};
+
+impl Operations {
+    /// Returns a page of the cluster status.
+    pub(crate) async fn get_status(
+        &self,
+        context: &CallContext,
+        request: v1::GetStatusRequest,
+    ) -> OpResult<v1::ClusterStatus> {
+        let kind = CallKind::Read { stale: request.stale };
+        self.on_leader(context, kind, request, |state, request| async move {
+            Ok(self.status(state, &request).await)
+        })
+        .await
+    }
+
+    /// Returns a page of services with their specs.
+    pub(crate) async fn list_services(
+        &self,
+        context: &CallContext,
+        request: v1::ListServicesRequest,
+    ) -> OpResult<v1::ListServicesReply> {
+        let kind = CallKind::Read { stale: request.stale };
+        self.on_leader(context, kind, request, |state, request| self.services_page(state, request)).await
+    }
+
+    /// Returns the status of Raft.
+    pub(crate) async fn get_raft(
+        &self,
+        context: &CallContext,
+        request: v1::GetRaftRequest,
+    ) -> OpResult<v1::RaftView> {
+        let kind = CallKind::Read { stale: request.stale };
+        self.on_leader(context, kind, request, |state, _| async move { Ok(self.raft_view(&state)) }).await
+    }
+
+    pub(super) async fn status(
+        &self,
+        state: Arc<State>,
+        request: &v1::GetStatusRequest,
+    ) -> v1::ClusterStatus {
+        let mut live_status = self.live_status(&state, request.stale).await;
+        let page = Page::of(request.paged, &request.after);
+        let look = move || {
+            live_status.warnings.extend(broken_invariants(&state));
+            live_status.warnings.extend(misplaced(&state));
+            View::new(&state, &live_status).cluster(&page)
+        };
+        // It fails only while the agent ends.
+        blocking::run(look).await.unwrap_or_default()
+    }
+
+    async fn services_page(
+        &self,
+        state: Arc<State>,
+        request: v1::ListServicesRequest,
+    ) -> Result<v1::ListServicesReply, ApiError> {
+        let mut names = Vec::with_capacity(request.names.len());
+        for name in &request.names {
+            let name = convert::service_name(name)?;
+            if !state.services.contains_key(&name) {
+                return Err(Refusal::NoSuchService(name).into());
+            }
+            names.push(name);
+        }
+        let live_status = self.live_status(&state, request.stale).await;
+        let page = Page::of(request.paged, &request.after);
+        let look = move || View::new(&state, &live_status).declared(&names, &page, request.with_kept);
+        // It fails only while the agent ends.
+        Ok(blocking::run(look).await.unwrap_or_default())
+    }
+
+    fn raft_view(&self, state: &State) -> v1::RaftView {
+        let view = raft_view(state, &self.handles.raft.status(), self.handles.me);
+        v1::RaftView { clock_ms: clock::wall_now().0, ..view }
+    }
+
+    /// What this node sees besides the replicated state.
+    async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
+        let raft = self.handles.raft.status();
+        let leader = raft.leader.map(NodeId);
+        let mut warnings = self.handles.warnings.to_vec();
+        let dropped = self.handles.history.dropped();
+        if dropped > 0 {
+            warnings.push(format!("{dropped} events are missing in the history of {}", self.handles.name));
+        }
+        warnings.extend(super::certificates::warnings(state, self.handles.proposer.clock().agreed()));
+        warnings
+            .extend(state.cluster.as_ref().and_then(|c| super::heartbeat_load::warning(state, &c.timing)));
+        let lacks = |key: &&SecretKey| key.counts && self.handles.keyring.get(key.id).is_none();
+        if let Some(key) = state.secret_keys.iter().find(lacks).filter(|_| state.is_in_raft(self.handles.me))
+        {
+            warnings.push(format!("{} lacks the key {} of the secrets", self.handles.name, key.id));
+        }
+        let stalled = self.handles.stalled.borrow().clone();
+        let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
+        LiveStatus {
+            stalled,
+            own_report,
+            answered_by: self.handles.name.to_string(),
+            term: raft.term,
+            leader,
+            voters_alive: self.voters_alive(state, &raft).await,
+            healths: self.handles.healths.borrow().as_ref().clone(),
+            now: self.handles.proposer.now(state),
+            stale,
+            warnings,
+        }
+    }
+
+    async fn voters_alive(&self, state: &State, raft: &RaftStatus) -> BTreeSet<NodeId> {
+        let voters = state.membership.voters();
+        if raft.role == Role::Leader {
+            return &voters & &raft.up();
+        }
+        if raft.leader.is_none() {
+            return self.reachable_voters(state).await.into_iter().collect();
+        }
+        let has_session = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.session.is_some());
+        voters.into_iter().filter(has_session).collect()
+    }
+}
+
+/// How many broken invariants are named; one is enough to be told, and many say the same.
+const NAMED_VIOLATIONS: usize = 3;
+/// How many misplaced instances are named.
+const NAMED_MISPLACED: usize = 3;
+
+/// What has to stay where it should not be, for want of another place.
+fn misplaced(state: &State) -> Vec<String> {
+    let found = scheduler::misplaced(state);
+    let more = found.len().saturating_sub(NAMED_MISPLACED);
+    let named = found.iter().take(NAMED_MISPLACED).map(|what| format!("not where it should be: {what}"));
+    let rest = (more > 0).then(|| format!("{more} more instances are not where they should be"));
+    named.chain(rest).collect()
+}
+
+/// What should never be true of the state, and is: a fault of Muster.
+fn broken_invariants(state: &State) -> Vec<String> {
+    let found = check::violations(state);
+    let named = found.iter().take(NAMED_VIOLATIONS);
+    named
+        .map(|violation| format!("an invariant of the state is broken, please report it: {violation}"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_core::command::Command;
+    use muster_core::id::Revision;
+    use muster_core::spec::selector::{Requirement, Test};
+    use muster_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn a_broken_invariant_is_told_and_a_sound_state_is_not() {
+        let mut state = State::default();
+        assert_eq!(broken_invariants(&state), Vec::<String>::new());
+        state.topology = Revision(1);
+        let told = broken_invariants(&state);
+        let expected =
+            "an invariant of the state is broken, please report it: the topology: is newer than the state";
+        assert_eq!(told, [expected]);
+    }
+
+    #[test]
+    fn three_misplaced_instances_are_named_and_the_others_counted() {
+        for (count, last) in [(3, "not where it should be: "), (5, "2 more instances are not")] {
+            let mut state = muster_fixtures::newest();
+            muster_fixtures::open_session(&mut state);
+            let mut services: Vec<_> =
+                (0..count).map(|number| muster_fixtures::service(&format!("s{number}"))).collect();
+            muster_fixtures::write(
+                &mut state,
+                Stamp(0),
+                Command::PutServices { services: services.clone(), if_revision: None },
+            );
+            let plan = scheduler::plan(&state, Stamp(0));
+            muster_fixtures::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+            for service in &mut services {
+                service.placement.require.push(Requirement { label: "gpu".into(), test: Test::Has });
+            }
+            muster_fixtures::write(
+                &mut state,
+                Stamp(0),
+                Command::PutServices { services, if_revision: None },
+            );
+            let told = misplaced(&state);
+            assert!(told.len() == count.min(4) && told.last().unwrap().starts_with(last), "{told:?}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Runs a command in a task's environment. Input and output pass through the contacted agent and the agent of the task's node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use muster_core::id::{NodeId, SlotId, TaskName};
+use muster_core::spec::Restart;
+use muster_core::state::State;
+use muster_guard::protocol::{ExitHow, RunOutcome};
+use muster_proto::v1;
+use muster_proto::v1::exec_input::Input;
+use muster_proto::v1::exec_output::Output;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::TaskSelector;
+use crate::ops::{CallContext, OpResult, Operations, ResponseSender, ResponseStream, convert};
+use muster_auth::api_error::ApiError;
+use muster_host::driver::TaskId;
+use muster_host::driver::calls::CallError;
+use muster_host::driver::exec_session::ExecSession;
+use muster_host::driver::exec_session::terminal::{Screen, Size, Terminal};
+
+/// How long a caller may take to say what to run, and another agent to begin with it.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest command with its arguments, in bytes.
+const MAX_COMMAND_BYTES: usize = 64 * 1024;
+/// How much of the output one message has, in bytes, and how many messages wait for a slow caller; then the command waits.
+const CHUNK_BYTES: usize = 16 * 1024;
+const CHUNKS_AHEAD: usize = 16;
+/// How long the output of a command that has ended is waited for: another process may have been given its end.
+const LAST_OUTPUT: Duration = Duration::from_secs(1);
+/// What a shell adds to the number of the signal that ended a command.
+const BY_SIGNAL: i32 = 128;
+/// The longest name of a kind of terminal, in bytes.
+const MAX_TERM_BYTES: usize = 64;
+
+/// What is typed, and how large the terminal is meanwhile.
+type InputStream = BoxStream<'static, Input>;
+type OutputSender = ResponseSender<v1::ExecOutput>;
+
+impl Operations {
+    /// Runs a command beside a task, wherever that runs.
+    pub(crate) async fn exec(
+        &self,
+        context: &CallContext,
+        mut input: BoxStream<'static, OpResult<v1::ExecInput>>,
+    ) -> OpResult<ResponseStream<v1::ExecOutput>> {
+        let first = tokio::time::timeout(BEGIN_TIMEOUT, input.try_next()).await;
+        let first = first.map_err(|_| ApiError::TimedOut("the command".to_owned()))??;
+        let Some(Input::Order(order)) = first.and_then(|message| message.input) else {
+            return Err(ApiError::Invalid("the first message has no order".to_owned()).into());
+        };
+        context.summarize(&order);
+        check_command(&order.command)?;
+        let terminal = order.terminal.as_ref().map(terminal).transpose()?;
+        let selector = TaskSelector::read(&order.service, order.index, &order.task)?;
+        let input_stream = input_stream(input);
+        if order.local_only {
+            let (Some(index), Some([task])) = (selector.index, selector.tasks.as_deref()) else {
+                return Err(ApiError::Invalid("no task is named".to_owned()).into());
+            };
+            let id = TaskId { slot: SlotId { service: selector.service, index }, task: task.clone() };
+            return self.exec_local(id, order.command, terminal, input_stream).await;
+        }
+        let state = self.find(context, &selector).await?;
+        let slot = convert::slot(&state, &order.service, order.index)?;
+        let id = TaskId { task: only_task(&state, &selector)?, slot };
+        let placement = state.slots.get(&id.slot).and_then(|slot| slot.current());
+        let nowhere = || ApiError::NotCalled(format!("instance {} runs nowhere", id.slot));
+        let node = placement.ok_or_else(nowhere)?.node;
+        if node == self.handles.me {
+            return self.exec_local(id, order.command, terminal, input_stream).await;
+        }
+        let (index, task) = (Some(id.slot.index), id.task.to_string());
+        let there = v1::ExecOrder { index, task, local_only: true, ..order };
+        self.exec_remote(context, &state, node, there, input_stream).await
+    }
+
+    /// Has the agent of another host run it.
+    async fn exec_remote(
+        &self,
+        context: &CallContext,
+        state: &State,
+        node: NodeId,
+        order: v1::ExecOrder,
+        input_stream: InputStream,
+    ) -> OpResult<ResponseStream<v1::ExecOutput>> {
+        let permit = self.stream_permit()?;
+        let in_terminal = order.terminal.is_some();
+        let inputs = inputs(order, input_stream);
+        let outputs = self.exec_on_node(context, (state, node), inputs, in_terminal, BEGIN_TIMEOUT).await?;
+        let stop = self.stop.clone().cancelled_owned();
+        let outputs = outputs.take_until(stop).map(move |output| {
+            let _held = &permit;
+            output
+        });
+        Ok(Box::pin(outputs))
+    }
+
+    /// Runs it beside a task of this host.
+    async fn exec_local(
+        &self,
+        id: TaskId,
+        command: Vec<String>,
+        terminal: Option<Terminal>,
+        input_stream: InputStream,
+    ) -> OpResult<ResponseStream<v1::ExecOutput>> {
+        let permit = self.stream_permit()?;
+        let what = format!("task {} of {}", id.task, id.slot);
+        let refused = |error: CallError| ApiError::NotCalled(format!("{what}: {error}"));
+        let session = self.handles.agent.exec(id, command, terminal).await.map_err(refused)?;
+        // When the stream ends, what is dropped with it ends the command.
+        let relay = |out| async move { relay_io(session, input_stream, &out, &what).await };
+        Ok(self.stream(permit, CHUNKS_AHEAD, relay))
+    }
+}
+
+fn check_command(command: &[String]) -> Result<(), ApiError> {
+    let invalid = |why: &str| Err(ApiError::Invalid(format!("the command {why}")));
+    match command.first() {
+        None => invalid("is missing"),
+        Some(program) if program.is_empty() => invalid("has an empty name"),
+        Some(_) if command.iter().any(|word| word.contains('\0')) => invalid("contains a NUL character"),
+        Some(_) if command.iter().map(String::len).sum::<usize>() > MAX_COMMAND_BYTES => {
+            invalid("is longer than 64 KiB")
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// The named task, or else the only one that runs the user's program. Tasks that run once, and then virtual IP tasks, count
+/// only if the service has no others.
+fn only_task(state: &State, selector: &TaskSelector) -> Result<TaskName, ApiError> {
+    let mut tasks = selector.targets(state);
+    if tasks.iter().any(|task| task.restart != Restart::Once) {
+        tasks.retain(|task| task.restart != Restart::Once);
+    }
+    if tasks.is_empty() {
+        tasks.extend(
+            state.services.get(&selector.service).into_iter().flat_map(|service| &service.spec.tasks),
+        );
+    }
+    if let [only] = tasks.as_slice() {
+        return Ok(only.name.clone());
+    }
+    let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
+    let (service, names) = (&selector.service, names.join(", "));
+    Err(ApiError::Invalid(format!("service {service} has the tasks {names}: name one with --task")))
+}
+
+fn terminal(wanted: &v1::Terminal) -> Result<Terminal, ApiError> {
+    let name = wanted.name.clone();
+    if name.len() > MAX_TERM_BYTES || !name.chars().all(|c| c.is_ascii_graphic()) {
+        return Err(ApiError::Invalid("the name of the terminal (TERM) is no such name".to_owned()));
+    }
+    Ok(Terminal { name, size: size(wanted.size.unwrap_or_default()) })
+}
+
+fn size(size: v1::TerminalSize) -> Size {
+    let fitting = |count| u16::try_from(count).unwrap_or(u16::MAX);
+    Size { rows: fitting(size.rows), columns: fitting(size.columns) }
+}
+
+/// What comes behind the order, until the caller ends it.
+fn input_stream(input: BoxStream<'static, OpResult<v1::ExecInput>>) -> InputStream {
+    let inputs = input.take_while(|message| std::future::ready(message.is_ok()));
+    inputs.filter_map(|message| async move { message.ok()?.input }).boxed()
+}
+
+/// What another agent is sent: the order, then what is typed.
+fn inputs(order: v1::ExecOrder, mut input_stream: InputStream) -> ReceiverStream<v1::ExecInput> {
+    let (out, inputs) = mpsc::channel(CHUNKS_AHEAD);
+    tokio::spawn(async move {
+        let passed_on = async {
+            let mut next = Some(Input::Order(order));
+            while let Some(input) = next {
+                if out.send(v1::ExecInput { input: Some(input) }).await.is_err() {
+                    return;
+                }
+                next = input_stream.next().await;
+            }
+        };
+        // The call may end before the input does.
+        tokio::select! {
+            () = passed_on => {}
+            () = out.closed() => {}
+        }
+    });
+    ReceiverStream::new(inputs)
+}
+
+/// Hands on what the command reads and writes, and at last how it ended.
+async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputSender, what: &str) {
+    let ExecSession { stdin, stdout, stderr, screen, mut watcher } = session;
+    let ended = async {
+        let mut written = std::pin::pin!(futures::future::join(
+            send_output(stdout, out, Output::Stdout),
+            send_output(stderr, out, Output::Stderr)
+        ));
+        tokio::select! {
+            _ = &mut written => watcher.outcome().await,
+            outcome = watcher.outcome() => {
+                let _held_by_another = tokio::time::timeout(LAST_OUTPUT, &mut written).await;
+                outcome
+            }
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = ended => outcome,
+        never = write_input(stdin, screen, input_stream) => match never {},
+    };
+    let last = match outcome {
+        Ok(RunOutcome::Ended(how)) => Ok(status_of(how)),
+        Ok(RunOutcome::Failed { reason, status }) => {
+            let reason = format!("muster: {reason}\n").into_bytes().into();
+            let _gone = out.send(Ok(output(Output::Stderr(reason)))).await;
+            Ok(status)
+        }
+        Err(_) => Err(ApiError::NotCalled(format!("{what} has ended, and the command with it")).into()),
+    };
+    let _gone = out.send(last.map(|status| output(Output::End(v1::ExecEnd { status })))).await;
+}
+
+/// As a shell tells it.
+fn status_of(how: ExitHow) -> i32 {
+    match how {
+        ExitHow::Code(status) => status,
+        ExitHow::Signal(signal) => BY_SIGNAL + signal,
+    }
+}
+
+fn output(output: Output) -> v1::ExecOutput {
+    v1::ExecOutput { output: Some(output) }
+}
+
+/// Writes what comes to the command, as long as it reads; never done, because the end of the command is another matter.
+async fn write_input(
+    mut stdin: pipe::Sender,
+    screen: Option<Screen>,
+    mut input_stream: InputStream,
+) -> std::convert::Infallible {
+    while let Some(input) = input_stream.next().await {
+        let taken = match (input, &screen) {
+            (Input::Stdin(bytes), _) => stdin.write_all(&bytes).await,
+            (Input::Size(new), Some(screen)) => screen.resize(size(new)),
+            (Input::Size(_) | Input::Order(_), _) => Ok(()),
+        };
+        if taken.is_err() {
+            break;
+        }
+    }
+    drop(stdin);
+    std::future::pending().await
+}
+
+/// Hands on what the command writes, to its end.
+async fn send_output(mut from: impl AsyncRead + Unpin, out: &OutputSender, kind: fn(Bytes) -> Output) {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    while let Ok(count @ 1..) = from.read(&mut chunk).await {
+        let bytes = Bytes::copy_from_slice(chunk.get(..count).unwrap_or_default());
+        if out.send(Ok(output(kind(bytes)))).await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_ended_by_a_signal_has_its_status_as_in_a_shell() {
+        assert_eq!([ExitHow::Code(3), ExitHow::Signal(9)].map(status_of), [3, 137]);
+    }
+
+    #[test]
+    fn a_terminal_has_a_plain_short_name() {
+        let named = |name: &str| terminal(&v1::Terminal { name: name.to_owned(), size: None }).is_ok();
+        assert!(named("xterm-256color") && named(&"x".repeat(MAX_TERM_BYTES)));
+        assert!(!named("xterm\u{1b}[2J") && !named(&"x".repeat(MAX_TERM_BYTES + 1)));
+    }
+
+    #[test]
+    fn a_command_may_have_64_kib() {
+        assert_eq!([65_536, 65_537].map(|bytes| check_command(&["a".repeat(bytes)]).is_ok()), [true, false]);
+    }
+}

@@ -1,0 +1,125 @@
+//! Builds status messages from the replicated state and this node's live status. The code is pure, so that it can be
+//! tested, and makes one pass over nodes, services and slots, so that it stays fast.
+
+mod list;
+mod node;
+mod page;
+mod problems;
+mod raft;
+mod service;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_core::detector::SessionHealth;
+use muster_core::id::{NodeId, SessionId};
+use muster_core::problem::HostReport;
+use muster_core::spec::{Labels, Resources};
+use muster_core::state::State;
+use muster_core::time::Stamp;
+use muster_proto::v1;
+
+pub(super) use self::page::Page;
+pub(super) use self::raft::raft_view;
+pub(super) use self::token::token_view;
+use super::quorum::margin;
+
+/// What is not in the replicated state.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LiveStatus {
+    /// Who answers.
+    pub answered_by: String,
+    /// Raft's term.
+    pub term: u64,
+    /// The leader.
+    pub leader: Option<NodeId>,
+    /// Voters that are up: on the leader those that answered it within the last second, on a node without a
+    /// leader those that answered a probe, elsewhere those with a session.
+    pub voters_alive: BTreeSet<NodeId>,
+    /// On the leader: the members whose log does not advance.
+    pub stalled: BTreeSet<NodeId>,
+    /// The answering node and its current report, which may be newer than the one in the state.
+    pub own_report: Option<(NodeId, Arc<HostReport>)>,
+    /// What the leader's detector sees; empty elsewhere.
+    pub healths: BTreeMap<SessionId, SessionHealth>,
+    /// The scheduler's time.
+    pub now: Stamp,
+    /// Answered from the local copy.
+    pub stale: bool,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+/// What is counted once for all nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    instances: u32,
+    used: Resources,
+}
+
+/// A state prepared for showing.
+pub(super) struct View<'a> {
+    state: &'a State,
+    live_status: &'a LiveStatus,
+    load: BTreeMap<NodeId, Load>,
+    labels: BTreeMap<NodeId, Labels>,
+    /// No leader, and too few voters answer to find one.
+    lacks_quorum: bool,
+}
+
+impl<'a> View<'a> {
+    /// Counts what is needed more than once.
+    pub fn new(state: &'a State, live_status: &'a LiveStatus) -> Self {
+        let mut load: BTreeMap<NodeId, Load> = BTreeMap::new();
+        for (id, slot) in &state.slots {
+            let resources = state.services.get(&id.service).map(|s| s.spec.resources).unwrap_or_default();
+            for placement in &slot.placements {
+                let here = load.entry(placement.node).or_default();
+                here.instances += 1;
+                here.used.cpu_millis = here.used.cpu_millis.saturating_add(resources.cpu_millis);
+                here.used.memory_mib = here.used.memory_mib.saturating_add(resources.memory_mib);
+            }
+        }
+        let labels = state.nodes.values().map(|node| (node.id, node.all_labels())).collect();
+        let lacks_quorum =
+            live_status.leader.is_none() && margin(state, |id| live_status.voters_alive.contains(&id)) < 0;
+        Self { state, live_status, load, labels, lacks_quorum }
+    }
+
+    /// A page of `status`; the first one has all but the services that do not fit.
+    pub fn cluster(&self, page: &Page) -> v1::ClusterStatus {
+        let (state, live_status) = (self.state, self.live_status);
+        let (services, next) = self.services(page);
+        let nodes = state.nodes.values().filter(|_| page.after.is_empty());
+        let cluster = state.cluster.as_ref();
+        let voters = state.membership.voters();
+        let alive = |voter: NodeId| live_status.voters_alive.contains(&voter);
+        let (problems, warnings) = if page.after.is_empty() { self.problems() } else { Default::default() };
+        v1::ClusterStatus {
+            id: cluster.map(|c| c.id.to_string()).unwrap_or_default(),
+            name: cluster.map(|c| c.name.clone()).unwrap_or_default(),
+            revision: state.revision.0,
+            term: live_status.term,
+            leader: live_status.leader.map(|id| state.name_of(id)).unwrap_or_default(),
+            voters: count(voters.len()),
+            voters_alive: count(voters.iter().filter(|v| alive(**v)).count()),
+            margin: margin(state, |voter| alive(voter) && self.can_commit(voter)),
+            timing: cluster.map(|c| muster_wire::timing_to_proto(&c.timing)),
+            nodes: nodes.map(|node| self.node(node)).collect(),
+            services,
+            next,
+            answered_by: live_status.answered_by.clone(),
+            stale: live_status.stale,
+            warnings: live_status.warnings.iter().cloned().chain(warnings).collect(),
+            problems,
+        }
+    }
+}
+
+/// A count for a message; none of them comes near the limit.
+fn count(n: usize) -> u32 {
+    u32::try_from(n).unwrap_or(u32::MAX)
+}

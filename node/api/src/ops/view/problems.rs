@@ -1,0 +1,92 @@
+//! Lists the problems that agents have reported and those derived from the state.
+
+use muster_core::id::NodeId;
+use muster_core::problem::{HostReport, Problem, kind};
+use muster_core::scheduler;
+use muster_core::spec::HostPath;
+use muster_core::state::node::Node;
+use muster_proto::v1;
+
+use super::View;
+
+/// The maximum number of problems in one status.
+const MAX_LISTED: usize = 1000;
+
+impl View<'_> {
+    /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
+    pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
+        // The last report of a lost node is outdated.
+        let nodes = self.state.nodes.values().filter(|node| node.session.is_some());
+        let reported = nodes.flat_map(|node| {
+            let own = self.report_of(node).problems.iter().cloned();
+            own.chain(self.stalled_log(node)).map(|problem| (node.id, problem))
+        });
+        let mut all = reported.chain(self.unreachable_vips());
+        let listed = all.by_ref().take(MAX_LISTED).map(|(node, problem)| v1::Problem {
+            advisory: problem.is_advisory(),
+            kind: problem.kind,
+            node: self.state.name_of(node),
+            service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
+            message: problem.message,
+        });
+        let problems: Vec<v1::Problem> = listed.collect();
+        let mut warnings: Vec<String> =
+            problems.iter().filter(|p| !p.advisory).map(|p| p.message.clone()).collect();
+        warnings.extend(
+            Some(all.count())
+                .filter(|more| *more > 0)
+                .map(|more| format!("{more} more problems are not listed")),
+        );
+        (problems, warnings)
+    }
+
+    /// Returns whether a voter that is up can also store log entries.
+    pub(super) fn can_commit(&self, voter: NodeId) -> bool {
+        let is_deaf = self.state.session_of(voter).is_some_and(|session| session.agent_deaf);
+        let is_broken = self.state.nodes.get(&voter).is_some_and(|node| {
+            let mut problems = self.report_of(node).problems.iter();
+            problems.any(|problem| problem.stops_the_log() || problem.kind == kind::DISK_FAILED)
+        });
+        !(is_deaf || is_broken || self.live_status.stalled.contains(&voter))
+    }
+
+    pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
+        let own = self.live_status.own_report.as_ref().filter(|(id, _)| *id == node.id);
+        own.map_or(&node.report, |(_, report)| report)
+    }
+
+    /// A virtual IP task that version 0.1.0 started does not notice such a fault, and keeps running.
+    fn unreachable_vips(&self) -> impl Iterator<Item = (NodeId, Problem)> + '_ {
+        self.state.slots.iter().filter_map(|(id, slot)| {
+            let placement = slot.current().filter(|placement| placement.is_running())?;
+            let session =
+                self.state.session_of(placement.node).filter(|session| !session.missing.is_empty())?;
+            let service =
+                self.state.services.get(&id.service).filter(|service| !service.is_outdated(placement))?;
+            let fault = session.lacks(&service.spec).find(|need| matches!(need, HostPath::Vip(_)))?;
+            let node = self.state.name_of(placement.node);
+            let message =
+                format!("{id} runs on {node}, which {fault}; fix the network or run 'musterctl move {id}'");
+            Some((placement.node, Problem::new(kind::VIP_UNREACHABLE, message).of(&id.service)))
+        })
+    }
+
+    /// Returns the leader's finding that a node does not follow the log, unless the node reports a cause itself.
+    fn stalled_log(&self, node: &Node) -> Option<Problem> {
+        let session = self.state.session_of(node.id).filter(|_| !self.report_of(node).stops_the_log())?;
+        let message = if session.agent_deaf {
+            format!(
+                "{} has not followed the log for {}: nothing new is placed there; look at its addresses, firewall and disk",
+                node.name,
+                scheduler::span(self.live_status.now.since(session.agent_gone.unwrap_or_default()))
+            )
+        } else if self.live_status.stalled.contains(&node.id)
+            && self.live_status.voters_alive.contains(&node.id)
+        {
+            format!("{} answers the leader but stores no log entries; check its disk", node.name)
+        } else {
+            return None;
+        };
+        Some(Problem::new(kind::LOG_STALLED, message))
+    }
+}

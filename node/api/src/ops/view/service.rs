@@ -1,0 +1,248 @@
+//! Builds the status of a service and its instances.
+
+use std::time::Duration;
+
+use muster_core::id::{ServiceName, SlotId};
+use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec};
+use muster_core::state::State;
+use muster_core::state::labels::suits;
+use muster_core::state::service::{Halt, Service};
+use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
+use muster_core::time::Stamp;
+use muster_proto::v1;
+
+use super::{View, count};
+
+/// A program that can't run, or goes to the background, has mostly ended by then.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+impl View<'_> {
+    /// One service, without the reason why it has no place.
+    pub(super) fn service(&self, name: &ServiceName, service: &Service) -> v1::ServiceStatus {
+        let slots: Vec<_> = self.state.slots_of(name).collect();
+        let wanted = if service.wanted { self.wanted(service) } else { 0 };
+        let current = || {
+            let all = slots.iter().filter_map(|(_, slot)| slot.current());
+            all.filter(|p| self.is_over(service, p).is_none())
+        };
+        let running = current().filter(|p| runs(p)).count();
+        let healthy = current().filter(|p| p.is_running()).count();
+        let left = slots.iter().any(|(_, slot)| !slot.placements.is_empty());
+        let tally = Tally {
+            is_wanted: service.wanted,
+            wanted,
+            healthy,
+            left,
+            is_down: left && current().next().is_none(),
+            coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
+            ended: current().filter(|p| has_ended(p)).count(),
+        };
+        v1::ServiceStatus {
+            name: name.to_string(),
+            mode: service.spec.mode.as_str().to_owned(),
+            wanted: count(wanted),
+            running: count(running),
+            healthy: count(healthy),
+            state: tally.state().to_owned(),
+            reason: match tally.state() {
+                "running" | "ended" => String::new(),
+                _ => self.reason(service, &slots),
+            },
+            revision: service.declared.0,
+            instances: slots.iter().flat_map(|(id, slot)| self.instances(service, id, slot)).collect(),
+            priority: service.spec.priority,
+            rollout: service.rollout.0,
+            rollout_status: Some(rollout(service, &slots, self.live_status.now)),
+        }
+    }
+
+    /// Why an instance does not run any more although the log says so: nobody can write there what became of it.
+    fn is_over(&self, service: &Service, placement: &Placement) -> Option<&'static str> {
+        let node = placement.node;
+        let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
+        match service.spec.on_quorum_loss {
+            _ if !self.lacks_quorum => None,
+            OnQuorumLoss::Stop => Some("without a quorum it stops"),
+            OnQuorumLoss::Continue => (!answers).then_some("its host does not answer"),
+        }
+    }
+
+    /// How many instances there should be. `everywhere` counts the nodes that satisfy its requirements and are
+    /// there.
+    fn wanted(&self, service: &Service) -> usize {
+        match service.spec.mode {
+            Mode::Exclusive => 1,
+            Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
+            Mode::Everywhere => {
+                let is_guarded = self.state.guards_secrets(&service.spec);
+                let eligible = self.state.nodes.values().filter(|node| {
+                    node.session.is_some()
+                        && !node.cordoned
+                        && node.drain.is_none()
+                        && suits(node, &self.labels[&node.id], is_guarded, &service.spec)
+                });
+                eligible.count()
+            }
+        }
+    }
+
+    /// The placements of a slot, the one that counts last; a slot without one shows its last failure.
+    fn instances(&self, service: &Service, id: &SlotId, slot: &Slot) -> Vec<v1::InstanceStatus> {
+        let newest = slot.current().map(|p| p.generation);
+        let is_over = |p: &Placement| self.is_over(service, p);
+        let wants = self.state.wants(id);
+        let of = |p: &Placement| v1::InstanceStatus {
+            id: id.to_string(),
+            node: self.state.name_of(p.node),
+            state: is_over(p).map_or_else(|| shown_state(p), |_| InstanceState::Lost).as_str().to_owned(),
+            generation: p.generation.0,
+            since_ms: p.observed.since.0,
+            restarts: p.observed.restarts,
+            message: is_over(p).map(str::to_owned).or(p.observed.message.clone()).unwrap_or_default(),
+            reason: p.reason.clone(),
+            superseded: newest != Some(p.generation),
+            outdated: service.is_outdated(p),
+            // Nothing takes the place of an instance of `everywhere` on a host that is gone.
+            unwanted: !wants || (is_everywhere(self.state, id) && p.is_adrift()),
+            settling: p.is_running() && self.is_settling(service, p),
+        };
+        if !slot.placements.is_empty() {
+            return slot.placements.iter().map(of).collect();
+        }
+        let failure = slot.failures.last();
+        vec![v1::InstanceStatus {
+            id: id.to_string(),
+            state: if failure.is_some() { "failed" } else { "stopped" }.to_owned(),
+            since_ms: slot.vacant_since.or(failure.map(|f| f.at)).unwrap_or_default().0,
+            message: failure.map(|f| f.message.clone()).unwrap_or_default(),
+            unwanted: !wants,
+            ..Default::default()
+        }]
+    }
+
+    /// Whether it may still turn out that a program ends at once: only a health check shows sooner that it does not.
+    fn is_settling(&self, service: &Service, placement: &Placement) -> bool {
+        let is_checked = |task: &TaskSpec| task.check().is_some() || task.restart == Restart::Once;
+        !service.spec.tasks.iter().all(is_checked)
+            && self.live_status.now.since(placement.observed.since) < SETTLED_AFTER
+    }
+
+    /// What is to be said of a service that does not run as wished: removal first, then the newest failure.
+    fn reason(&self, service: &Service, slots: &[(&SlotId, &Slot)]) -> String {
+        if service.removing {
+            return "it is being removed".to_owned();
+        }
+        let mut placements = slots.iter().filter_map(|(_, slot)| slot.current());
+        if let Some(why) = placements.find_map(|p| self.is_over(service, p)) {
+            return why.to_owned();
+        }
+        let left = slots.iter().any(|(_, slot)| !slot.placements.is_empty());
+        if !service.wanted {
+            return if left { "it is being stopped".to_owned() } else { String::new() };
+        }
+        let told = slots.iter().filter_map(|(id, slot)| {
+            let placement = slot.current().filter(|p| !p.is_running())?;
+            let message = placement.observed.message.as_ref()?;
+            Some((
+                placement.observed.since,
+                format!("{id} on {}: {message}", self.state.name_of(placement.node)),
+            ))
+        });
+        let failed = slots
+            .iter()
+            .filter(|(_, slot)| !slot.current().is_some_and(Placement::is_running))
+            .filter_map(|(id, slot)| {
+                let failure = slot.failures.last()?;
+                let on = self.state.name_of(failure.node);
+                Some((failure.at, format!("{id} failed on {on}: {}", failure.message)))
+            });
+        told.chain(failed).max_by_key(|(at, _)| *at).map(|(_, text)| text).unwrap_or_default()
+    }
+}
+
+struct Tally {
+    is_wanted: bool,
+    wanted: usize,
+    healthy: usize,
+    left: bool,
+    /// Every instance has stopped because the quorum is lost.
+    is_down: bool,
+    coming: bool,
+    ended: usize,
+}
+
+impl Tally {
+    fn state(&self) -> &'static str {
+        match (self.is_wanted, self.left) {
+            (false, false) => "stopped",
+            // It is on its way out.
+            (false, true) => "degraded",
+            (true, false) => "unplaced",
+            (true, true) if self.healthy + self.ended >= self.wanted => {
+                if self.healthy == 0 && self.ended > 0 { "ended" } else { "running" }
+            }
+            (true, true) if self.is_down => "down",
+            (true, true) if self.coming => "starting",
+            (true, true) => "degraded",
+        }
+    }
+}
+
+fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Stamp) -> v1::RolloutStatus {
+    let current = slots.iter().filter_map(|(_, slot)| slot.current()).filter(|p| p.session.is_some());
+    let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
+    let is_on_trial = |p: &&Placement| {
+        p.on_trial
+            && p.observed.state != InstanceState::Stopped
+            && !p.has_run_for(service.spec.update.min_healthy, now)
+    };
+    let (state, message) = match &service.progress.halt {
+        Some(Halt::Paused(why)) => ("paused", why.to_string()),
+        Some(Halt::Reverted(why)) => ("reverted", why.to_string()),
+        None if outdated.is_empty() && !updated.iter().any(is_on_trial) => ("done", String::new()),
+        None if !updated.iter().any(is_on_trial) && service.waits_after(updated.len()) => {
+            ("canary", String::new())
+        }
+        None => ("running", String::new()),
+    };
+    v1::RolloutStatus {
+        state: state.to_owned(),
+        message,
+        updated: count(updated.len()),
+        outdated: count(outdated.len()),
+    }
+}
+
+fn is_everywhere(state: &State, slot: &SlotId) -> bool {
+    state.services.get(&slot.service).is_some_and(|service| service.spec.mode == Mode::Everywhere)
+}
+
+/// Whether it runs, healthy or not; one that is about to be moved still does.
+fn runs(placement: &Placement) -> bool {
+    matches!(placement.observed.state, InstanceState::Running | InstanceState::Unhealthy)
+        && !matches!(placement.phase, Phase::Adrift { .. })
+}
+
+/// Whether all its tasks have ended in order and are not started again.
+fn has_ended(placement: &Placement) -> bool {
+    placement.observed.state == InstanceState::Stopped && matches!(placement.phase, Phase::Active)
+}
+
+fn is_on_its_way(placement: &Placement) -> bool {
+    let moves = matches!(placement.phase, Phase::Revoking { target: Some(_), .. });
+    moves || matches!(placement.observed.state, InstanceState::Placed | InstanceState::Starting)
+}
+
+fn is_in_trouble(placement: &Placement) -> bool {
+    matches!(placement.observed.state, InstanceState::Unhealthy | InstanceState::Failed | InstanceState::Lost)
+}
+
+/// What its agent said last, unless an operator or the plan has said something since.
+fn shown_state(placement: &Placement) -> InstanceState {
+    match (placement.phase, placement.observed.state) {
+        (Phase::Adrift { .. }, _) => InstanceState::Lost,
+        (Phase::Revoking { .. }, InstanceState::Failed) => InstanceState::Failed,
+        (Phase::Revoking { .. }, _) => InstanceState::Stopping,
+        (Phase::Active, state) => state,
+    }
+}

@@ -113,7 +113,7 @@ pub async fn serve<C>(
         // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
         let (_, others, workers, local) = tokio::join!(dispatching, others, offload(workers), offload(local));
         for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
-            tracing::error!(%error, "the API's server ended");
+            tracing::error!(%error, "the API server stopped");
         }
     };
     let overdue = async {
@@ -122,7 +122,7 @@ pub async fn serve<C>(
     };
     tokio::select! {
         () = all => {}
-        () = overdue => tracing::debug!("calls under way were cut off"),
+        () = overdue => tracing::debug!("aborted in-flight calls at shutdown"),
     }
 }
 

@@ -27,9 +27,9 @@ const INDEX: &str = "\
 Muster agent
 
 /livez                        200 while the agent runs
-/readyz                       200 while it follows a leader, or an agent that does, and its log is caught up
-/metrics                      for Prometheus
-/v1/status                    the cluster as this node knows it, as JSON
+/readyz                       200 while it is in contact with a leader, directly or through an agent, and its log is caught up
+/metrics                      Prometheus metrics
+/v1/status                    the cluster status from this node's local state, as JSON
 /v1/services/NAME/leader      200 on the node that runs the exclusive service and holds a valid lease, 503 elsewhere
 ";
 
@@ -79,13 +79,13 @@ impl Acceptor {
             let (tcp, remote) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection to the HTTP server could not be taken");
+                    tracing::warn!(%error, "failed to accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             let Some(permit) = UnauthenticatedPermit::take(&self.clients, remote.ip()) else {
-                self.rejections.connection(remote, "too_many_http", &"too many connections for HTTP");
+                self.rejections.connection(remote, "too_many_http", &"too many HTTP connections");
                 continue;
             };
             let (router, shutdown) = (self.router.clone(), self.shutdown.clone());
@@ -116,7 +116,7 @@ async fn serve_one(tcp: TcpStream, router: Router) {
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection to the HTTP server ended");
+        tracing::debug!(%error, "HTTP connection closed with an error");
     }
 }
 

@@ -133,7 +133,7 @@ async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
 async fn a_host_leaves_only_when_its_guard_has_ended_everything() {
     let solo = Solo::start().await;
     let refused = NodeLinkClient::new(solo.local()).leave(v1::LeaveRequest {}).await.unwrap_err();
-    assert!(refused.message().starts_with("the guard did not end its session"), "{refused:?}");
+    assert!(refused.message().starts_with("the guard did not close its session"), "{refused:?}");
     solo.stop().await;
 }
 

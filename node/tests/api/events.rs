@@ -57,6 +57,6 @@ async fn events_that_could_not_be_kept_are_warned_of() {
     (1..=2).for_each(|revision| solo.handles.history.append(event_of_db(revision)));
     let (mut api, _copy) = solo.follower(NodeId(1)).await;
     let status = api.get_status(v1::GetStatusRequest::default()).await.unwrap().into_inner();
-    assert_eq!(status.warnings, ["2 events are missing in the history of n1"]);
+    assert_eq!(status.warnings, ["2 events are missing from the history of n1"]);
     solo.stop().await;
 }

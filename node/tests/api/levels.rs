@@ -44,7 +44,10 @@ async fn a_key_and_a_decision_that_older_agents_do_not_know_wait_for_the_last_of
         listed[0].kept.iter().flat_map(|kept| &kept.spec).map(|s| s.name.as_str()).collect();
     assert_eq!((former, listed[0].former), (vec!["db"], 1));
     let resumed = api.act_on_service(decide(v1::RolloutDecision::Resume)).await.unwrap().into_inner();
-    assert_eq!((resumed.changed, resumed.message.as_str()), (false, "service db has no rollout that waits"));
+    assert_eq!(
+        (resumed.changed, resumed.message.as_str()),
+        (false, "service db has no rollout waiting for a decision")
+    );
     let reverted = api.act_on_service(decide(v1::RolloutDecision::Revert)).await.unwrap().into_inner();
     assert!(reverted.changed, "{reverted:?}");
     assert!(
@@ -77,7 +80,7 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
     let session = solo.open_session().await;
     solo.place("db", session).await;
     let stays = api.r#move(to("n1", false)).await.unwrap().into_inner();
-    assert_eq!((stays.changed, stays.message.as_str()), (false, "instance db/0 is on n1 already"));
+    assert_eq!((stays.changed, stays.message.as_str()), (false, "instance db/0 is already on n1"));
     assert_eq!(stays.revision, solo.revision());
     let nowhere = api.r#move(to("", false)).await.unwrap_err();
     assert_eq!(meta(&nowhere, "muster-code"), "MU2015");
@@ -97,10 +100,10 @@ async fn a_drain_and_a_move_say_what_they_do_and_a_preview_does_nothing() {
         assert_eq!(meta(&api.r#move(to("", failover)).await.unwrap_err(), "muster-code"), code);
     }
     let even = api.rebalance(v1::RebalanceRequest::default()).await.unwrap().into_inner();
-    assert_eq!(even.summary, "nothing to move: the cluster is even");
+    assert_eq!(even.summary, "nothing to move: the cluster is balanced");
     let leads = v1::HandOverRequest { to: "n1".into() };
     let leads = api.transfer_leader(leads).await.unwrap().into_inner();
-    assert_eq!((leads.message.as_str(), leads.revision), ("n1 leads already", solo.revision()));
+    assert_eq!((leads.message.as_str(), leads.revision), ("n1 is already the leader", solo.revision()));
     let alone = api.transfer_leader(v1::HandOverRequest::default()).await.unwrap_err();
     assert_eq!(meta(&alone, "muster-code"), "MU2008");
     solo.stop().await;

@@ -35,7 +35,7 @@ async fn a_token_holds_for_30_days_at_most() {
     let solo = Solo::start().await;
     let request = v1::CreateTokenRequest { ttl_ms: 31 * 86_400_000, ..Default::default() };
     let refused = solo.cluster().create_token(request).await.unwrap_err();
-    assert!(refused.message().contains("for 30 days at most"), "{refused}");
+    assert!(refused.message().contains("for at most 30 days"), "{refused}");
     solo.stop().await;
 }
 

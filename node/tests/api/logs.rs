@@ -132,7 +132,7 @@ async fn who_follows_is_told_when_the_agent_stops() {
     let mut lines = solo.cluster().logs(request).await.unwrap().into_inner();
     assert_eq!(next(&mut lines).await.unwrap().unwrap().line, "old");
     solo.stop().await;
-    assert!(next(&mut lines).await.unwrap_err().message().contains("its agent stops"));
+    assert!(next(&mut lines).await.unwrap_err().message().contains("its agent is shutting down"));
 }
 
 #[tokio::test]

@@ -124,7 +124,10 @@ async fn more_heartbeats_than_voters_answer_are_warned_of() {
     });
     let timing = Some(muster_wire::timing_to_proto(&muster_core::time::Timing::FASTEST));
     let reply = api.set_timing(v1::SetTimingRequest { request: None, timing }).await.unwrap().into_inner();
-    assert!(reply.warnings.iter().any(|told| told.starts_with("500 nodes send a voter 50000 ")), "{reply:?}");
+    assert!(
+        reply.warnings.iter().any(|told| told.starts_with("500 nodes send each voter 50000 ")),
+        "{reply:?}"
+    );
     solo.stop().await;
 }
 

@@ -43,7 +43,10 @@ async fn the_leadership_is_handed_over_and_a_voter_that_is_gone_is_missed() {
     until("it could take over", async || !first.handles.raft.successors().is_empty()).await;
     let revision = first.revision();
     let reply = first.cluster().transfer_leader(v1::HandOverRequest::default()).await.unwrap().into_inner();
-    assert_eq!((reply.message.as_str(), reply.changed, reply.warnings.len()), ("n2 leads now", true, 0));
+    assert_eq!(
+        (reply.message.as_str(), reply.changed, reply.warnings.len()),
+        ("n2 is now the leader", true, 0)
+    );
     assert!(reply.revision >= revision);
 
     first.stop().await;
@@ -75,7 +78,7 @@ async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
     let request = v1::FollowRequest { sender, after_revision: second.revision() };
     let mut items = second.link().follow(request).await.unwrap().into_inner();
     let sent_away = found("it is sent away", async || items.message().await.err()).await;
-    assert!(sent_away.message().contains("hears no leader"), "{sent_away:?}");
+    assert!(sent_away.message().contains("has no contact with a leader"), "{sent_away:?}");
     assert!(!raft.hears_a_leader(), "the last leader was heard only just now");
     second.stop().await;
 }

@@ -60,7 +60,10 @@ async fn a_secret_is_made_used_changed_and_removed() {
     let set = api.put_secret(put("db", VALUE, false)).await.unwrap().into_inner();
     assert_eq!(set.used_by, ["web"]);
     let status = api.get_status(v1::GetStatusRequest::default()).await.unwrap().into_inner();
-    assert!(!status.warnings.iter().any(|warning| warning.contains("lacks the key")), "{status:?}");
+    assert!(
+        !status.warnings.iter().any(|warning| warning.contains("does not have the secrets key")),
+        "{status:?}"
+    );
     let listed = list(&mut api).await;
     assert_eq!((listed.secrets[0].used_by.clone(), listed.secrets[0].revision), (set.used_by, set.revision));
     let (code, exit) = refused(api.remove_secret(remove("db", false)).await);
@@ -115,7 +118,7 @@ async fn another_key_takes_over_and_the_old_one_leaves_the_disk() {
     }
     let before = list(&mut api).await;
     let rotated = api.rotate_secret_key(v1::RotateSecretKeyRequest::default()).await.unwrap().into_inner();
-    assert!(rotated.message.starts_with("3 secrets are encrypted with the key "), "{}", rotated.message);
+    assert!(rotated.message.starts_with("3 secrets are encrypted with key "), "{}", rotated.message);
     let after = list(&mut api).await;
     assert!(before.key != after.key && after.keys == 1, "{after:?}");
     assert_eq!(before.secrets, after.secrets, "nothing else has changed");

@@ -41,11 +41,15 @@ fn local_session(state: &ClusterState, name: &str, me: NodeId) -> Result<Session
     }
     let mut slots = state.slots_of(&service.spec.name);
     let Some(placement) = slots.next().and_then(|(_, slot)| slot.current()) else {
-        return Err(unavailable("the service runs nowhere"));
+        return Err(unavailable("the service is not running on any node"));
     };
     let session = placement.session.filter(|_| placement.node == me && Placement::is_running(placement));
-    session
-        .ok_or_else(|| unavailable(&format!("not here; it is placed on {}", state.name_of(placement.node))))
+    session.ok_or_else(|| {
+        unavailable(&format!(
+            "the service is not running on this node; it is placed on {}",
+            state.name_of(placement.node)
+        ))
+    })
 }
 
 fn unavailable(why: &str) -> Reply {

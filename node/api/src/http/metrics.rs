@@ -36,15 +36,24 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
 }
 
 fn describe() {
-    describe_gauge!("muster_raft_term", "Raft's term.");
-    describe_gauge!("muster_raft_applied_index", "The last entry of the log that this node has applied.");
-    describe_gauge!("muster_raft_committed_index", "The last entry that this node knows to be committed.");
-    describe_gauge!("muster_raft_is_leader", "1 while this node leads.");
-    describe_gauge!("muster_raft_has_leader", "1 while this node hears of a leader, or leads a quorum.");
-    describe_gauge!("muster_raft_log_bytes", "The size of the log on the disk.");
-    describe_gauge!("muster_quorum_voters", "Voters.");
-    describe_gauge!("muster_quorum_voters_alive", "Voters that are up.");
-    describe_gauge!("muster_quorum_margin", "Voters that may still fail before the quorum is lost.");
+    describe_gauge!("muster_raft_term", "The current Raft term.");
+    describe_gauge!("muster_raft_applied_index", "Index of the last log entry applied by this node.");
+    describe_gauge!(
+        "muster_raft_committed_index",
+        "Index of the last committed log entry, as seen by this node."
+    );
+    describe_gauge!("muster_raft_is_leader", "1 if this node is the leader.");
+    describe_gauge!(
+        "muster_raft_has_leader",
+        "1 if this node is in contact with a leader, or is the leader and has a quorum."
+    );
+    describe_gauge!("muster_raft_log_bytes", "Size of the Raft log on disk.");
+    describe_gauge!("muster_quorum_voters", "Number of voters.");
+    describe_gauge!("muster_quorum_voters_alive", "Number of voters that are up.");
+    describe_gauge!(
+        "muster_quorum_margin",
+        "Number of further voters that can fail without losing the quorum."
+    );
     describe_gauge!("muster_nodes", "Nodes by state.");
     describe_gauge!("muster_problems", "The number of problems that the status lists.");
     describe_gauge!("muster_problem", "Problems by node, kind and service.");
@@ -55,18 +64,18 @@ fn describe() {
     describe_gauge!("muster_sessions", "Open sessions.");
     describe_gauge!(
         "muster_lease_headroom_min_seconds",
-        "The smallest time left of any lease as the leader sees it; only on the leader."
+        "Smallest remaining time of any lease. Reported only by the leader."
     );
-    describe_gauge!("muster_service_wanted", "Instances that a service should have.");
-    describe_gauge!("muster_service_running", "Instances of a service that run.");
-    describe_gauge!("muster_service_healthy", "Instances of a service that run and are healthy.");
+    describe_gauge!("muster_service_wanted", "Desired number of instances of a service.");
+    describe_gauge!("muster_service_running", "Running instances of a service.");
+    describe_gauge!("muster_service_healthy", "Running and healthy instances of a service.");
     describe_gauge!("muster_node_instances", "Instances placed on a node.");
     describe_gauge!("muster_node_memory_used_bytes", "Memory reserved on a node.");
-    describe_counter!("muster_heartbeats_answered_total", "Heartbeats that this voter answered.");
-    describe_counter!("muster_heartbeats_rejected_total", "Datagrams that did not verify.");
+    describe_counter!("muster_heartbeats_answered_total", "Heartbeats acknowledged by this voter.");
+    describe_counter!("muster_heartbeats_rejected_total", "Datagrams that failed verification.");
     describe_counter!(
         "muster_heartbeat_rejected_total",
-        "Datagrams that were passed over without an answer, by the half of the lease that got them, and why."
+        "Datagrams dropped without a response, by receiving side of the lease (label half) and reason."
     );
     describe_counter!(
         "muster_heartbeat_overflowed_total",
@@ -75,14 +84,17 @@ fn describe() {
     describe_counter!("muster_refused_total", "Connections and calls that were refused, by reason.");
     describe_counter!(
         "muster_audit_summed_calls_total",
-        "Refused calls that the audit trail has as a number only, because they were too many."
+        "Refused calls that the audit trail records only as a count, because there were too many."
     );
     describe_gauge!(
         "muster_certificate_end_timestamp_seconds",
-        "When this node's certificate ends, and the earliest end of a trusted CA."
+        "Expiry time of this node's certificate, and the earliest expiry time of a trusted CA."
     );
     describe_gauge!("muster_revision", "The revision of this node's copy of the state.");
-    describe_counter!("muster_history_dropped_events_total", "Events that the history could not keep.");
+    describe_counter!(
+        "muster_history_dropped_events_total",
+        "Events that the event history could not store."
+    );
 }
 
 fn raft(handles: &Handles) {

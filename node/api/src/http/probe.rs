@@ -34,17 +34,18 @@ fn not_ready_reason(
     boot: BootId,
 ) -> Option<String> {
     let Some(node) = state.nodes.get(&me) else {
-        return Some("this node's copy of the state does not have this node yet".to_owned());
+        return Some("the local state does not contain this node yet".to_owned());
     };
     let in_raft = state.membership.contains(me) || state.standbys.contains(&me);
     if !in_raft {
         // A worker follows by a stream; what it has is what it was told.
-        return (!is_in_touch).then(|| "no agent that hears a leader can be followed".to_owned());
+        return (!is_in_touch)
+            .then(|| "this node cannot follow any agent that is in contact with a leader".to_owned());
     }
     if raft.leader.is_none() {
         let why = match raft.role {
-            Role::Leader => "this node leads, but no quorum has answered it lately",
-            _ => "there is no leader, or it has not been heard of lately",
+            Role::Leader => "this node is the leader, but no quorum has responded recently",
+            _ => "there is no leader, or no recent contact with it",
         };
         return Some(why.to_owned());
     }
@@ -52,7 +53,7 @@ fn not_ready_reason(
     let behind = index(raft.committed).saturating_sub(index(raft.applied));
     if node.boot != Some(boot) {
         // LEASES.md R8: until its VoterUp is applied it acknowledges no heartbeat.
-        return Some("this start of the voter is not on record yet, so it grants no leases".to_owned());
+        return Some("the start of this voter is not committed yet, so it grants no leases".to_owned());
     }
-    (behind > BEHIND_MAX).then(|| format!("{behind} entries of the log are not applied yet"))
+    (behind > BEHIND_MAX).then(|| format!("{behind} log entries are not applied yet"))
 }

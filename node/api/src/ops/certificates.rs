@@ -177,7 +177,7 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         let name = user_name(&request.name)?;
-        let done = format!("user {name} was removed; its certificates end with it");
+        let done = format!("user {name} was removed; its certificates are no longer valid");
         Ok(self
             .act(context, request.request, Command::RemoveUser { name }, done, "nothing to change")
             .await?)
@@ -210,8 +210,8 @@ impl Operations {
                 let mut warnings = Vec::new();
                 if state.is_in_raft(node.id) {
                     warnings.push(format!(
-                        "{name} is a member of Raft and so holds the CA's key: if the host is not to be trusted any \
-                         more, remove the node and replace the CA ('musterctl cert rotate-ca')"
+                        "{name} is a Raft member and holds the CA key: if the host is no longer \
+                         trusted, remove the node and replace the CA ('musterctl cert rotate-ca')"
                     ));
                 }
                 (CertificateHolder::Node(node.id), warnings)
@@ -255,7 +255,10 @@ impl Operations {
             (Vec::new(), "the old CA is no longer trusted")
         } else {
             let state = self.state_at(context, reply.revision).await?;
-            (state.holders_of_old_certificates(), "a new CA signs; the old one is still trusted")
+            (
+                state.holders_of_old_certificates(),
+                "a new CA now signs certificates; the old one is still trusted",
+            )
         };
         Ok(v1::RotateAuthorityReply { revision: reply.revision.0, message: message.to_owned(), old })
     }
@@ -296,7 +299,7 @@ pub(super) fn warnings(state: &State, now: Stamp) -> Vec<String> {
         } else if ends.since(now) < NODE_CERTIFICATE_LIFE / 4 {
             let days = days(ends);
             warnings.push(format!(
-                "the certificate of node {} ends in {days} days and is not renewed",
+                "the certificate of node {} expires in {days} days and has not been renewed",
                 node.name
             ));
         }
@@ -307,13 +310,15 @@ pub(super) fn warnings(state: &State, now: Stamp) -> Vec<String> {
     {
         let days = days(certificate.ends());
         warnings.push(format!(
-            "the cluster's CA ends in {days} days: replace it with 'musterctl cert rotate-ca'"
+            "the cluster's CA expires in {days} days: replace it with 'musterctl cert rotate-ca'"
         ));
     }
     if state.authorities.len() > 1 {
         let left = state.holders_of_old_certificates();
-        let who = if left.is_empty() { "nobody".to_owned() } else { left.join(", ") };
-        warnings.push(format!("the CA is being replaced; still with a certificate of the old one: {who}"));
+        let who = if left.is_empty() { "none".to_owned() } else { left.join(", ") };
+        warnings.push(format!(
+            "the CA is being replaced; remaining holders of certificates from the old CA: {who}"
+        ));
     }
     warnings
 }
@@ -363,7 +368,7 @@ mod tests {
             warnings(&state, stamp.plus(NODE_CERTIFICATE_LIFE * 3 / 4)).is_empty(),
             "it is being renewed"
         );
-        assert!(warnings(&state, after(25))[0].contains("ends in 5 days"));
+        assert!(warnings(&state, after(25))[0].contains("expires in 5 days"));
         assert!(warnings(&state, after(31))[0].contains("muster join"));
     }
 
@@ -375,6 +380,6 @@ mod tests {
         muster_fixtures::write(&mut state, Stamp(0), Command::AddAuthority(new));
         let before = |days: u64| warnings(&state, Stamp(certificate.ends().0 - days * 86_400_000)).join("\n");
         assert!(!before(180).contains("CA"), "{}", before(180));
-        assert!(before(179).contains("the cluster's CA ends in 179 days"));
+        assert!(before(179).contains("the cluster's CA expires in 179 days"));
     }
 }

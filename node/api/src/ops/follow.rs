@@ -60,7 +60,7 @@ impl Feed {
                 // Who is cut off has nothing new for as long as that lasts: its followers are better off elsewhere.
                 // An election is no such case: they might go to the very host that it is about.
                 if self.raft.status().leader.is_none() && !self.raft.hears_a_leader() {
-                    let why = OpError::Interrupted("the agent that is followed hears no leader");
+                    let why = OpError::Interrupted("the followed agent has no contact with a leader");
                     return self.out.send(Err(why)).await.map_err(|_| Closed);
                 }
                 // Also between entries: only this says that they are not the past of one who is cut off.

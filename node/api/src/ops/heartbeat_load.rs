@@ -18,8 +18,8 @@ fn of(nodes: u64, links: u64, timing: &Timing) -> Option<String> {
     let asked = Some(rate(timing)).filter(|asked| *asked > ANSWERED_MAX)?;
     let (slower, _) = Timing::PROFILES.into_iter().find(|(_, profile)| rate(profile) <= ANSWERED_MAX)?;
     Some(format!(
-        "{nodes} nodes send a voter {asked} heartbeats a second; above {ANSWERED_MAX} leases may end for want of an \
-         answer: 'musterctl cluster set timing.profile={slower}'"
+        "{nodes} nodes send each voter {asked} heartbeats per second; above {ANSWERED_MAX}, leases may expire \
+         unacknowledged: run 'musterctl cluster set timing.profile={slower}'"
     ))
 }
 
@@ -32,7 +32,7 @@ mod tests {
         assert_eq!(of(1000, 2, &Timing::LAN), None);
         assert_eq!(of(400, 1, &Timing::FASTEST), None);
         let told = of(401, 1, &Timing::FASTEST).unwrap();
-        assert!(told.starts_with("401 nodes send a voter 40100 ") && told.ends_with("=fast'"), "{told}");
+        assert!(told.starts_with("401 nodes send each voter 40100 ") && told.ends_with("=fast'"), "{told}");
         assert!(of(1000, 4, &Timing::LAN).unwrap().ends_with("=cloud'"));
     }
 }

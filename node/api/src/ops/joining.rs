@@ -81,12 +81,12 @@ impl Operations {
         let description = convert::required(request.description.clone(), "description")?;
         let description = muster_wire::description_from_proto(description);
         if description.addresses.is_empty() {
-            return Err(ApiError::Invalid(format!("node {name} has no address to be reached at")));
+            return Err(ApiError::Invalid(format!("node {name} has no address: set [node] listen")));
         }
         if are_loopback(&description.addresses) && has_others_elsewhere(&self.state(), NodeId::default()) {
             let own = description.addresses.join(", ");
             return Err(ApiError::Invalid(format!(
-                "node {name} would be at {own}, where nobody but itself reaches it: name its own address as [node] listen"
+                "node {name} has only loopback addresses ({own}), which other nodes cannot reach: set [node] listen to an address of the host"
             )));
         }
         let role = muster_wire::role_from_proto(request.role)?;
@@ -104,14 +104,14 @@ impl Operations {
         let refused = |why: &str| ApiError::NotReturned { name: request.name.clone(), why: why.to_owned() };
         let unusable = |error: muster_tls::CertificateError| refused(&format!("its certificate: {error}"));
         let node = state.nodes.get(&NodeId(returning.node)).filter(|node| node.name.as_str() == request.name);
-        let node = node.ok_or_else(|| refused("it is not part of the cluster any more"))?;
+        let node = node.ok_or_else(|| refused("it is no longer part of the cluster"))?;
         let old = Certificate::from_der(&returning.certificate).map_err(unusable)?;
         let trust = issue::trust_of(&state).map_err(unusable)?.ok_or(Refusal::NoCluster)?;
         // It has expired, that is why it is here; everything else about it must hold.
         let while_it_held = Stamp(old.ends().0.saturating_sub(1000));
         let identity = trust.verify(old.der(), &[], while_it_held, Usage::Client).map_err(unusable)?;
         if identity.subject != Subject::Node(node.id) {
-            return Err(refused("its certificate is another node's"));
+            return Err(refused("its certificate belongs to another node"));
         }
         if node.certificates.is_revoked(identity.certificate) {
             return Err(refused("its certificates were revoked"));
@@ -138,7 +138,7 @@ fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result
     let (id, certificate) = match (&reply.value, &request.returning) {
         (ReplyValue::Node(id), None) => (*id, CertificateId(id.0)),
         (_, Some(returning)) => (NodeId(returning.node), CertificateId(reply.revision.0)),
-        (_, None) => return Err(ApiError::Internal("the answer to a join names no node".to_owned())),
+        (_, None) => return Err(ApiError::Internal("the result of the join contains no node ID".to_owned())),
     };
     let cluster = state.cluster.as_ref().ok_or(Refusal::NoCluster)?;
     let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;

@@ -186,7 +186,7 @@ impl Operations {
             return Err(ApiError::LocalOnly("leaving the cluster").into());
         }
         let left = self.handles.agent.leave(LEAVE_GRACE).await;
-        left.map_err(|error| ApiError::Internal(format!("the guard did not end its session: {error}")))?;
+        left.map_err(|error| ApiError::Internal(format!("the guard did not close its session: {error}")))?;
         Ok(v1::LeaveReply {})
     }
 
@@ -199,19 +199,19 @@ impl Operations {
         let state = self.state();
         let Some(cluster) = &state.cluster else {
             let name = &self.handles.name;
-            return Err(ApiError::NoLeader(format!("{name} has not heard of its cluster yet")));
+            return Err(ApiError::NoLeader(format!("{name} has not received the cluster state yet")));
         };
         let sender = super::convert::required(sender, "sender")?;
         context.check_is(NodeId(sender.node))?;
         if sender.cluster_id.as_ref() != cluster.id.0.to_be_bytes() {
             return Err(ApiError::OtherCluster(format!(
-                "node #{} belongs to another cluster than {} ({})",
+                "node #{} belongs to a different cluster than {} ({})",
                 sender.node, self.handles.name, cluster.name
             )));
         }
         if sender.incarnation != cluster.incarnation.0 {
             return Err(ApiError::OtherCluster(format!(
-                "node #{} belongs to incarnation {} of cluster {}, which is at {}",
+                "node #{} belongs to incarnation {} of cluster {}, but the current incarnation is {}",
                 sender.node, sender.incarnation, cluster.name, cluster.incarnation
             )));
         }

@@ -57,7 +57,7 @@ impl Operations {
         if !request.local_only {
             request.revision = self.catch_up_for(context, &service).await?;
         } else if !self.has_applied(request.revision).await {
-            tracing::info!(%service, "this node is behind: its logs are read as far as it knows of them");
+            tracing::info!(%service, "this node has not caught up; reading logs using its local state");
         }
         let state = self.state();
         // Another agent that has told a part asks for the rest, also of a service that was removed meanwhile.
@@ -108,7 +108,7 @@ impl Operations {
         if !self.state().services.contains_key(service) {
             return Err(obstacle);
         }
-        tracing::info!(%service, why = %obstacle.message(), "its logs are read from where it is known to be");
+        tracing::info!(%service, why = %obstacle.message(), "reading logs from the last known locations of the service");
         Ok(revision)
     }
 
@@ -218,7 +218,7 @@ impl Reader {
                 Some(Ok((node, result))) = sources.join_next() => {
                     begun.remove(&node);
                     if let Err(error) = result && complained.insert(node) {
-                        tracing::info!(service = %self.service, %error, "logs can't be followed; it is tried again");
+                        tracing::info!(service = %self.service, %error, "cannot follow logs; retrying");
                     }
                 }
                 changed = states.changed() => if changed.is_err() { return self.send_shutdown_notice().await },
@@ -240,8 +240,10 @@ impl Reader {
 
     /// The agent stops: who follows goes on elsewhere; an end without a word is that of the service.
     async fn send_shutdown_notice(&self) {
-        let send_shutdown_notice =
-            ApiError::Unreachable { node: self.handles.name.to_string(), why: "its agent stops".to_owned() };
+        let send_shutdown_notice = ApiError::Unreachable {
+            node: self.handles.name.to_string(),
+            why: "its agent is shutting down".to_owned(),
+        };
         let _gone = self.out.send_timeout(Err(send_shutdown_notice.into()), SHUTDOWN_NOTICE_TIMEOUT).await;
     }
 
@@ -325,7 +327,7 @@ impl Reader {
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| {
                 let (service, name) = (&self.service, &self.handles.name);
-                ApiError::Internal(format!("the logs of {service} on {name} can't be read: {error}"))
+                ApiError::Internal(format!("cannot read the logs of {service} on {name}: {error}"))
             })?;
             let message = v1::LogLine {
                 node: self.handles.name.to_string(),
@@ -349,7 +351,7 @@ impl Reader {
         let opening = logs_on_node(&self.handles.peers, node, request);
         let mut lines = match tokio::time::timeout(ASK_TIMEOUT, opening).await {
             Ok(lines) => lines.map_err(|error| unreachable(&error.message()))?,
-            Err(_) => return Err(unreachable("no answer")),
+            Err(_) => return Err(unreachable("no response")),
         };
         let silent = || async {
             self.removed.cancelled().await;

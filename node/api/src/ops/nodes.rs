@@ -50,13 +50,16 @@ impl Operations {
                 return self.remove_node(context, request.request, node.id, off).await;
             }
             Act::Cordon(on) => {
-                let word =
-                    if on { "is cordoned: nothing new is placed there" } else { "takes new instances again" };
+                let word = if on {
+                    "is cordoned: no new instances are placed on it"
+                } else {
+                    "accepts new instances again"
+                };
                 (NodeChange::Cordon(on), word.to_owned())
             }
             Act::Maintenance(on) => {
                 let word = if on {
-                    "is in maintenance: what runs there is left alone"
+                    "is in maintenance: its instances are left untouched"
                 } else {
                     "is out of maintenance"
                 };
@@ -64,7 +67,7 @@ impl Operations {
             }
             Act::Label(label) => {
                 if label.key.is_empty() {
-                    return Err(ApiError::Invalid("a label needs a name".to_owned()));
+                    return Err(ApiError::Invalid("the label name is empty".to_owned()));
                 }
                 context.check_is_no_worker(state)?;
                 let value = label.value.as_deref().unwrap_or("(none)");
@@ -145,7 +148,7 @@ impl Operations {
         let me = self.handles.me;
         let revision = state.revision.0;
         if wanted == Some(me) {
-            let message = format!("{} leads already", self.handles.name);
+            let message = format!("{} is already the leader", self.handles.name);
             return Ok(v1::ActReply { revision, message, ..Default::default() });
         }
         let to = successor(state, &self.handles.raft.successors(), wanted)?;
@@ -166,17 +169,18 @@ impl Operations {
         };
         match tokio::time::timeout(TRANSFER_TIMEOUT, handed_over).await {
             Ok(Some(leader)) => {
-                let message = format!("{} leads now", state.name_of(leader));
+                let message = format!("{} is now the leader", state.name_of(leader));
                 let mut reply = v1::ActReply { revision, changed: true, message, ..Default::default() };
                 if leader != to {
-                    reply
-                        .warnings
-                        .push(format!("{} was asked to, but did not win the election", state.name_of(to)));
+                    reply.warnings.push(format!(
+                        "{} was the transfer target, but did not win the election",
+                        state.name_of(to)
+                    ));
                 }
                 Ok(reply)
             }
             Ok(None) => Err(ApiError::Internal("Raft has stopped".to_owned())),
-            Err(_) => Err(ApiError::TimedOut(format!("{} to take the leadership over", state.name_of(to)))),
+            Err(_) => Err(ApiError::TimedOut(format!("{} to become the leader", state.name_of(to)))),
         }
     }
 }
@@ -189,7 +193,7 @@ fn successor(state: &State, ready: &[u64], wanted: Option<NodeId>) -> Result<Nod
             return Err(ApiError::NoSuccessor(format!("{name} is not a voter")));
         }
         if !ready.contains(&wanted.0) {
-            return Err(ApiError::NoSuccessor(format!("{name} does not answer")));
+            return Err(ApiError::NoSuccessor(format!("{name} is not responding")));
         }
         return Ok(wanted);
     }
@@ -198,7 +202,7 @@ fn successor(state: &State, ready: &[u64], wanted: Option<NodeId>) -> Result<Nod
 }
 
 fn without_forecast(node: &str, why: &ApiError) -> v1::PlanReply {
-    let summary = format!("draining {node}: what moves is not known yet");
+    let summary = format!("draining {node}: the plan is not available yet");
     v1::PlanReply { summary, incomplete: why.to_string(), ..Default::default() }
 }
 
@@ -219,7 +223,7 @@ mod tests {
         };
         assert_eq!(next(&state, &[1, 2], None), Ok(1));
         assert_eq!(next(&state, &[1, 2], Some(2)), Ok(2));
-        assert!(next(&state, &[1, 2], Some(3)).unwrap_err().contains("does not answer"));
+        assert!(next(&state, &[1, 2], Some(3)).unwrap_err().contains("is not responding"));
         assert!(next(&state, &[1, 2, 4], Some(4)).unwrap_err().contains("is not a voter"));
         let drain = NodeChange::Drain(DrainWish { deadline: None, max_parallel: 0 });
         muster_fixtures::write(&mut state, Stamp(0), Command::ChangeNode { node: NodeId(1), change: drain });
@@ -230,6 +234,6 @@ mod tests {
     #[test]
     fn a_drain_without_a_forecast_does_not_look_like_one_that_moves_nothing() {
         let told = without_forecast("n1", &ApiError::Busy);
-        assert!(told.summary.contains("not known yet") && !told.incomplete.is_empty(), "{told:?}");
+        assert!(told.summary.contains("not available yet") && !told.incomplete.is_empty(), "{told:?}");
     }
 }

@@ -72,7 +72,7 @@ fn with_refusals(state: &State, slot: &SlotId, now: Stamp) -> String {
 /// Lines as the API answers them.
 pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Budget<'_>) -> v1::PlanReply {
     let incomplete = incomplete_reason(budget);
-    let lacks = if incomplete.is_empty() { String::new() } else { format!("; not complete: {incomplete}") };
+    let lacks = if incomplete.is_empty() { String::new() } else { format!("; incomplete: {incomplete}") };
     v1::PlanReply {
         changes: items.iter().any(|item| item.action != ItemAction::Keep),
         items: items.iter().map(item).collect(),
@@ -88,12 +88,12 @@ pub(super) fn reply(state: &State, items: &[Item], summary: String, budget: &Bud
 fn incomplete_reason(budget: &Budget<'_>) -> String {
     match budget.left_out() {
         _ if budget.has_ended() => format!(
-            "the time was up, which is three quarters of --timeout and at most {} s",
+            "the time limit was reached (three quarters of --timeout, at most {} s)",
             MAX_DRY_RUN_TIME.as_secs()
         ),
         0 => String::new(),
         instances => format!(
-            "it is too long to tell what the nodes say to {instances} more instances; 'musterctl service explain SERVICE/INDEX' tells it of one"
+            "per-node reasons are omitted for {instances} more instances; run 'musterctl service explain SERVICE/INDEX' to see them for one instance"
         ),
     }
 }
@@ -166,8 +166,11 @@ mod tests {
         let ended = Budget::new(&|| false);
         assert!(!ended.lasts());
         let answer = reply(&State::default(), &[], tally(&[], "nothing to do", &ended), &ended);
-        assert!(answer.cut_short && answer.incomplete.starts_with("the time was up"), "{answer:?}");
-        assert!(answer.summary.starts_with("nothing found in time; not complete: "), "{answer:?}");
+        assert!(
+            answer.cut_short && answer.incomplete.starts_with("the time limit was reached"),
+            "{answer:?}"
+        );
+        assert!(answer.summary.starts_with("nothing found in time; incomplete: "), "{answer:?}");
     }
 
     #[test]

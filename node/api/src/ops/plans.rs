@@ -87,9 +87,8 @@ pub(super) fn drain(
     let stuck = items.iter().filter(|item| item.action == ItemAction::Keep).count();
     let mut summary = format!("draining {}: {}", node.name, tally(&items, "nothing to move", budget));
     if stuck > 0 {
-        summary.push_str(&format!(
-            "; {stuck} can't go anywhere and would stay until the deadline, if there is one"
-        ));
+        summary
+            .push_str(&format!("; {stuck} cannot be moved and would stay until the deadline, if one is set"));
     }
     let mut answer = reply(state, &items, summary, budget);
     // What can't be moved is no change, but a drain with it is not done either.
@@ -111,7 +110,7 @@ fn explain(
         return Err(Refusal::NoSuchInstance(slot).into());
     }
     let placed = items.iter().filter(|item| item.node.is_some()).count();
-    let summary = format!("service {name}: {placed} of {} instances have a place", items.len());
+    let summary = format!("service {name}: {placed} of {} instances are placed", items.len());
     Ok(reply(state, &items, summary, budget))
 }
 
@@ -125,7 +124,9 @@ fn simulate(
     let lost = lost_nodes(state, request)?;
     if request.survive == 0 {
         if lost.is_empty() {
-            return Err(ApiError::Invalid("say which nodes or zones are lost, or how many".to_owned()));
+            return Err(ApiError::Invalid(
+                "specify the nodes or zones to lose, or a number of nodes".to_owned(),
+            ));
         }
         let items = scheduler::simulate(state, &lost, now, budget);
         let names: Vec<String> = lost.iter().map(|node| state.name_of(*node)).collect();
@@ -134,16 +135,20 @@ fn simulate(
         return Ok(v1::PlanReply { quorum_lost: !keeps_quorum, ..answer });
     }
     if !lost.is_empty() {
-        return Err(ApiError::Invalid("survive stands alone: it tries all nodes".to_owned()));
+        return Err(ApiError::Invalid(
+            "--survive cannot be combined with nodes or zones to lose: it tries all nodes".to_owned(),
+        ));
     }
     let count = usize::try_from(request.survive).unwrap_or(usize::MAX);
     if count > state.sessions.len() {
         let alive = state.sessions.len();
-        return Err(ApiError::Invalid(format!("{alive} nodes are alive: no more can be lost")));
+        return Err(ApiError::Invalid(format!(
+            "cannot simulate the loss of {count} nodes: only {alive} are alive"
+        )));
     }
     let worst = scheduler::survive(state, count, now, budget);
     let summary = match (worst.tried, worst.complete) {
-        (0, _) => "no loss could be tried".to_owned(),
+        (0, _) => "no case could be simulated".to_owned(),
         (tried, complete) => {
             let which = if complete { "all" } else { "the first" };
             let loss = losing(&worst.lost, &worst.items, worst.keeps_quorum, budget);
@@ -161,11 +166,11 @@ fn losing(names: &[String], items: &[Item], keeps_quorum: bool, budget: &Budget<
     if !keeps_quorum {
         let names = names.join(", ");
         return format!(
-            "losing {names}: the quorum is lost, exclusive services stop everywhere until it is back"
+            "losing {names}: the quorum is lost, exclusive services stop on all nodes until it is restored"
         );
     }
     let unplaced = items.iter().any(|item| item.action == ItemAction::Unplaced);
-    let verdict = if unplaced || budget.has_ended() { "" } else { "; everything keeps a place" };
+    let verdict = if unplaced || budget.has_ended() { "" } else { "; all instances remain placed" };
     format!("losing {}: {}{verdict}", names.join(", "), tally(items, "nothing moves", budget))
 }
 
@@ -214,7 +219,7 @@ fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> (v1::PlanReply, 
     let plan = scheduler::rebalance(state, now, budget);
     let items = scheduler::items_of_plan(state, &plan, now, &budget.beside());
     let items: Vec<Item> = items.into_iter().filter(|item| item.action != ItemAction::Unplaced).collect();
-    let summary = tally(&items, "nothing to move: the cluster is even", budget);
+    let summary = tally(&items, "nothing to move: the cluster is balanced", budget);
     (reply(state, &items, summary, budget), plan)
 }
 
@@ -271,7 +276,7 @@ impl Operations {
             match self.submit(context, RequestId::default(), command).await {
                 Ok(reply) => answer.revision = reply.revision.0,
                 Err(ApiError::Judged(refusal)) => {
-                    answer.summary.push_str(&format!("; {slot} stays: {refusal}"));
+                    answer.summary.push_str(&format!("; {slot} is not moved: {refusal}"));
                     stays(&mut answer, &slot, &refusal);
                 }
                 Err(error) => return Err(error),
@@ -317,21 +322,21 @@ mod tests {
         };
         let (nothing, stuck) = (look(&[]), look(&["web"]));
         assert_eq!((nothing.changes, nothing.summary.as_str()), (false, "draining n1: nothing to move"));
-        assert!(stuck.changes && stuck.summary.contains("1 can't go anywhere"), "{}", stuck.summary);
+        assert!(stuck.changes && stuck.summary.contains("1 cannot be moved"), "{}", stuck.summary);
     }
 
     #[test]
     fn a_loss_is_told_with_what_it_takes_away() {
         let (names, patient) = (["n1".to_owned(), "n2".to_owned()], Budget::patient());
         let told = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
-        assert_eq!(told(&[], true), "losing n1, n2: nothing moves; everything keeps a place");
+        assert_eq!(told(&[], true), "losing n1, n2: nothing moves; all instances remain placed");
         assert!(told(&[], false).contains("the quorum is lost"));
         let state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
         let lost = scheduler::plan_for_services(&state, &[service("web")], Stamp(0), &patient).unwrap();
-        assert!(!told(&lost, true).contains("keeps a place"), "{}", told(&lost, true));
+        assert!(!told(&lost, true).contains("remain placed"), "{}", told(&lost, true));
         let running = self::state(&["web"]);
         let kept = scheduler::plan_for_services(&running, &[service("web")], Stamp(0), &patient).unwrap();
-        assert!(told(&kept, true).ends_with("everything keeps a place"));
+        assert!(told(&kept, true).ends_with("all instances remain placed"));
     }
 
     #[test]
@@ -343,7 +348,7 @@ mod tests {
         };
         for request in [lose(1, &[]), lose(0, &["n1"])] {
             let answer = simulate(&state, Stamp(0), &request, &Budget::new(&|| false)).unwrap();
-            assert!(answer.cut_short && !answer.summary.contains("keeps a place"), "{answer:?}");
+            assert!(answer.cut_short && !answer.summary.contains("remain placed"), "{answer:?}");
         }
         let drained = drain(&state, Stamp(0), "n1", &Budget::new(&|| false)).unwrap();
         assert!(drained.cut_short && !drained.changes, "{drained:?}");

@@ -35,7 +35,10 @@ impl Operations {
         let reachable = self.reachable_voters(&state).await;
         let enough = state.membership.is_majority(|voter| reachable.contains(&voter));
         if state.membership.configs.is_empty() {
-            return ApiError::NoLeader(format!("{} has not heard of any voter yet", self.handles.name));
+            return ApiError::NoLeader(format!(
+                "{} has not received the list of voters yet",
+                self.handles.name
+            ));
         }
         if enough {
             let voters = state.membership.voters().len();

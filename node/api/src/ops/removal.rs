@@ -166,7 +166,7 @@ fn unsafe_removal(state: &State, facts: &Facts, node: &Node, suspects: &[String]
         let stay = voters.iter().filter(|id| **id != node.id);
         let up = stay.clone().filter(|id| facts.reachable.contains(id)).count();
         format!(
-            "it is one of {} voters, {up} of the other {} are up, and no standby is ready to take its vote",
+            "it is one of {} voters, {up} of the other {} are up, and no standby is ready to replace it",
             voters.len(),
             stay.count()
         )

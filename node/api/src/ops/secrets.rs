@@ -131,7 +131,7 @@ impl Operations {
         };
         let state =
             self.state_when(context, "all secrets to be encrypted with the new key", all_done).await?;
-        let message = format!("{} secrets are encrypted with the key {key}", state.secrets.len());
+        let message = format!("{} secrets are encrypted with key {key}", state.secrets.len());
         let (revision, changed) = (state.revision.0, true);
         Ok(v1::ActReply { revision, changed, message, warnings: Vec::new() })
     }
@@ -142,7 +142,7 @@ impl Operations {
         let counts = |state: &State| state.sealing_key().is_some();
         if !counts(&self.state()) {
             self.offer_key(context, convert::own_request()?).await?;
-            self.state_when(context, "a majority to have the key of the secrets", counts).await?;
+            self.state_when(context, "a majority of voters to store the secrets key", counts).await?;
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Operations {
         let state = self.state_at(&context.within(CATCH_UP), Revision(request.generation)).await?;
         let mut found = Vec::new();
         let judged = state.secrets_for(node, &slot, Generation(request.generation), &task);
-        let judged = judged.inspect_err(|refusal| tracing::warn!(%refusal, "secrets were asked for"));
+        let judged = judged.inspect_err(|refusal| tracing::warn!(%refusal, "rejected a request for secrets"));
         for (name, secret) in judged? {
             let value = secrets::open(&state, &self.handles.keyring, name, secret)?;
             let value = value.to_vec().into();
@@ -197,7 +197,7 @@ impl Operations {
         let node = context.node()?;
         let state = self.state();
         if !state.is_in_raft(node) {
-            let needs = "the certificate of a member of Raft";
+            let needs = "the certificate of a Raft member";
             return Err(ApiError::NotAllowed { who: format!("node {}", state.name_of(node)), needs });
         }
         let id = muster_wire::secret_key_id_from_bytes(&request.id)?;

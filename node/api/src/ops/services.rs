@@ -88,22 +88,24 @@ impl Operations {
             Act::Wanted(wanted) => {
                 let word = if wanted { "started" } else { "stopped" };
                 let command = Command::SetServiceWanted { service, wanted };
-                (command, format!("is to be {word}"), format!("was {word} already"))
+                (command, format!("will be {word}"), format!("was already {word}"))
             }
             Act::Remove(_) => (
                 Command::RemoveService { service },
                 "is being removed".into(),
-                "is being removed already".into(),
+                "is already being removed".into(),
             ),
-            Act::Restart(_) => (Command::RestartService { service }, "is started anew".into(), String::new()),
+            Act::Restart(_) => {
+                (Command::RestartService { service }, "is being restarted".into(), String::new())
+            }
             Act::Scale(count) => (
                 Command::ScaleService { service, count },
-                format!("is to have {count} instances"),
-                format!("has {count} instances already"),
+                format!("is being scaled to {count} instances"),
+                format!("already has {count} instances"),
             ),
             Act::Rollback(_) => (
                 Command::RollbackService { service },
-                "went back to its former declaration".into(),
+                "was rolled back to its previous service spec".into(),
                 String::new(),
             ),
             Act::Rollout(decision) => {
@@ -114,15 +116,22 @@ impl Operations {
                 }
                 let revert = decision == i32::from(v1::RolloutDecision::Revert);
                 let wish = if revert { RolloutWish::Revert } else { RolloutWish::Resume };
-                let done =
-                    if revert { "goes back to the declaration before" } else { "goes on with its rollout" };
-                (Command::DecideRollout { service, wish }, done.into(), "has no rollout that waits".into())
+                let done = if revert {
+                    "is being reverted to its previous service spec"
+                } else {
+                    "is resuming its rollout"
+                };
+                (
+                    Command::DecideRollout { service, wish },
+                    done.into(),
+                    "has no rollout waiting for a decision".into(),
+                )
             }
             Act::RollbackTo(made) => {
                 self.check_rollback_is_active(&name)?;
                 let command = Command::RollbackTo { service, made: Revision(made) };
-                let done = format!("went back to its declaration of revision {made}");
-                (command, done, format!("has the declaration of revision {made} already"))
+                let done = format!("was rolled back to the service spec of revision {made}");
+                (command, done, format!("already has the service spec of revision {made}"))
             }
             Act::ClearFailures(_) => (
                 Command::ClearFailures { service },
@@ -186,8 +195,8 @@ impl Operations {
         let from = current.map(|p| p.node);
         if from.is_some() && from == to.map(|node| node.id) {
             // This changes nothing, but records the request id: a delayed copy must not undo a later move.
-            let done = format!("instance {slot} moves to {}", request.to);
-            let nothing = format!("instance {slot} is on {} already", request.to);
+            let done = format!("instance {slot} is moving to {}", request.to);
+            let nothing = format!("instance {slot} is already on {}", request.to);
             let command = Command::MoveInstance { slot, to: from };
             return self.act(context, request.request, command, done, nothing).await;
         }
@@ -197,9 +206,9 @@ impl Operations {
         }
         let now = self.handles.proposer.now(state);
         let destination = planner::destination(state, &slot, to.map(|node| node.id), now)?;
-        let whither = to.map_or_else(|| "elsewhere".to_owned(), |node| format!("to {}", node.name));
+        let whither = to.map_or_else(|| "to another node".to_owned(), |node| format!("to {}", node.name));
         let command = Command::MoveInstance { slot: slot.clone(), to: destination };
-        let done = format!("instance {slot} moves {whither}");
+        let done = format!("instance {slot} is moving {whither}");
         self.act(context, request.request, command, done, "nothing to move").await
     }
 
@@ -274,7 +283,7 @@ fn check_addresses(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
         };
         if let Some(node) = state.nodes.values().find(|node| node.description.addresses.iter().any(is_it)) {
             let why = format!(
-                "task.{}.vip.address: {} is the address of node {}; use a free one of the hosts' network",
+                "task.{}.vip.address: {} is the address of node {}; use a free address on the hosts' network",
                 task.name, vip.address, node.name
             );
             return Err(Refusal::InvalidService { service: spec.name.clone(), why }.into());
@@ -300,7 +309,8 @@ pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
         let spread = placement.spread.iter().map(|label| ("spread", label));
         for (key, label) in required.chain(preferred).chain(spread) {
             if !known.contains(label) {
-                warnings.push(format!("service {}: no node has the label '{label}' of {key}", spec.name));
+                warnings
+                    .push(format!("service {}: no node has the label '{label}' used in {key}", spec.name));
             }
         }
         for (key, names) in
@@ -378,7 +388,7 @@ mod tests {
         for address in ["10.0.0.1", "fd00::1"] {
             let refused = check(address).unwrap_err().to_string();
             let why =
-                format!("task.address.vip.address: {address} is the address of node n1; use a free one");
+                format!("task.address.vip.address: {address} is the address of node n1; use a free address");
             assert!(refused.contains(&why), "{refused}");
         }
     }

@@ -101,7 +101,7 @@ impl Operations {
         let mut warnings = self.handles.warnings.to_vec();
         let dropped = self.handles.history.dropped();
         if dropped > 0 {
-            warnings.push(format!("{dropped} events are missing in the history of {}", self.handles.name));
+            warnings.push(format!("{dropped} events are missing from the history of {}", self.handles.name));
         }
         warnings.extend(super::certificates::warnings(state, self.handles.proposer.clock().agreed()));
         warnings
@@ -109,7 +109,7 @@ impl Operations {
         let lacks = |key: &&SecretKey| key.counts && self.handles.keyring.get(key.id).is_none();
         if let Some(key) = state.secret_keys.iter().find(lacks).filter(|_| state.is_in_raft(self.handles.me))
         {
-            warnings.push(format!("{} lacks the key {} of the secrets", self.handles.name, key.id));
+            warnings.push(format!("{} does not have the secrets key {}", self.handles.name, key.id));
         }
         let stalled = self.handles.stalled.borrow().clone();
         let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
@@ -149,8 +149,8 @@ const NAMED_MISPLACED: usize = 3;
 fn misplaced(state: &State) -> Vec<String> {
     let found = scheduler::misplaced(state);
     let more = found.len().saturating_sub(NAMED_MISPLACED);
-    let named = found.iter().take(NAMED_MISPLACED).map(|what| format!("not where it should be: {what}"));
-    let rest = (more > 0).then(|| format!("{more} more instances are not where they should be"));
+    let named = found.iter().take(NAMED_MISPLACED).map(|what| format!("misplaced instance: {what}"));
+    let rest = (more > 0).then(|| format!("{more} more instances are misplaced"));
     named.chain(rest).collect()
 }
 
@@ -159,7 +159,7 @@ fn broken_invariants(state: &State) -> Vec<String> {
     let found = check::violations(state);
     let named = found.iter().take(NAMED_VIOLATIONS);
     named
-        .map(|violation| format!("an invariant of the state is broken, please report it: {violation}"))
+        .map(|violation| format!("a state invariant is violated, please report this bug: {violation}"))
         .collect()
 }
 
@@ -179,13 +179,13 @@ mod tests {
         state.topology = Revision(1);
         let told = broken_invariants(&state);
         let expected =
-            "an invariant of the state is broken, please report it: the topology: is newer than the state";
+            "a state invariant is violated, please report this bug: the topology: is newer than the state";
         assert_eq!(told, [expected]);
     }
 
     #[test]
     fn three_misplaced_instances_are_named_and_the_others_counted() {
-        for (count, last) in [(3, "not where it should be: "), (5, "2 more instances are not")] {
+        for (count, last) in [(3, "misplaced instance: "), (5, "2 more instances are misplaced")] {
             let mut state = muster_fixtures::newest();
             muster_fixtures::open_session(&mut state);
             let mut services: Vec<_> =

@@ -34,7 +34,7 @@ impl Operations {
             Ok(reply) => Ok(reply),
             Err(SubmitError::Refused(refusal)) => Err(ApiError::Judged(refusal)),
             Err(SubmitError::Unavailable(why)) => {
-                tracing::debug!(why, "a write was not taken in time");
+                tracing::debug!(why, "a write was not accepted in time");
                 // Boxed: it is large and rare, and every write would carry it around.
                 Err(Box::pin(self.no_leader_error()).await)
             }
@@ -94,7 +94,7 @@ impl Operations {
         let mut states = self.handles.published.state.clone();
         state_when(&mut states, context.timeout, so).await.map_err(|behind| match behind {
             Behind::Late => ApiError::TimedOut(what.to_owned()),
-            Behind::Stopping => ApiError::Internal("the agent stops".to_owned()),
+            Behind::Stopping => ApiError::Internal("the agent is shutting down".to_owned()),
         })
     }
 

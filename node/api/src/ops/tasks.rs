@@ -122,7 +122,9 @@ impl Operations {
         });
         let tasks: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         if tasks.is_empty() {
-            return Err(ApiError::NotCalled(format!("nothing of service {} runs", selector.service)).into());
+            return Err(
+                ApiError::NotCalled(format!("service {} has no running tasks", selector.service)).into()
+            );
         }
         Ok(v1::CallReply { tasks })
     }
@@ -224,11 +226,11 @@ mod tests {
         let state = state();
         let [web, db] = ["web", "db"].map(|service| TaskSelector::read(service, None, "").unwrap());
         assert_eq!((web.hosts(&state), db.hosts(&state)), ([NODE].into(), BTreeSet::new()));
-        let told = unanswered(&state, NODE, &web, "no answer");
+        let told = unanswered(&state, NODE, &web, "no response");
         let instances: Vec<_> =
             told.iter().map(|task| (task.node.as_str(), task.instance.as_str())).collect();
         assert_eq!(instances, [("n1", "web/0")]);
-        assert_eq!(unanswered(&state, NodeId(2), &web, "no answer"), []);
+        assert_eq!(unanswered(&state, NodeId(2), &web, "no response"), []);
         assert_eq!(web.check(&state), Ok(()));
         assert_eq!(TaskSelector::read("web", Some(0), "server").unwrap().check(&state), Ok(()));
         let holds = ["server", "mount-1"].map(|task| !web.declares(&state, &TaskName::new(task).unwrap()));

@@ -43,10 +43,10 @@ impl Operations {
         let ttl = if request.ttl_ms == 0 { DEFAULT_TTL } else { Duration::from_millis(request.ttl_ms) };
         if ttl > LONGEST_TTL {
             let days = LONGEST_TTL.as_secs() / (24 * 3600);
-            return Err(ApiError::Invalid(format!("a token can be valid for {days} days at most")).into());
+            return Err(ApiError::Invalid(format!("a token can be valid for at most {days} days")).into());
         }
         if request.uses > MAX_USES {
-            return Err(ApiError::Invalid(format!("a token can be used {MAX_USES} times at most")).into());
+            return Err(ApiError::Invalid(format!("a token can be used at most {MAX_USES} times")).into());
         }
         let no_randomness = |error: getrandom::Error| ApiError::Internal(error.to_string());
         let state = self.state();

@@ -108,7 +108,7 @@ impl Watcher {
         let query = Query { after_revision, since_ms: self.request.since_ms, services, nodes, limit };
         let Some(events) = self.handles.history.query(query).await else {
             // Better an end that is heard than a gap that is not: who follows goes on elsewhere.
-            let why = OpError::Interrupted("the history has too much to do; ask again");
+            let why = OpError::Interrupted("the event history is overloaded; try again");
             let _told = self.out.send(Err(why)).await;
             return Err(Closed);
         };

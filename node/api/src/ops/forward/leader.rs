@@ -138,7 +138,7 @@ impl Operations {
     fn leader_changed(&self, old: NodeId) -> ApiError {
         let name = self.state().name_of(old);
         ApiError::NoLeader(format!(
-            "{name}, which was asked, leads no longer; whether it was done is not known"
+            "{name} lost the leadership while handling the request; the outcome is unknown"
         ))
     }
 

@@ -80,16 +80,17 @@ async fn within<T>(
 ) -> OpResult<T> {
     match tokio::time::timeout(timeout, call).await {
         Ok(result) => result.map_err(|status| failure_of(node, status)),
-        Err(_) => Err(ApiError::Unreachable { node: node.to_owned(), why: "no answer".to_owned() }.into()),
+        Err(_) => Err(ApiError::Unreachable { node: node.to_owned(), why: "no response".to_owned() }.into()),
     }
 }
 
 /// Names the node in transport errors, and relays the errors of its agent.
 fn failure_of(host: &str, status: Status) -> OpError {
     match status.code() {
-        Code::Unimplemented => {
-            ApiError::NotCalled(format!("the agent of {host} is of an older version")).into()
-        }
+        Code::Unimplemented => ApiError::NotCalled(format!(
+            "the agent of {host} runs an older version that does not support this operation"
+        ))
+        .into(),
         // The connection is made only with the call.
         Code::Unavailable if !is_ours(&status) => {
             ApiError::Unreachable { node: host.to_owned(), why: status.message().to_owned() }.into()
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn a_host_that_is_old_or_away_is_named_and_its_own_words_are_kept() {
         let told = |status| failure_of("n2", status).message();
-        assert!(told(Status::unimplemented("")).contains("the agent of n2 is of an older version"));
+        assert!(told(Status::unimplemented("")).contains("the agent of n2 runs an older version"));
         assert!(told(Status::unavailable("connect")).contains("n2 could not be reached"));
         let own = ApiError::NoLeader("an election".into());
         assert_eq!(told(own.clone().into()), own.to_string());

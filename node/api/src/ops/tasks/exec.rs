@@ -53,7 +53,7 @@ impl Operations {
         let first = tokio::time::timeout(BEGIN_TIMEOUT, input.try_next()).await;
         let first = first.map_err(|_| ApiError::TimedOut("the command".to_owned()))??;
         let Some(Input::Order(order)) = first.and_then(|message| message.input) else {
-            return Err(ApiError::Invalid("the first message has no order".to_owned()).into());
+            return Err(ApiError::Invalid("the first message does not contain the command".to_owned()).into());
         };
         context.summarize(&order);
         check_command(&order.command)?;
@@ -62,7 +62,9 @@ impl Operations {
         let input_stream = input_stream(input);
         if order.local_only {
             let (Some(index), Some([task])) = (selector.index, selector.tasks.as_deref()) else {
-                return Err(ApiError::Invalid("no task is named".to_owned()).into());
+                return Err(
+                    ApiError::Invalid("the request does not name an instance and a task".to_owned()).into()
+                );
             };
             let id = TaskId { slot: SlotId { service: selector.service, index }, task: task.clone() };
             return self.exec_local(id, order.command, terminal, input_stream).await;
@@ -71,7 +73,7 @@ impl Operations {
         let slot = convert::slot(&state, &order.service, order.index)?;
         let id = TaskId { task: only_task(&state, &selector)?, slot };
         let placement = state.slots.get(&id.slot).and_then(|slot| slot.current());
-        let nowhere = || ApiError::NotCalled(format!("instance {} runs nowhere", id.slot));
+        let nowhere = || ApiError::NotCalled(format!("instance {} is not running on any node", id.slot));
         let node = placement.ok_or_else(nowhere)?.node;
         if node == self.handles.me {
             return self.exec_local(id, order.command, terminal, input_stream).await;
@@ -150,13 +152,15 @@ fn only_task(state: &State, selector: &TaskSelector) -> Result<TaskName, ApiErro
     }
     let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
     let (service, names) = (&selector.service, names.join(", "));
-    Err(ApiError::Invalid(format!("service {service} has the tasks {names}: name one with --task")))
+    Err(ApiError::Invalid(format!("service {service} has the tasks {names}: specify one with --task")))
 }
 
 fn terminal(wanted: &v1::Terminal) -> Result<Terminal, ApiError> {
     let name = wanted.name.clone();
     if name.len() > MAX_TERM_BYTES || !name.chars().all(|c| c.is_ascii_graphic()) {
-        return Err(ApiError::Invalid("the name of the terminal (TERM) is no such name".to_owned()));
+        return Err(ApiError::Invalid(
+            "the terminal name (TERM) must be at most 64 printable ASCII characters".to_owned(),
+        ));
     }
     Ok(Terminal { name, size: size(wanted.size.unwrap_or_default()) })
 }
@@ -221,7 +225,9 @@ async fn relay_io(session: ExecSession, input_stream: InputStream, out: &OutputS
             let _gone = out.send(Ok(output(Output::Stderr(reason)))).await;
             Ok(status)
         }
-        Err(_) => Err(ApiError::NotCalled(format!("{what} has ended, and the command with it")).into()),
+        Err(_) => {
+            Err(ApiError::NotCalled(format!("{what} has stopped, which also stopped the command")).into())
+        }
     };
     let _gone = out.send(last.map(|status| output(Output::End(v1::ExecEnd { status })))).await;
 }

@@ -13,7 +13,7 @@ use crate::ops::{CallContext, OpResult, Operations};
 use muster_auth::api_error::ApiError;
 use muster_host::driver::calls::Delivered;
 
-const NO_RELOAD: &str = "its unit has no ExecReload: restart it, or write one in a drop-in";
+const NO_RELOAD: &str = "its unit has no ExecReload: restart the service, or add ExecReload in a drop-in";
 
 impl Operations {
     /// Reloads the selected tasks that declare a reload action.

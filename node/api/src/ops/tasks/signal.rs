@@ -25,7 +25,7 @@ impl Operations {
         if tasks.is_empty() && !request.local_only {
             let service = &selector.service;
             let why =
-                format!("service {service} has only virtual IP tasks: name one with --task to signal it");
+                format!("service {service} has only virtual IP tasks: specify one with --task to signal it");
             return Err(ApiError::Invalid(why).into());
         }
         selector.tasks = Some(tasks.clone());

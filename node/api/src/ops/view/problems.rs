@@ -76,14 +76,14 @@ impl View<'_> {
         let session = self.state.session_of(node.id).filter(|_| !self.report_of(node).stops_the_log())?;
         let message = if session.agent_deaf {
             format!(
-                "{} has not followed the log for {}: nothing new is placed there; look at its addresses, firewall and disk",
+                "{} has not followed the log for {}: no new instances are placed on it; check its addresses, firewall and disk",
                 node.name,
                 scheduler::span(self.live_status.now.since(session.agent_gone.unwrap_or_default()))
             )
         } else if self.live_status.stalled.contains(&node.id)
             && self.live_status.voters_alive.contains(&node.id)
         {
-            format!("{} answers the leader but stores no log entries; check its disk", node.name)
+            format!("{} responds to the leader but stores no log entries; check its disk", node.name)
         } else {
             return None;
         };

@@ -41,7 +41,7 @@ fn check_kernel_work(task: &TaskSpec, work: &Work) -> Result<(), SpecError> {
     let Some(call) = work.commands().find_map(|command| delegate::kernel_work(&command)) else {
         return Ok(());
     };
-    let cause = format!("'{call}' in this host's {} has the kernel", work.name);
+    let cause = format!("'{call}' in this host's {} delegates its work to the kernel", work.name);
     Err(delegate::refusal(format!("task.{}.unit.name", task.name), &cause, OUTLIVES_REMEDY))
 }
 
@@ -119,7 +119,7 @@ mod tests {
         std::fs::write(&path, "[Service]\nExecStart=/bin/a\nType=dbus\n").unwrap();
         let refused = check(&spec).unwrap_err();
         assert_eq!(refused.path, "task.main.unit.name");
-        assert!(refused.problem.contains("systemd: Type=dbus: it is up when"), "{refused}");
+        assert!(refused.problem.contains("systemd: Type=dbus: the unit is ready once"), "{refused}");
         std::fs::write(&path, "[Service]\nExecStart=/usr/bin/docker run redis\n").unwrap();
         let refused = check(&spec).unwrap_err();
         assert!(

@@ -92,7 +92,7 @@ async fn a_service_is_declared_planned_explained_and_removed() {
     let retried = api.apply(apply(false)).await.unwrap().into_inner();
     assert_eq!((first.revision, first.services.clone()), (retried.revision, retried.services));
     let again = api.apply(apply(true)).await.unwrap().into_inner();
-    assert!(!again.plan.unwrap().changes, "the declaration is the same");
+    assert!(!again.plan.unwrap().changes, "the service spec is unchanged");
 
     let named = v1::ListServicesRequest { names: vec!["db".into()], ..Default::default() };
     let listed = api.list_services(named).await.unwrap().into_inner();

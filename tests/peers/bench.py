@@ -3,7 +3,7 @@
 
   tests/peers/bench.py [keepalived|pacemaker|swarm]... [--runs 5] [--settings default,tuned]
 
-It needs root and prints rows of the table 'Beside others' of docs/reference/benchmarks.md. See README.md beside it.
+It needs root and prints rows of the comparison table in docs/reference/benchmarks.md. See README.md beside it.
 """
 import argparse
 import os

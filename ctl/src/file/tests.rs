@@ -45,7 +45,7 @@ fn an_unknown_key_has_its_line_and_the_nearest_known_one() {
 #[test]
 fn a_wrong_type_has_its_line_and_key() {
     let text = problem("x.toml", &GOOD.replace("count = 2", "count = \"two\""));
-    assert_eq!(text, "x.toml:11: service b: count: \"two\" is no whole number from 0 to 4294967295");
+    assert_eq!(text, "x.toml:11: service b: count: \"two\" is not an integer from 0 to 4294967295");
 }
 
 #[test]
@@ -211,29 +211,29 @@ fn yaml_may_have_several_documents_and_merge_keys() {
 fn messages_name_the_cause() {
     let json = "{\"service\":[{\"name\":\"web\",\"count\":\"3\",\"mode\":\"replicated\",\"task\":[]}]}";
     for (file, text, expected) in [
-        ("x.yaml", yaml_with("env: {A: b, A: c}").as_str(), "6: the key 'A' is there twice"),
-        ("x.toml", "[[service]]\nname = nginx\n", "2: a text needs quotes: name = \"nginx\""),
+        ("x.yaml", yaml_with("env: {A: b, A: c}").as_str(), "6: the key 'A' appears twice"),
+        ("x.toml", "[[service]]\nname = nginx\n", "2: a string needs quotes: name = \"nginx\""),
         (
             "x.toml",
             "[service]\nname = \"a\"\n",
-            "1: service: is one table, and there may be several: write [[service]]",
+            "1: service: is a table, expected a list of tables: write [[service]]",
         ),
-        ("x.toml", "[[service]]\nname = “web”\n", "2: “ is no quote; write \""),
+        ("x.toml", "[[service]]\nname = “web”\n", "2: “ is a typographic quote; write \""),
         (
             "x.toml",
             "[[service]]\n\u{a0} name = \"web\"\n",
-            "2: there is a no-break space (U+00A0); write a plain one",
+            "2: found a no-break space (U+00A0); replace it with a plain space",
         ),
         (
             "x.toml",
             &toml_with("env = { SINCE = 2024-01-31 }"),
-            "6: service a: task.m.exec.env.SINCE: 2024-01-31 is no text without quotes; write \"2024-01-31\"",
+            "6: service a: task.m.exec.env.SINCE: 2024-01-31 is not a string unless it is quoted; write \"2024-01-31\"",
         ),
-        ("x.json", json, "1: service web: count: \"3\" is a text; a number has no quotes: write 3"),
+        ("x.json", json, "1: service web: count: \"3\" is a string; write the number without quotes: 3"),
         (
             "x.toml",
             &toml_with("command = \"/bin/sleep 60\""),
-            "6: service a: task.m.exec.command: '/bin/sleep 60' is one text, expected a list: write [\"/bin/sleep\", \"60\"]",
+            "6: service a: task.m.exec.command: '/bin/sleep 60' is a string, expected a list: write [\"/bin/sleep\", \"60\"]",
         ),
         (
             "x.yaml",
@@ -257,7 +257,8 @@ fn what_can_never_work_is_objected_to_at_its_line() {
     let text = toml_with("command = [\"/bin/sleep 60\"]");
     let objection = parse("x.toml", &text).unwrap()[0].objection().unwrap().to_string();
     assert!(
-        objection.starts_with("x.toml:6: service a: task.m.exec.command: '/bin/sleep 60' is one word"),
+        objection
+            .starts_with("x.toml:6: service a: task.m.exec.command: '/bin/sleep 60' is a whole command line"),
         "{objection}"
     );
 }

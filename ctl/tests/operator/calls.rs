@@ -83,10 +83,10 @@ fn a_signal_goes_to_whom_it_is_meant_for() {
 #[test]
 fn a_task_that_could_not_be_called_is_a_failure() {
     let fake = Fake::start();
-    fake.scene().called = vec![called("web/0", ""), called("web/1", "it does not run")];
+    fake.scene().called = vec![called("web/0", ""), called("web/1", "it is not running")];
     let json = fake.ctl(&["service", "signal", "web", "HUP", "-o", "json"]).expect(1).json();
     assert_eq!(json["tasks"][0]["problem"], serde_json::Value::Null);
-    assert_eq!(json["tasks"][1]["problem"], "it does not run");
+    assert_eq!(json["tasks"][1]["problem"], "it is not running");
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn a_command_beside_a_task_has_this_ones_input_output_and_end() {
 fn a_command_that_is_refused_ends_as_any_call() {
     let fake = Fake::start();
     let which =
-        refusal(Code::InvalidArgument, "service web has 2 instances: name one of them", "MU2006", "64");
+        refusal(Code::InvalidArgument, "service web has 2 instances: specify one of them", "MU2006", "64");
     fake.scene().refusals.push_back(which);
     let ended: Ended = fake.ctl(&["service", "exec", "web", "--", "true"]);
-    assert!(ended.expect(64).stderr.contains("name one of them"));
+    assert!(ended.expect(64).stderr.contains("specify one of them"));
     fake.ctl(&["service", "exec", "web"]).expect(64);
 }

@@ -47,25 +47,28 @@ fn help_and_version_print_the_same_as_their_options() {
 fn exclusive_services_refuse_work_that_outlives_the_task() {
     let agent = |name: &str| format!("ocf]\nagent = 'other:{name}'");
     for (table, cause) in [
-        ("unit]\nname = 'nfs-server'".to_owned(), "nfs-server.service has the kernel do the work"),
-        ("unit]\nname = '/nowhere/wg-quick@wg0.service'".to_owned(), "has the kernel do the work"),
-        ("exec]\ncommand = ['/usr/sbin/rpc.nfsd', '8']".to_owned(), "'rpc.nfsd' has the kernel do the work"),
+        ("unit]\nname = 'nfs-server'".to_owned(), "nfs-server.service delegates its work to the kernel"),
+        ("unit]\nname = '/nowhere/wg-quick@wg0.service'".to_owned(), "delegates its work to the kernel"),
+        (
+            "exec]\ncommand = ['/usr/sbin/rpc.nfsd', '8']".to_owned(),
+            "'rpc.nfsd' delegates its work to the kernel",
+        ),
         (
             "exec]\ncommand = ['sh', '-c', 'drbdadm primary r0']".to_owned(),
-            "'drbdadm primary' has the kernel",
+            "'drbdadm primary' delegates its work to the kernel",
         ),
         (
             volume("/var/run/docker.sock"),
-            "volumes: '/var/run/docker.sock' lets the container have a container engine",
+            "volumes: '/var/run/docker.sock' lets the container delegate work to a container engine",
         ),
-        (volume("/run/user/1000/podman/podman.sock"), "a container engine do the work"),
-        (volume("/var/run//podman/"), "a container engine do the work"),
-        (agent("ibm-cloud-vpc-move-fip"), "has another machine do the work"),
-        (agent("powervs-move-ip"), "has another machine do the work"),
-        (agent("osceip"), "has another machine do the work"),
-        (agent("podman-etcd"), "has a container engine do the work"),
-        (agent("Xinetd"), "has a daemon outside of the task do the work"),
-        (agent("symlink"), "has a link in the host's file system do the work"),
+        (volume("/run/user/1000/podman/podman.sock"), "delegate work to a container engine, where"),
+        (volume("/var/run//podman/"), "delegate work to a container engine, where"),
+        (agent("ibm-cloud-vpc-move-fip"), "delegates its work to another machine"),
+        (agent("powervs-move-ip"), "delegates its work to another machine"),
+        (agent("osceip"), "delegates its work to another machine"),
+        (agent("podman-etcd"), "delegates its work to a container engine"),
+        (agent("Xinetd"), "delegates its work to a daemon outside the task"),
+        (agent("symlink"), "delegates its work to a link in the host's file system"),
     ] {
         validates("", &table, 78, cause);
         for keys in [FENCED, REPLICATED] {
@@ -99,7 +102,11 @@ fn a_unit_with_an_unknown_name_is_judged_by_its_file() {
     let path = folder.path().join("files.service");
     let table = format!("unit]\nname = {path:?}");
     for (program, status, words) in [
-        ("/usr/sbin/rpc.nfsd", 78, "'rpc.nfsd' in this host's files.service has the kernel do the work"),
+        (
+            "/usr/sbin/rpc.nfsd",
+            78,
+            "'rpc.nfsd' in this host's files.service delegates its work to the kernel",
+        ),
         ("/opt/set-up", 0, "files.service stays active without a process"),
     ] {
         let unit = format!("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={program}\n");

@@ -126,9 +126,9 @@ fn wait_ends_when_it_is_so_or_in_time() {
 fn only_what_may_pass_is_waited_out() {
     let fake = Fake::start();
     let wait = |timeout| fake.ctl(&["wait", "cluster", "--for", "quorum", "--timeout", timeout]);
-    let denied = refusal(Code::PermissionDenied, "alice may not do this", "MU2030", "77");
+    let denied = refusal(Code::PermissionDenied, "permission denied for alice", "MU2030", "77");
     fake.scene().refusals = [denied].into();
-    assert!(wait("20s").expect(77).stderr.contains("alice may not do this"));
+    assert!(wait("20s").expect(77).stderr.contains("permission denied for alice"));
     let busy = refusal(Code::Unavailable, "there is no leader", "MU2001", "75");
     fake.scene().refusals = [busy.clone(), busy].into();
     wait("20s").expect(0);

@@ -43,91 +43,91 @@ macro_rules! event_kinds {
 }
 
 event_kinds! {
-    /// The cluster was made.
+    /// The cluster was created.
     ClusterCreated,
     /// The control plane's membership changed.
     MembershipChanged,
     /// The cluster's timing changed.
     TimingChanged,
-    /// All agents know the rules of a newer version, which hold from now on.
+    /// All agents support a higher feature level, which is now active.
     FeaturesRaised,
     /// A host joined.
     NodeJoined,
-    /// A node left for good.
+    /// A node left the cluster permanently.
     NodeLeft,
     /// A node opened a session.
     NodeAlive,
     /// A node's session was closed.
     NodeLost,
-    /// A node that a minority gave up was taken back.
+    /// A node whose lease had expired on only a minority of voters was reinstated.
     NodeTakenBack,
-    /// A node's agent is gone while its guard goes on.
+    /// A node's agent is down or not replicating the log, while its guard keeps running.
     AgentGone,
-    /// A node's agent is there again.
+    /// A node's agent is available again.
     AgentBack,
-    /// An agent described its host anew, or an operator changed the node.
+    /// An agent reported a change of its host, or an operator changed the node.
     NodeChanged,
-    /// A node is to be emptied.
+    /// A node is being drained.
     DrainStarted,
-    /// A drain was ended.
+    /// A node is no longer being drained.
     DrainEnded,
-    /// A service was declared or changed.
+    /// A service was created or changed.
     ServiceApplied,
-    /// A service is gone, or on its way out.
+    /// A service was removed, or is being removed.
     ServiceRemoved,
-    /// A service is to run.
+    /// A service was set to run.
     ServiceStarted,
-    /// A service is to stop.
+    /// A service was set to stop.
     ServiceStopped,
-    /// A service's instances are started anew.
+    /// A service's instances are being restarted.
     ServiceRestarted,
-    /// A new instance failed: the others stay as they are until an operator decides.
+    /// A new instance failed; the others stay unchanged until an operator resumes or reverts the rollout.
     RolloutPaused,
-    /// An operator lets a rollout go on.
+    /// An operator resumed a rollout.
     RolloutResumed,
     /// A service's count changed.
     ServiceScaled,
-    /// A service went back to a former declaration.
+    /// A service was rolled back to a previous version.
     ServiceRolledBack,
-    /// An operator wants an instance elsewhere.
+    /// An operator requested that an instance move.
     MoveRequested,
     /// An instance was placed.
     InstancePlaced,
-    /// An instance is to end.
+    /// An instance is being stopped or moved.
     InstanceRevoked,
-    /// An instance runs.
+    /// An instance is running.
     InstanceRunning,
-    /// An instance changed its state otherwise.
+    /// An instance changed to any other state.
     InstanceChanged,
-    /// An instance ended as asked.
+    /// An instance stopped as requested.
     InstanceStopped,
     /// An instance failed.
     InstanceFailed,
     /// An instance was lost with its node.
     InstanceLost,
-    /// A join token was made.
+    /// A join token was created.
     TokenCreated,
     /// A join token was revoked.
     TokenRevoked,
-    /// The cluster has a CA, or a new one.
+    /// The cluster's first CA or a replacement CA was added.
     AuthorityAdded,
-    /// An old CA was taken from those that are trusted.
+    /// An old CA is no longer trusted.
     AuthorityRetired,
-    /// A node or user got a certificate.
+    /// A certificate was issued to a node or user.
     CertificateIssued,
-    /// Certificates were ended before their time.
+    /// Certificates were revoked.
     CertificatesRevoked,
     /// A user was removed.
     UserRemoved,
-    /// Part of a plan was refused at apply.
+    /// A step of a plan was rejected when the plan was applied.
     PlanRefused,
-    /// A secret was made.
+    /// A secret was created.
     SecretCreated,
-    /// A secret has another value.
+    /// A secret's value was changed.
     SecretChanged,
     /// A secret was removed.
     SecretRemoved,
-    /// Secrets are encrypted with another key.
+    /// Secrets are now encrypted with a new key.
     SecretKeyChanged,
     /// An agent found a problem on its host. The message starts with the kind of problem.
     ProblemFound,

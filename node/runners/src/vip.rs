@@ -275,10 +275,12 @@ mod tests {
             let vip = VipSpec { interface: interface.map(str::to_owned), ..VipSpec::new(address()) };
             vip.meaning(error.exit_status().into()).unwrap()
         };
-        assert!(told(None, own()).starts_with("the host itself has 10.0.0.50, use a free one"));
+        assert!(
+            told(None, own()).starts_with("10.0.0.50 is already configured on the host; use a free address")
+        );
         assert!(told(None, taken()).starts_with("another machine has 10.0.0.50"));
         let elsewhere = HoldError::NoNetwork(address());
-        assert_eq!(told(None, elsewhere), "the host is in no network with 10.0.0.50");
+        assert_eq!(told(None, elsewhere), "the host is not on a network that contains 10.0.0.50");
         let misnamed = HoldError::NoInterface("eth9".to_owned());
         assert_eq!(told(Some("eth9"), misnamed), "the host has no interface eth9 with a hardware address");
         let eth1 = || "eth1".to_owned();

@@ -70,7 +70,7 @@ async fn changes_conflicts_and_refusals_are_told_with_all_that_is_known() {
     let denied = ClusterClient::new(alice).create_token(v1::CreateTokenRequest::default()).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
     let told = record(&solo, "token create", "MU2030", "user alice").await;
-    assert!(told.message.contains("needs the role admin"), "{told:?}");
+    assert!(told.message.contains("requires the role admin"), "{told:?}");
     assert_eq!(who(&told), "user alice ACTOR_ROLE_OPERATOR 127.0.0.1 n1");
     solo.stop().await;
 }
@@ -85,7 +85,7 @@ async fn strangers_are_told_in_one_line_and_viewers_do_not_read_it() {
     }
     let wrong = v1::JoinRequest { token: "muster1.x.y.z".into(), name: "n2".into(), ..Default::default() };
     JoiningClient::new(solo.stranger()).join(wrong).await.unwrap_err();
-    let stranger = "somebody without a certificate";
+    let stranger = "an unauthenticated client";
     let told = record(&solo, "service apply", "MU2030", stranger).await;
     assert!(told.count >= 1 && told.actor.as_ref().unwrap().role() == ActorRole::None);
     record(&solo, "join", "MU1008", stranger).await;

@@ -83,11 +83,7 @@ fn loopback(cluster: &mut Cluster) -> Played {
     let (own, here) = (host.endpoint(), "127.0.0.1:7420");
     host.reconfigure(&own, here)?;
     let refused = host.muster("join", &["--token", &token, &first])?;
-    says(
-        &refused,
-        78,
-        &["agent.toml:", "only this host itself reaches that", &format!("listen = [\"{own}\"]")],
-    )?;
+    says(&refused, 78, &["agent.toml:", "reachable only from this host", &format!("listen = [\"{own}\"]")])?;
 
     // A member that is started with such an address keeps its old one for the others. Corrected, it is back.
     let leader = cluster.api().leader()?;

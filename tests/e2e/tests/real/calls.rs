@@ -32,7 +32,7 @@ fn reached(cluster: &mut Cluster) -> Played {
     let beside = |whom: &str, script: &str| {
         cluster.musterctl(&["service", "exec", whom, "--", "/bin/sh", "-c", script])
     };
-    says(&beside("reached", "true")?, 64, &["name one of them"])?;
+    says(&beside("reached", "true")?, 64, &["specify one of them"])?;
     for index in ["0", "1"] {
         let said = beside(&format!("reached/{index}"), "echo beside $MUSTER_INSTANCE; cat; exit 3")?;
         says(&said, 3, &[&format!("beside {index}")])?;
@@ -48,7 +48,7 @@ fn reached(cluster: &mut Cluster) -> Played {
     let said = cluster.musterctl(&["service", "signal", "reached", "HUP"])?;
     cluster.host(&hosts[1])?.start()?;
     cluster.whole()?;
-    says(&said, 1, &["reached/0", "has the signal", "reached/1", "could not be reached"])?;
+    says(&said, 1, &["reached/0", "signal sent", "reached/1", "could not be reached"])?;
 
     failing_reload(cluster)?;
     cluster.api().remove_service("reached")?;
@@ -103,7 +103,7 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
     }
     write(&broken, "line 3 is wrong\n")?;
     for host in cluster.hosts() {
-        let failed = r#""server" "reload failed: ExecReload: /bin/sh ended with status 1: line 3 is wrong""#;
+        let failed = r#""server" "reload failed: ExecReload: /bin/sh exited with status 1: line 3 is wrong""#;
         expect(call(host, &["reload", "front"], 1)?, failed)?;
         expect(call(host, &["signal", "front", "CONT", "--task", "address"], 0)?, r#""address" null"#)?;
     }

@@ -117,10 +117,10 @@ fn earlier() -> Played {
     dev.until_node("n2", "alive")?;
     let muster = dev.binaries.muster.display().to_string();
     let dir = dev.dir().display().to_string();
-    says(&tool::run(&muster, &["dev", "--dir", &dir])?, 107, &["another 'muster dev' runs"])?;
+    says(&tool::run(&muster, &["dev", "--dir", &dir])?, 107, &["another 'muster dev' is running"])?;
     dev.end(Signal::SIGINT)?;
     dev.nothing_is_left()?;
-    says(&tool::run(&muster, &["dev", "--dir", &dir, "--tour"])?, 107, &["an earlier run left"])
+    says(&tool::run(&muster, &["dev", "--dir", &dir, "--tour"])?, 107, &["cluster of an earlier run"])
 }
 
 /// A `muster dev`.
@@ -156,7 +156,7 @@ impl Dev {
         wait::until(LIMIT, "'muster dev' to be up", || {
             let log = std::fs::read_to_string(self.parent.path().join("log")).unwrap_or_default();
             match self.child.try_wait() {
-                Ok(None) if log.contains("Ctrl-C ends all of it") => Ok(()),
+                Ok(None) if log.contains("Press Ctrl-C to stop the cluster") => Ok(()),
                 _ => Err(log),
             }
         })

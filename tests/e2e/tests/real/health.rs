@@ -225,7 +225,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     let _calling = cluster.host("n3")?.machine().spawn(Path::new("sh"), &["-c", &calls], &log)?;
     is_reported(cluster, "n1", "single_voter", "n1 is the only voter")?;
     is_reported(cluster, "n1", "foreign_caller", "of another cluster")?;
-    says(&cluster.musterctl(&["drain", "n1", "--dry-run"])?, 0, &["rebooting n1 would cost the quorum"])?;
+    says(&cluster.musterctl(&["drain", "n1", "--dry-run"])?, 0, &["rebooting n1 would break the quorum"])?;
     let version = cluster.host("n1")?.muster_plain(&["--version"])?.text().trim().replace("muster ", "");
     says(
         &cluster.musterctl(&["node", "list", "-o", "json"])?,

@@ -91,7 +91,7 @@ fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
     cluster.network().cut("n4")?;
     let worker = cluster.host("n4")?;
     wait::until(START_TIMEOUT, "the worker to know that it hears nobody", || match worker.ready() {
-        Err(why) if why.contains("no agent that hears a leader") => Ok(()),
+        Err(why) if why.contains("cannot follow any agent that is in contact with a leader") => Ok(()),
         Err(other) => Err(other),
         Ok(()) => Err("it is ready".to_owned()),
     })?;

@@ -134,7 +134,7 @@ fn without_a_quorum(cluster: &mut Cluster) -> Played {
     says(
         &cluster.musterctl(&["status", "--stale", "--timeout", "2s"])?,
         106,
-        &["n1", "n2", "n3", "own copy"],
+        &["n1", "n2", "n3", "the local state of"],
     )?;
     for host in cluster.others(&[&leader]) {
         cluster.host(&host)?.start()?;
@@ -152,9 +152,9 @@ fn joining(cluster: &mut Cluster) -> Played {
     let unknown = unknown_token(cluster.token());
     let host = cluster.outside(&name)?;
     let join = |token: &str, to: &str| host.muster("join", &["--token", token, to]);
-    says(&host.muster("join", &[&first])?, 64, &["there is no token", "standard input"])?;
+    says(&host.muster("join", &[&first])?, 64, &["no token was given", "standard input"])?;
     says(&join("nonsense", &first)?, 78, &["muster1.ID.SECRET", "token create"])?;
-    says(&join(&once, "10.77.0.250:7420")?, 69, &["10.77.0.250:7420", "no agent answered"])?;
+    says(&join(&once, "10.77.0.250:7420")?, 69, &["10.77.0.250:7420", "no agent responded"])?;
     says(&join(&once, &first.replace("7420", "7421"))?, 69, &["10.77.0.1:7421", "port 7420"])?;
     says(&join(&unknown, &first)?, 77, &["not known here", "token create"])?;
     let foreign = foreign_token(cluster.token());

@@ -211,7 +211,7 @@ impl Unit {
         let line: Vec<_> = line.iter().map(String::as_str).collect();
         let done = cluster.host(host)?.machine().run(Path::new("env"), &line)?;
         // It lets the host go down whatever happens, and says so.
-        for excuse in ["nothing to do", "can't be asked", "not everything could be moved"] {
+        for excuse in ["nothing to do", "cannot be reached", "could not be moved in time"] {
             if done.text().contains(excuse) {
                 return Err(HarnessError::broken(done.text()));
             }

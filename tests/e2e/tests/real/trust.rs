@@ -40,7 +40,7 @@ fn users(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["--yes", "cert", "revoke", "user/eve"])?, 0, &["revoked"])?;
     says(&as_user(cluster, &context, &["status"])?, 77, &["revoked"])?;
     says(&cluster.musterctl(&["user", "remove", "eve"])?, 0, &["removed"])?;
-    says(&as_user(cluster, &context, &["status"])?, 77, &["no such user"])?;
+    says(&as_user(cluster, &context, &["status"])?, 77, &["the user no longer exists"])?;
     says(&cluster.musterctl(&["node", "label", "n1", "eve-"])?, 0, &[])?;
     // Without any certificate nothing is said at all.
     let endpoint = cluster.hosts()[0].endpoint();

@@ -275,5 +275,5 @@ fn what_led_to_a_restart_is_told_with_it() {
     assert!(matches!(instance.next(now, &leased(), &NodeName::new("n1").unwrap()), Next::Wait));
     let Some(Report::Observed(seen)) = instance.report(NodeId(1)) else { panic!("it is told") };
     assert_eq!((seen.state, seen.restarts), (InstanceState::Starting, 3));
-    assert_eq!(seen.restarted_for.as_deref(), Some("task server ended with exit status 3"));
+    assert_eq!(seen.restarted_for.as_deref(), Some("task server exited with status 3"));
 }

@@ -250,7 +250,7 @@ fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
     cluster.stamps().untouched(service, run)?;
     // Its end needs no engine, its start does.
     cluster.musterctl(&["--timeout", "1s", "service", "restart", service])?;
-    comes_to_say(START_TIMEOUT * 2, &["does not answer"], || {
+    comes_to_say(START_TIMEOUT * 2, &["does not respond"], || {
         // In lines of no width.
         cluster.musterctl(&["--output", "json", "service", "explain", service])
     })

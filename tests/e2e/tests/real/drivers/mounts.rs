@@ -241,17 +241,23 @@ pub fn are_refused(cluster: &mut Cluster) -> Played {
             format!("device = {device:?}, path = \"/srv/none\", type = \"ext4\", local = true"),
             "no directory /srv/none",
         ),
-        (format!("device = {device:?}, path = {path:?}, type = \"xfs\", local = true"), "holds no xfs"),
+        (format!("device = {device:?}, path = {path:?}, type = \"xfs\", local = true"), "contains no xfs"),
         (format!("device = {device:?}, path = {path:?}, type = \"ext4\""), "tune2fs -O mmp"),
     ] {
         says(cluster, &mount, START_TIMEOUT, &[words])?;
     }
     tool::run("mount", &[other, &elsewhere])?.success()?;
-    let refused = [(other, "is in use on the host: mounted already"), (&same.device, "another host has")]
-        .into_iter()
-        .try_for_each(|(device, words)| {
-            says(cluster, &format!("device = {device:?}, path = {path:?}, type = \"ext4\""), ASKED, &[words])
-        });
+    let refused =
+        [(other, "is in use on the host: it is already mounted"), (&same.device, "another host has")]
+            .into_iter()
+            .try_for_each(|(device, words)| {
+                says(
+                    cluster,
+                    &format!("device = {device:?}, path = {path:?}, type = \"ext4\""),
+                    ASKED,
+                    &[words],
+                )
+            });
     tool::run("umount", &[&elsewhere])?.success()?;
     refused
 }

@@ -50,7 +50,7 @@ pub fn redis(cluster: &mut Cluster) -> Played {
     let path = cluster.dir().join("agent.toml");
     write(&path, &file("confg = \"/etc/redis/redis.conf\""))?;
     let refused = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&refused, 78, &["it has no parameter 'confg'; it takes: bin, client_bin, config"])?;
+    says(&refused, 78, &["it has no parameter 'confg'; its parameters are: bin, client_bin, config"])?;
     cluster.api().apply(&file("config = \"/etc/redis/redis.conf\""))?;
     let here = REDIS.answers(cluster)?;
     let is_redis = |pid: &nix::unistd::Pid| {

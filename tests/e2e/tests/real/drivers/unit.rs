@@ -63,7 +63,7 @@ pub fn is_missing(cluster: &mut Cluster) -> Played {
     let file = cluster.dir().join("late.toml");
     write(&file, &service(SERVICE, &path.display().to_string()))?;
     let refused = cluster.musterctl(&["service", "validate", "-f", &file.display().to_string()])?;
-    says(&refused, 78, &["late.toml:", "Type=dbus: it is up when"])?;
+    says(&refused, 78, &["late.toml:", "Type=dbus: the unit is ready once"])?;
     cluster.api().remove_service(SERVICE)
 }
 
@@ -110,13 +110,13 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
             name: "nginx",
             ask: &["/usr/bin/curl", "-sSI", "http://127.0.0.1/"],
             says: "Server: nginx",
-            reload: (0, "is reloaded"),
+            reload: (0, "reloaded"),
         },
         Server {
             name: "haproxy",
             ask: &["/usr/bin/curl", "-sS", "http://127.0.0.1:8404/"],
             says: "balanced",
-            reload: (0, "is reloaded"),
+            reload: (0, "reloaded"),
         },
     ];
     let config =
@@ -128,7 +128,7 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     let path = cluster.dir().join("debian.toml");
     write(&path, &files)?;
     let judged = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&judged, 0, &["redis-server.service is run without its", "PrivateTmp", "ProtectSystem"])?;
+    says(&judged, 0, &["redis-server.service runs without these settings", "PrivateTmp", "ProtectSystem"])?;
     cluster.api().apply(&files)?;
     for server in &servers {
         let here = server.answers(cluster)?;

@@ -110,7 +110,7 @@ pub fn follows_the_carrier(cluster: &mut Cluster) -> Played {
     }
 
     cluster.hosts().iter().try_for_each(|host| port(cluster, host.name(), "down"))?;
-    status_shows(cluster, &format!("waits for its host: it {CAUSE}"))?;
+    status_shows(cluster, &format!("is waiting for its host: it {CAUSE}"))?;
     says(&cluster.musterctl(&["check"])?, 2, &[SERVICE])?;
     port(cluster, &first, "up")?;
     match reached(cluster, &[ADDRESS])? {
@@ -129,8 +129,8 @@ pub fn follows_the_gateway(cluster: &mut Cluster) -> Played {
     let addresses = [ADDRESS, OUTSIDE[1]];
     let first = reached(cluster, &addresses)?;
     let second = recovers(cluster, &addresses, "no gateway", || port(cluster, &first, ISOLATED))?;
-    explains(cluster, "10.77.1.50: the gateway 10.77.1.254 does not answer on eth1")?;
-    explains(cluster, "fd88::50: the gateway fd88::fe does not answer on eth1")?;
+    explains(cluster, "10.77.1.50: the gateway 10.77.1.254 does not respond on eth1")?;
+    explains(cluster, "fd88::50: the gateway fd88::fe does not respond on eth1")?;
     port(cluster, &first, "master sw1")?;
     cluster.others(&[&first]).iter().try_for_each(|host| port(cluster, host, ISOLATED))?;
     match reached(cluster, &addresses)? {

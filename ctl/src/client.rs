@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use muster_proto::v1::RequestId;
 use muster_proto::v1::cluster_client::ClusterClient;
-use muster_tls::{DisconnectWatch, Expected, Live, SecureConnector};
+use muster_tls::{DisconnectWatch, Expected, ReloadableCredentials, SecureConnector};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -67,7 +67,7 @@ pub enum WriteState {
 pub struct Client {
     endpoints: Vec<Endpoint>,
     /// Shown to agents on other hosts.
-    live: Option<Live>,
+    live: Option<ReloadableCredentials>,
     /// Which of `endpoints` is tried next.
     next: usize,
     connected: Option<Grpc>,
@@ -88,7 +88,7 @@ impl Client {
     /// credentials only to agents of this host.
     pub fn new(
         endpoints: Vec<Endpoint>,
-        live: Option<Live>,
+        live: Option<ReloadableCredentials>,
         limit: Duration,
         writes: Rc<Cell<WriteState>>,
     ) -> Self {
@@ -316,7 +316,7 @@ fn random_client() -> u64 {
 /// Connects: encrypted, and with both sides known, to other hosts; as it is to the socket of this one.
 fn connect_to<'a>(
     endpoint: &'a Endpoint,
-    live: Option<&Live>,
+    live: Option<&ReloadableCredentials>,
     disconnect: &DisconnectWatch,
 ) -> Result<impl Future<Output = Result<Channel, tonic::transport::Error>> + use<'a>, String> {
     let (uri, connector) = match endpoint {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use clap::CommandFactory;
-use muster_tls::Live;
+use muster_tls::ReloadableCredentials;
 
 use crate::cli::{Cli, Verb};
 use crate::client::{Client, WriteState};
@@ -103,7 +103,7 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         .credentials
         .as_ref()
         .map(|own| OwnCertificate { file: target.file, identity: own.identity().clone() });
-    let live = target.credentials.map(Live::new).transpose();
+    let live = target.credentials.map(ReloadableCredentials::new).transpose();
     let live =
         live.map_err(|error| Failure::Usage(format!("cannot use the context's certificate: {error}")))?;
     let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);

@@ -8,7 +8,7 @@ use clap::CommandFactory;
 use clap_complete::engine::CompletionCandidate;
 use clap_complete::env::CompleteEnv;
 use muster_proto::v1 as pb;
-use muster_tls::Live;
+use muster_tls::ReloadableCredentials;
 
 use crate::cli::Cli;
 use crate::client::{Client, WriteState};
@@ -68,7 +68,7 @@ fn status() -> Option<pb::ClusterStatus> {
     if target.lacks_credentials().is_some() {
         return None;
     }
-    let live = target.credentials.map(Live::new).transpose().ok()?;
+    let live = target.credentials.map(ReloadableCredentials::new).transpose().ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     runtime.block_on(async {
         let writes = Rc::new(Cell::new(WriteState::None));

@@ -6,8 +6,8 @@ use std::io::Read;
 
 use muster_core::spec::file::{ServiceEntry, ServiceFile};
 use muster_core::spec::validate::SpecError;
-use muster_core::spec::{ServiceSpec, delegate, futile};
-use muster_text::{Node, Wrong};
+use muster_core::spec::{ServiceSpec, delegate, lint};
+use muster_text::{Node, ParseError};
 
 use crate::exit::Exit;
 
@@ -39,7 +39,7 @@ pub enum FileError {
         /// Which file.
         file: String,
         /// What is wrong, and where.
-        wrong: Wrong,
+        wrong: ParseError,
     },
     /// A declaration makes no sense.
     #[error("{file}:{line}: service {service}: {}: {}", error.path, error.problem)]
@@ -74,7 +74,7 @@ pub enum FileError {
 }
 
 /// In the same words as what is wrong with a declaration.
-fn told(wrong: &Wrong) -> String {
+fn told(wrong: &ParseError) -> String {
     match wrong.path.as_slice() {
         [_, service] => format!("service {service}: {}", wrong.problem),
         [_, service, path @ ..] => format!("service {service}: {}: {}", path.join("."), wrong.problem),
@@ -204,7 +204,7 @@ fn declared(file: &str, at: usize, entry: ServiceEntry, node: &Node) -> Result<D
     let file = file.to_owned();
     match ServiceSpec::try_from(entry) {
         Ok(spec) => {
-            let objection = delegate::check(&spec).and_then(|()| futile::check(&spec)).err();
+            let objection = delegate::check(&spec).and_then(|()| lint::errors(&spec)).err();
             let objection = objection.map(|error| (line(&error), error));
             Ok(Declared { file, line: node.line, spec, objection })
         }

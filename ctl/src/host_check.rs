@@ -6,8 +6,8 @@ mod agent;
 use muster_core::spec::driver::unit::OUTLIVES_REMEDY;
 use muster_core::spec::validate::SpecError;
 use muster_core::spec::{Driver, ServiceSpec, TaskSpec, delegate};
-use muster_unit_ocf::unit::work::Kind;
-use muster_unit_ocf::unit::{Unfit, Work, load, values};
+use muster_unit_ocf::unit::run_plan::Kind;
+use muster_unit_ocf::unit::{RunPlan, Unsupported, load, values};
 
 /// What of it could not run here.
 ///
@@ -37,7 +37,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
 }
 
 /// Refuses a unit that starts a server in the kernel.
-fn check_kernel_work(task: &TaskSpec, work: &Work) -> Result<(), SpecError> {
+fn check_kernel_work(task: &TaskSpec, work: &RunPlan) -> Result<(), SpecError> {
     let Some(call) = work.commands().find_map(|command| delegate::kernel_work(&command)) else {
         return Ok(());
     };
@@ -71,10 +71,10 @@ pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
 
 /// The same for whoever wants to know something else: of many settings the first ones.
 pub fn remarks_in_short(spec: &ServiceSpec) -> Vec<String> {
-    lines(spec, Work::left_out_in_short)
+    lines(spec, RunPlan::left_out_in_short)
 }
 
-fn lines(spec: &ServiceSpec, told: fn(&Work) -> String) -> Vec<String> {
+fn lines(spec: &ServiceSpec, told: fn(&RunPlan) -> String) -> Vec<String> {
     let of_task = |task: &TaskSpec| {
         let work = unit_of(task)?.ok().filter(|work| !work.left_out.is_empty())?;
         let left_out = told(&work);
@@ -87,10 +87,10 @@ fn lines(spec: &ServiceSpec, told: fn(&Work) -> String) -> Vec<String> {
 }
 
 /// The unit of a task, if this host has it.
-fn unit_of(task: &TaskSpec) -> Option<Result<Work, Unfit>> {
+fn unit_of(task: &TaskSpec) -> Option<Result<RunPlan, Unsupported>> {
     let Driver::Unit(unit) = &task.driver else { return None };
     let found = load::find(unit.name()).ok()?;
-    Some(Work::read(&found, values::of_this_host()))
+    Some(RunPlan::read(&found, values::of_this_host()))
 }
 
 #[cfg(test)]

@@ -124,7 +124,9 @@ impl Monitor {
             let ahead =
                 acknowledged.as_ref().filter(|(at, _)| *at > state.revision).map(|(_, report)| report);
             let known = ahead.or(state.nodes.get(&self.me).map(|node| &node.report));
-            if !state.has_features(features::NODE_PROBLEMS) || known.is_none_or(|known| *known == report) {
+            if !state.has_features(features::LEVEL_8_NODE_PROBLEMS)
+                || known.is_none_or(|known| *known == report)
+            {
                 continue;
             }
             match self

@@ -392,7 +392,7 @@ impl Parts {
         Ok(Started { agent, _heartbeats: heartbeats })
     }
 
-    fn renewal(&self, live: muster_tls::Live, handles: &Handles) -> Renewal {
+    fn renewal(&self, live: muster_tls::ReloadableCredentials, handles: &Handles) -> Renewal {
         Renewal {
             me: handles.me,
             live,

@@ -16,7 +16,7 @@ impl Client {
         let request = pb::ApplyRequest { request: self.next_request(), ..request };
         // Every attempt asks again, because a retry may reach another agent.
         self.write(request, |mut grpc, request| async move {
-            if level > features::NOTES {
+            if level > features::LEVEL_2_AGENT_NOTES {
                 let known = feature_level(&mut grpc).await?;
                 if known < level {
                     return Err(agent_too_old(format!(
@@ -38,8 +38,8 @@ async fn feature_level(grpc: &mut Grpc) -> Result<u32, Status> {
     }
     // Neither release of 0.1.0 reports its level. Only the second has this method; its answer does not matter.
     match grpc.list_processes(pb::ListProcessesRequest { local_only: true, ..Default::default() }).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(features::NOTES),
+        Err(status) if status.code() == Code::Unimplemented => Ok(features::LEVEL_2_AGENT_NOTES),
         Err(status) if super::is_transport(&status) => Err(status),
-        Ok(_) | Err(_) => Ok(features::CONTAINER_MOUNTS),
+        Ok(_) | Err(_) => Ok(features::LEVEL_7_CONTAINER_MOUNTS),
     }
 }

@@ -2,7 +2,7 @@
 
 use muster_core::id::ServiceName;
 use muster_core::spec::file::ServiceFile;
-use muster_core::spec::futile;
+use muster_core::spec::lint;
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Outcome, Outcomes, Validated, ValidatedService};
 use muster_view::plan::Plan;
@@ -75,7 +75,7 @@ fn validate(files: &[String], out: Printer) -> Result<Exit, Failure> {
     for declared in &found {
         host_check::check(&declared.spec).map_err(|error| declared.refused(error))?;
     }
-    let remarks = |spec| futile::doubts(spec).into_iter().chain(host_check::remarks(spec));
+    let remarks = |spec| lint::warnings(spec).into_iter().chain(host_check::remarks(spec));
     found.iter().flat_map(|declared| remarks(&declared.spec)).for_each(|remark| out.warn(&remark));
     let services = found
         .into_iter()

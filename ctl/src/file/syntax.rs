@@ -1,6 +1,6 @@
 //! What a file is written in.
 
-use muster_text::{Syntax, Wrong};
+use muster_text::{ParseError, Syntax};
 
 /// The first lines of files of other programs, and what those are.
 const FOREIGN: &[(&str, &str)] = &[
@@ -44,13 +44,13 @@ fn look(text: &str) -> Syntax {
 }
 
 /// What a file is that can't be read because it is another program's.
-pub fn foreign(file: &str, text: &str) -> Option<Wrong> {
+pub fn foreign(file: &str, text: &str) -> Option<ParseError> {
     if text.lines().any(|line| line.starts_with("[[service") || line.starts_with("service:")) {
         return None;
     }
     text.lines().enumerate().find_map(|(at, line)| {
         let (_, what) = FOREIGN.iter().find(|(begin, _)| line.starts_with(begin))?;
         let problem = if file == super::STDIN_NAME { (*what).to_owned() } else { what.replace("FILE", file) };
-        Some(Wrong { line: at + 1, path: Vec::new(), problem })
+        Some(ParseError { line: at + 1, path: Vec::new(), problem })
     })
 }

@@ -9,9 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_core::command::UserRole;
 use muster_core::id::{CertificateId, ClusterId, NodeId, UserName};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1 as pb;
-use muster_tls::{Acceptor, Authority, Credentials, Identity, KeyPair, Live, Subject, TlsStream, Trust};
+use muster_tls::{
+    Acceptor, Authority, Credentials, Identity, KeyPair, ReloadableCredentials, Subject, TlsStream, Trust,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -26,9 +28,9 @@ struct World {
 }
 
 #[expect(clippy::disallowed_methods, reason = "certificates are judged by the real clock")]
-fn now() -> Stamp {
+fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    Stamp(u64::try_from(since.as_millis()).unwrap())
+    Timestamp(u64::try_from(since.as_millis()).unwrap())
 }
 
 fn world() -> &'static World {
@@ -58,7 +60,7 @@ pub fn context_for(endpoint: &str) -> String {
 pub fn context_of(endpoint: &str, began: i64, ends: i64) -> String {
     let name = UserName::new("late").unwrap();
     let subject = Subject::User { name, role: UserRole::Admin };
-    let at = |minutes: i64| Stamp(now().0.saturating_add_signed(minutes * 60_000));
+    let at = |minutes: i64| Timestamp(now().0.saturating_add_signed(minutes * 60_000));
     let (begins, ends) = (at(began), at(ends));
     let authority = &world().authority;
     let key = KeyPair::generate().unwrap();
@@ -112,8 +114,9 @@ pub fn issue(name: &str, role: pb::UserRole, request: &[u8]) -> pb::IssuedUser {
 
 /// The connections of a listener that shook hands as an agent's would.
 pub fn secured(listener: TcpListener) -> mpsc::Receiver<io::Result<Io>> {
-    let acceptor =
-        Acceptor::new(Live::new(credentials(&world().authority, Subject::Node(NodeId(1)))).unwrap());
+    let acceptor = Acceptor::new(
+        ReloadableCredentials::new(credentials(&world().authority, Subject::Node(NodeId(1)))).unwrap(),
+    );
     let (ready, connections) = mpsc::channel(8);
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {

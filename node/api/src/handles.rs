@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_core::id::{NodeId, SessionId};
 use muster_core::problem::HostReport;
-use muster_tls::Live;
+use muster_tls::ReloadableCredentials;
 use tokio::sync::{mpsc, watch};
 
 use muster_auth::authorizer::Authorizer;
@@ -69,7 +69,7 @@ pub struct Handles {
     /// How many hosts may ask to join at once.
     pub joins: JoinRate,
     /// This node's credentials; none in a simulation without TLS.
-    pub live: Option<Live>,
+    pub live: Option<ReloadableCredentials>,
     /// The keys that secrets are encrypted with.
     pub keyring: Keyring,
     /// What was refused at the door.

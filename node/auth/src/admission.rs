@@ -8,7 +8,7 @@
 use muster_core::command::Role;
 use muster_core::id::{CertificateId, NodeId};
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use super::principal::Principal;
 use crate::api_error::ApiError;
@@ -18,7 +18,7 @@ use crate::api_error::ApiError;
 /// # Errors
 /// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotHeardYet`] when the certificate is newer than
 /// this state.
-pub fn admit(state: &State, principal: &Principal, now: Stamp) -> Result<(), ApiError> {
+pub fn admit(state: &State, principal: &Principal, now: Timestamp) -> Result<(), ApiError> {
     match principal {
         Principal::Local { .. } | Principal::Stranger => Ok(()),
         Principal::Node { id, certificate, ends } => admit_node(state, *id, *certificate, *ends, now),
@@ -46,8 +46,8 @@ fn admit_node(
     state: &State,
     id: NodeId,
     certificate: CertificateId,
-    ends: Stamp,
-    now: Stamp,
+    ends: Timestamp,
+    now: Timestamp,
 ) -> Result<(), ApiError> {
     let refused = |why: &str| Err(ApiError::NotAdmitted { who: format!("node #{id}"), why: why.to_owned() });
     if state.cluster.is_none() || id.0 > state.revision.0 {
@@ -81,8 +81,8 @@ mod tests {
 
     use super::*;
 
-    const NOW: Stamp = Stamp(1_000_000);
-    const LATER: Stamp = Stamp(u64::MAX);
+    const NOW: Timestamp = Timestamp(1_000_000);
+    const LATER: Timestamp = Timestamp(u64::MAX);
 
     struct Log(State);
 
@@ -105,7 +105,7 @@ mod tests {
             muster_fixtures::write(&mut self.0, NOW, command).0
         }
 
-        fn refusal(&self, principal: &Principal, now: Stamp) -> String {
+        fn refusal(&self, principal: &Principal, now: Timestamp) -> String {
             admit(&self.0, principal, now).unwrap_err().to_string()
         }
     }

@@ -1,6 +1,6 @@
 //! Opens connections to other agents.
 
-use muster_tls::{Expected, Live, SecureConnector, channel};
+use muster_tls::{Expected, ReloadableCredentials, SecureConnector, channel};
 use tonic::transport::{Channel, Endpoint};
 
 /// Makes connections to agents. The returned channel connects when it is first used, and again whenever the connection
@@ -12,7 +12,7 @@ pub trait Dial: Send + Sync + 'static {
 
 /// With TLS, and the credentials that are in use at the time of each connection.
 #[derive(Clone, Debug)]
-pub struct SecureDial(pub Live);
+pub struct SecureDial(pub ReloadableCredentials);
 
 impl Dial for SecureDial {
     fn dial(&self, settings: &Endpoint, address: &str, expected: Expected) -> Channel {

@@ -2,7 +2,7 @@
 
 use muster_core::id::CertificateId;
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_tls::{Authority, Certificate, CertificateError, Identity, Subject, Trust};
 
@@ -72,7 +72,7 @@ pub fn issue(
     request: &[u8],
     subject: Subject,
     certificate: CertificateId,
-    ends: Stamp,
+    ends: Timestamp,
 ) -> Result<Issued, IssueError> {
     issue_from(state, request, subject, certificate, begins(state), ends)
 }
@@ -80,7 +80,7 @@ pub fn issue(
 /// From when a certificate holds that is signed now. The cluster's time is ahead after a leader whose wall clock was; nobody
 /// may have to wait for it to come.
 #[must_use]
-pub fn begins(state: &State) -> Stamp {
+pub fn begins(state: &State) -> Timestamp {
     state.now.min(clock::wall_now())
 }
 
@@ -93,8 +93,8 @@ pub fn issue_from(
     request: &[u8],
     subject: Subject,
     certificate: CertificateId,
-    begins: Stamp,
-    ends: Stamp,
+    begins: Timestamp,
+    ends: Timestamp,
 ) -> Result<Issued, IssueError> {
     let authority = state.signing_authority().filter(|a| !a.key.0.is_empty()).ok_or(IssueError::NoKey)?;
     let trust = trust_of(state)?.ok_or(IssueError::NoKey)?;
@@ -143,12 +143,12 @@ mod tests {
     #[test]
     fn a_new_ca_is_introduced_for_as_long_as_the_old_one_is_trusted() {
         let (old, new) = (muster_fixtures::authority(), muster_fixtures::authority());
-        let introduction = new.introduced_by(&old, ClusterId(1), Stamp(0)).unwrap();
+        let introduction = new.introduced_by(&old, ClusterId(1), Timestamp(0)).unwrap();
         let der = |certificate: &Certificate| -> Arc<[u8]> { certificate.der().as_ref().into() };
         let known = |authority: &Authority, introduction: Option<&Certificate>| {
             Arc::new(trust::Authority {
                 id: CertificateId(1),
-                since: Stamp(0),
+                since: Timestamp(0),
                 certificate: der(authority.certificate()),
                 introduction: introduction.map(der),
                 key: AuthorityKey([0].into()),

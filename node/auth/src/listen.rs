@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use muster_core::state::State;
-use muster_tls::{Live, TlsStream};
+use muster_tls::{ReloadableCredentials, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -70,7 +70,11 @@ struct Open {
 impl Acceptor {
     /// With the credentials in use.
     #[must_use]
-    pub fn new(live: Live, state: watch::Receiver<Arc<State>>, rejections: Rejections) -> Self {
+    pub fn new(
+        live: ReloadableCredentials,
+        state: watch::Receiver<Arc<State>>,
+        rejections: Rejections,
+    ) -> Self {
         Self {
             tls: muster_tls::Acceptor::new(live),
             state,
@@ -339,7 +343,7 @@ impl AsyncWrite for Secured {
 mod tests {
     use futures::{FutureExt, StreamExt};
     use muster_core::id::{ClusterId, NodeId};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
     use muster_tls::{Expected, SecureConnector};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -363,7 +367,9 @@ mod tests {
     #[test]
     fn each_connection_is_on_the_list_until_it_ends() {
         let authority = muster_fixtures::authority();
-        let live = Live::new(muster_fixtures::credentials(&authority, Stamp(0), Stamp(1))).unwrap();
+        let live =
+            ReloadableCredentials::new(muster_fixtures::credentials(&authority, Timestamp(0), Timestamp(1)))
+                .unwrap();
         let acceptor = Acceptor::new(live, watch::channel(Arc::default()).1, Rejections::default());
         let connections = [(); 3].map(|()| acceptor.enter(&Principal::Stranger));
         assert_eq!(lock(&acceptor.open).len(), 3);
@@ -375,12 +381,15 @@ mod tests {
     }
 
     /// The entrance of node 1, which is not open yet, with what it takes to get in.
-    async fn listening() -> (muster_tls::Authority, Live, TcpListener, String, Acceptor) {
+    async fn listening() -> (muster_tls::Authority, ReloadableCredentials, TcpListener, String, Acceptor) {
         let now = clock::wall_now();
         let authority = muster_tls::Authority::generate(ClusterId(1), now).unwrap();
-        let live =
-            Live::new(muster_fixtures::credentials(&authority, now, now.plus(Duration::from_secs(3600))))
-                .unwrap();
+        let live = ReloadableCredentials::new(muster_fixtures::credentials(
+            &authority,
+            now,
+            now.plus(Duration::from_secs(3600)),
+        ))
+        .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let acceptor = Acceptor::new(live.clone(), watch::channel(Arc::default()).1, Rejections::default());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_core::audit::ActorRole;
 use muster_core::command::UserRole;
 use muster_core::id::{CertificateId, NodeId, UserName};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_tls::{Identity, Subject};
 
 /// The metadata key that marks a call as passed on by an agent: it is not passed on again.
@@ -28,7 +28,7 @@ pub enum Principal {
         /// The certificate that it showed.
         certificate: CertificateId,
         /// Until when that holds.
-        ends: Stamp,
+        ends: Timestamp,
     },
     /// A person or program.
     User {
@@ -39,7 +39,7 @@ pub enum Principal {
         /// The certificate that it showed.
         certificate: CertificateId,
         /// Until when that holds.
-        ends: Stamp,
+        ends: Timestamp,
         /// For how long it was issued.
         life: Duration,
     },

@@ -150,7 +150,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -161,7 +161,7 @@ mod tests {
         assert!(store.authority().unwrap().is_none());
         assert!(matches!(store.load(), Err(StoreError::Missing(path)) if path.ends_with("tls/node.pem")));
 
-        let credentials = muster_fixtures::credentials(&authority, Stamp(0), Stamp(1));
+        let credentials = muster_fixtures::credentials(&authority, Timestamp(0), Timestamp(1));
         store.save(&credentials).unwrap();
         let kept = store.load().unwrap();
         assert_eq!((kept.to_pem(), kept.trust()), (credentials.to_pem(), credentials.trust()));

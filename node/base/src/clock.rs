@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use muster_core::time::{HostInstant, Stamp};
+use muster_core::time::{HostInstant, Timestamp};
 use nix::time::{ClockId, clock_gettime};
 
 /// Reads `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, through libc so that tests can fake them.
@@ -27,9 +27,9 @@ fn read_ns(clock: ClockId) -> u64 {
 /// The wall clock, for stamps and people.
 #[must_use]
 #[allow(clippy::disallowed_methods, reason = "this is the one module that reads the wall clock")]
-pub fn wall_now() -> Stamp {
+pub fn wall_now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Stamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The monotonic clock of the runtime, for time limits.

@@ -64,7 +64,7 @@ impl AddressBook {
 #[cfg(test)]
 mod tests {
     use muster_core::command::{Command, NodeDescription};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn where_a_node_was_found_counts_until_the_state_says_something_new() {
-        let mut state = muster_fixtures::founded(Stamp(0), at("10.0.0.1:1"));
+        let mut state = muster_fixtures::founded(Timestamp(0), at("10.0.0.1:1"));
         let (tell, states) = watch::channel(Arc::new(state.clone()));
         let address_book = AddressBook::from(states);
         assert_eq!(address_book.of(ME), ["10.0.0.1:1"]);
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(address_book.of(ME), ["10.0.5.1:1", "10.0.0.1:1"]);
         muster_fixtures::write(
             &mut state,
-            Stamp(0),
+            Timestamp(0),
             Command::DescribeNode { node: ME, description: at("n1:1") },
         );
         tell.send_replace(Arc::new(state));

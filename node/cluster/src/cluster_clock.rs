@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_core::id::Revision;
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::time::Instant;
 
 use muster_base::clock;
@@ -20,11 +20,11 @@ pub struct ClusterClock(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     /// While the state is ahead: its time, and when that was seen.
-    carried: Option<(Stamp, Instant)>,
+    carried: Option<(Timestamp, Instant)>,
     /// The newest correction that any caller has seen. The time of a state before it is wrong.
     corrected: Revision,
     /// While this host's wall clock is wrong: the voters' time, and when it was measured.
-    voters: Option<(Stamp, Instant)>,
+    voters: Option<(Timestamp, Instant)>,
     /// Whether this leader is setting the time back, and ignores the time in the state.
     is_correcting: bool,
 }
@@ -32,18 +32,18 @@ struct Inner {
 impl ClusterClock {
     /// Returns the cluster time.
     #[must_use]
-    pub fn now(&self, state: &State) -> Stamp {
+    pub fn now(&self, state: &State) -> Timestamp {
         self.lock().at(state.now, state.clock_corrected, clock::wall_now(), clock::monotonic())
     }
 
     /// Returns the best estimate of the true time, regardless of the state.
     #[must_use]
-    pub fn agreed(&self) -> Stamp {
+    pub fn agreed(&self) -> Timestamp {
         self.lock().agreed(clock::wall_now(), clock::monotonic())
     }
 
     /// Follows the voters' time from now on, or with `None` this host's wall clock.
-    pub fn follow(&self, voters: Option<Stamp>) {
+    pub fn follow(&self, voters: Option<Timestamp>) {
         self.lock().voters = voters.map(|time| (time, clock::monotonic()));
     }
 
@@ -58,11 +58,11 @@ impl ClusterClock {
 }
 
 impl Inner {
-    fn agreed(&self, wall: Stamp, at: Instant) -> Stamp {
+    fn agreed(&self, wall: Timestamp, at: Instant) -> Timestamp {
         self.voters.map_or(wall, |(time, measured)| time.plus(at.saturating_duration_since(measured)))
     }
 
-    fn at(&mut self, applied: Stamp, corrected: Revision, wall: Stamp, at: Instant) -> Stamp {
+    fn at(&mut self, applied: Timestamp, corrected: Revision, wall: Timestamp, at: Instant) -> Timestamp {
         let agreed = self.agreed(wall, at);
         if corrected > self.corrected {
             (self.corrected, self.carried) = (corrected, None);
@@ -71,7 +71,7 @@ impl Inner {
             return agreed;
         }
         let reading =
-            |(from, since): (Stamp, Instant)| from.plus(at.saturating_duration_since(since) * 9 / 10);
+            |(from, since): (Timestamp, Instant)| from.plus(at.saturating_duration_since(since) * 9 / 10);
         // A caller with an older state must not set it back.
         let known = self.carried.filter(|known| reading(*known) >= applied).unwrap_or((applied, at));
         let now = reading(known);
@@ -92,24 +92,24 @@ mod tests {
     fn time_goes_on_after_a_leader_whose_clock_was_ahead() {
         let (mut clock, start) = (Inner::default(), clock::monotonic());
         let after = |seconds| start + Duration::from_secs(seconds);
-        let (wall, ahead) = (Stamp(HOUR), Stamp(2 * HOUR));
+        let (wall, ahead) = (Timestamp(HOUR), Timestamp(2 * HOUR));
         assert_eq!(clock.at(wall, Revision(0), wall, start), wall);
         assert_eq!(clock.at(ahead, Revision(0), wall, start), ahead);
-        assert_eq!(clock.at(ahead, Revision(0), wall, after(10)), Stamp(2 * HOUR + 9_000));
+        assert_eq!(clock.at(ahead, Revision(0), wall, after(10)), Timestamp(2 * HOUR + 9_000));
         // What is applied meanwhile carries on from there.
         let applied = clock.at(ahead, Revision(0), wall, after(10));
         assert_eq!(clock.at(applied, Revision(0), wall, after(10)), applied);
-        assert_eq!(clock.at(applied, Revision(0), wall, after(20)), Stamp(2 * HOUR + 18_000));
+        assert_eq!(clock.at(applied, Revision(0), wall, after(20)), Timestamp(2 * HOUR + 18_000));
         // Somebody who has not seen that yet.
-        assert_eq!(clock.at(wall, Revision(0), wall, after(20)), Stamp(2 * HOUR + 18_000));
+        assert_eq!(clock.at(wall, Revision(0), wall, after(20)), Timestamp(2 * HOUR + 18_000));
         // The wall clock has caught up.
-        assert_eq!(clock.at(applied, Revision(0), Stamp(3 * HOUR), after(30)), Stamp(3 * HOUR));
+        assert_eq!(clock.at(applied, Revision(0), Timestamp(3 * HOUR), after(30)), Timestamp(3 * HOUR));
     }
 
     #[test]
     fn a_correction_holds_even_for_a_caller_with_an_older_state() {
         let (mut clock, at) = (Inner::default(), clock::monotonic());
-        let (wall, ahead) = (Stamp(HOUR), Stamp(9 * HOUR));
+        let (wall, ahead) = (Timestamp(HOUR), Timestamp(9 * HOUR));
         assert_eq!(clock.at(ahead, Revision(0), wall, at), ahead);
         assert_eq!(clock.at(wall, Revision(7), wall, at), wall);
         assert_eq!(clock.at(ahead, Revision(0), wall, at), wall);
@@ -119,11 +119,11 @@ mod tests {
     #[test]
     fn a_host_with_a_wrong_clock_follows_the_voters() {
         let at = clock::monotonic();
-        let mut clock = Inner { voters: Some((Stamp(HOUR), at)), ..Inner::default() };
-        for wall in [Stamp(0), Stamp(9 * HOUR)] {
+        let mut clock = Inner { voters: Some((Timestamp(HOUR), at)), ..Inner::default() };
+        for wall in [Timestamp(0), Timestamp(9 * HOUR)] {
             assert_eq!(
-                clock.at(Stamp(HOUR), Revision(0), wall, at + Duration::from_secs(2)),
-                Stamp(HOUR + 2_000)
+                clock.at(Timestamp(HOUR), Revision(0), wall, at + Duration::from_secs(2)),
+                Timestamp(HOUR + 2_000)
             );
         }
     }

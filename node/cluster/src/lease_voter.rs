@@ -194,7 +194,7 @@ impl LeaseVoter {
         let key = key.ok_or(Rejection::Session)?;
         let answer = match datagram::open_from_guard(datagram, &key)? {
             FromGuard::Heartbeat(heartbeat) => {
-                match self.lock().lease.judge_heartbeat(clock::host_now(), &heartbeat) {
+                match self.lock().lease.validate_heartbeat(clock::host_now(), &heartbeat) {
                     Ok(answer) => Some(answer),
                     Err(NoAnswer::OtherCluster) => return Err(Rejection::Cluster),
                     Err(NoAnswer::OtherNode) => return Err(Rejection::Node),

@@ -175,7 +175,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use muster_core::command::NodeDescription;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
     use tokio::sync::watch;
 
     use super::*;
@@ -194,7 +194,7 @@ mod tests {
     async fn what_may_be_read_slowly_has_a_connection_of_its_own() {
         let description =
             NodeDescription { addresses: vec!["10.0.0.1:1".to_owned()], ..NodeDescription::default() };
-        let (_tell, states) = watch::channel(Arc::new(muster_fixtures::founded(Stamp(0), description)));
+        let (_tell, states) = watch::channel(Arc::new(muster_fixtures::founded(Timestamp(0), description)));
         let dialed = Arc::new(Counted::default());
         let peers = Peers::new(states, dialed.clone());
         let (shared, apart) =

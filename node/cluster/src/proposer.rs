@@ -12,7 +12,7 @@ use muster_core::id::{NodeId, RequestId};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use tokio::sync::watch;
 
@@ -82,7 +82,7 @@ impl Proposer {
 
     /// The cluster's time after what `state` has seen; every write is stamped with it.
     #[must_use]
-    pub fn now(&self, state: &State) -> Stamp {
+    pub fn now(&self, state: &State) -> Timestamp {
         self.time.now(state)
     }
 
@@ -107,7 +107,7 @@ impl Proposer {
     ) -> Result<Reply, SubmitError> {
         let own = (request.client == 0).then(|| self.request_ids.take());
         let request = own.as_ref().map_or(request, HeldRequestId::id);
-        let proposal = Proposal { stamp: Stamp(0), request, actor: actor.clone(), command };
+        let proposal = Proposal { stamp: Timestamp(0), request, actor: actor.clone(), command };
         self.submit_encoded(&muster_wire::encode_proposal(&proposal), timeout).await
     }
 
@@ -194,7 +194,7 @@ impl Proposer {
 
 /// Sets the stamp of an encoded proposal. In protobuf the last value of a scalar field counts, so it is
 /// appended and nothing is decoded.
-fn stamped(encoded: &Bytes, stamp: Stamp) -> Bytes {
+fn stamped(encoded: &Bytes, stamp: Timestamp) -> Bytes {
     let mut bytes = Vec::with_capacity(encoded.len() + 11);
     bytes.extend_from_slice(encoded);
     bytes.push(STAMP_TAG);
@@ -205,7 +205,7 @@ fn stamped(encoded: &Bytes, stamp: Stamp) -> Bytes {
 impl Submit for Proposer {
     fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
         let actor = self.actor.clone();
-        let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor, command };
+        let proposal = Proposal { stamp: Timestamp(0), request: RequestId::default(), actor, command };
         let encoded = muster_wire::encode_proposal(&proposal);
         Box::pin(async move { self.submit_encoded(&encoded, SUBMIT_TIMEOUT).await })
     }

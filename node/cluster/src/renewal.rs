@@ -8,9 +8,9 @@ use muster_core::command::{Command, NewCertificate};
 use muster_core::id::{CertificateId, NodeId};
 use muster_core::state::State;
 use muster_core::state::apply::NODE_CERTIFICATE_LIFE;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
-use muster_tls::{CertificateError, Credentials, KeyPair, Live, Subject};
+use muster_tls::{CertificateError, Credentials, KeyPair, ReloadableCredentials, Subject};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,7 @@ pub struct Renewal {
     /// This node.
     pub me: NodeId,
     /// The credentials in use.
-    pub live: Live,
+    pub live: ReloadableCredentials,
     /// Where they are kept.
     pub store: Store,
     /// The state as applied.
@@ -207,7 +207,7 @@ fn sign_alone(
     state: &State,
     me: NodeId,
     certificate: CertificateId,
-    now: Stamp,
+    now: Timestamp,
 ) -> Result<(KeyPair, Issued), RenewError> {
     let (key, ends) = (KeyPair::generate()?, now.plus(NODE_CERTIFICATE_LIFE));
     let issued = issue::issue_from(state, &key.request()?, Subject::Node(me), certificate, now, ends)?;
@@ -215,7 +215,7 @@ fn sign_alone(
 }
 
 /// At half of its life, when another CA signs, or if it was issued while a clock was ahead.
-fn is_due(state: &State, identity: &muster_tls::Identity, now: Stamp) -> bool {
+fn is_due(state: &State, identity: &muster_tls::Identity, now: Timestamp) -> bool {
     let replaced =
         state.signing_authority().is_some_and(|a| a.id > identity.certificate && state.authorities.len() > 1);
     // While the cluster time is ahead too, a new certificate might be no better.
@@ -224,7 +224,7 @@ fn is_due(state: &State, identity: &muster_tls::Identity, now: Stamp) -> bool {
 }
 
 /// In the last quarter of its life.
-fn is_urgent(identity: &muster_tls::Identity, now: Stamp) -> bool {
+fn is_urgent(identity: &muster_tls::Identity, now: Timestamp) -> bool {
     let half = identity.half_life().0;
     let three_quarters = half + identity.ends.0.saturating_sub(half) / 2;
     now.0 >= three_quarters
@@ -243,8 +243,8 @@ mod tests {
             cluster: ClusterId(1),
             subject: Subject::Node(NodeId(1)),
             certificate: CertificateId(7),
-            begins: Stamp(1000),
-            ends: Stamp(5000),
+            begins: Timestamp(1000),
+            ends: Timestamp(5000),
         }
     }
 
@@ -252,12 +252,12 @@ mod tests {
     fn a_certificate_is_due_as_soon_as_another_ca_signs() {
         let authority = |id| {
             let (certificate, key) = ([0].into(), AuthorityKey([0].into()));
-            let (id, since) = (CertificateId(id), Stamp(0));
+            let (id, since) = (CertificateId(id), Timestamp(0));
             Arc::new(Authority { id, since, certificate, introduction: None, key })
         };
         let is_due = |authorities| {
             let state = State { authorities, ..State::default() };
-            is_due(&state, &identity(), Stamp(1000))
+            is_due(&state, &identity(), Timestamp(1000))
         };
         assert!(is_due(vec![authority(1), authority(8)]));
         assert!(!is_due(vec![authority(1), authority(6)]), "the new one signed it");
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn a_certificate_is_due_at_half_of_its_life_and_urgent_in_its_last_quarter() {
         let (identity, state) = (identity(), State::default());
-        let at = |ms| (is_due(&state, &identity, Stamp(ms)), is_urgent(&identity, Stamp(ms)));
+        let at = |ms| (is_due(&state, &identity, Timestamp(ms)), is_urgent(&identity, Timestamp(ms)));
         assert_eq!(at(999), (true, false), "it is not valid yet");
         assert_eq!(at(2999), (false, false));
         assert_eq!(at(3000), (true, false));
@@ -279,10 +279,10 @@ mod tests {
     fn state(revision: u64, authorities: &[&muster_tls::Authority]) -> State {
         let known = |(id, authority): (u64, &&muster_tls::Authority)| {
             let (certificate, key) = (authority.certificate().der().as_ref().into(), authority.key_der());
-            let (id, since) = (CertificateId(id), Stamp(0));
+            let (id, since) = (CertificateId(id), Timestamp(0));
             Arc::new(Authority { id, since, certificate, introduction: None, key: AuthorityKey(key.into()) })
         };
-        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         state.authorities = (1..).zip(authorities).map(known).collect();
         state.revision = Revision(revision);
         state
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_node_trusts_whom_the_state_trusts_unless_its_certificate_is_younger() {
         let (old, new) = (muster_fixtures::authority(), muster_fixtures::authority());
-        let own = muster_fixtures::credentials(&old, Stamp(0), Stamp(1));
+        let own = muster_fixtures::credentials(&old, Timestamp(0), Timestamp(1));
         let trusted = |state: &State, own: &Credentials| {
             let next = trusting(state, own).unwrap();
             next.map(|next| (next.trust().authorities().to_vec(), next.chain()[1..].to_vec()))
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_member_of_raft_extends_its_own_certificate_where_nobody_can_be_asked() {
-        let (authority, now) = (muster_fixtures::authority(), Stamp(1_000_000));
+        let (authority, now) = (muster_fixtures::authority(), Timestamp(1_000_000));
         let (key, issued) = sign_alone(&state(9, &[&authority]), NodeId(1), CertificateId(7), now).unwrap();
         let next = Credentials::new(key, issued.chain, issued.trust).unwrap();
         let identity = next.identity();

@@ -314,7 +314,7 @@ impl Frozen for FrozenState {
 mod tests {
     use muster_core::id::{BootId, ClusterId, Incarnation, RequestId, ServiceName};
     use muster_core::lease::voter::VoterIdentity;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -338,7 +338,8 @@ mod tests {
             message: None,
             restarted_for: None,
         });
-        let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "".into(), command };
+        let proposal =
+            Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "".into(), command };
         for batch in ["-", "a", "aa", "-a", "a-", "a-a", "a", ""] {
             for entry in batch.chars() {
                 let index = replica.state().revision.0 + 1;

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::path::Path;
 
 use muster_core::spec::file::nearest_known_key;
-use muster_text::{Node, Value, Wrong};
+use muster_text::{Node, ParseError, Value};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{self, Deserialize, Deserializer, IntoDeserializer};
 
@@ -121,17 +121,17 @@ fn refused(place: String, problem: String, hint: String) -> ConfigError {
     ConfigError::Parse { place, problem, hint }
 }
 
-fn file_error(path: &Path, wrong: &Wrong) -> ConfigError {
+fn file_error(path: &Path, wrong: &ParseError) -> ConfigError {
     refused(format!("{}:{}", path.display(), wrong.line), said(wrong), hint(wrong))
 }
 
 /// The library's words for a wrong address don't say what a right one is.
-fn said(wrong: &Wrong) -> String {
+fn said(wrong: &ParseError) -> String {
     wrong.to_string().replace(": invalid socket address syntax", " is not an address: write IP:PORT")
 }
 
 /// serde names the unknown key first and then the known ones, each in backquotes.
-fn hint(wrong: &Wrong) -> String {
+fn hint(wrong: &ParseError) -> String {
     if !wrong.problem.starts_with("unknown field") {
         return String::new();
     }

@@ -39,7 +39,7 @@ enum Agent {
     There,
     Gone,
     /// It is there, and can't follow the log.
-    Deaf,
+    NotReplicating,
 }
 
 impl Controller {
@@ -58,18 +58,21 @@ impl Controller {
             others.retain(|id, _| *id != self.me.0 && is_there(NodeId(*id)));
             others
         });
-        let (mut deaf, mut silent) = (leading.out_of_reach.by_now(at), leading.out_of_reach.silent());
+        let (mut not_replicating, mut silent) =
+            (leading.out_of_reach.by_now(at), leading.out_of_reach.silent());
         let stalled = leading.progress.stalled(at);
-        deaf.extend(&stalled);
+        not_replicating.extend(&stalled);
         self.stalled.send_replace(stalled);
-        deaf.extend(state.nodes.values().filter(|node| node.report.stops_the_log()).map(|node| node.id));
+        not_replicating
+            .extend(state.nodes.values().filter(|node| node.report.stops_the_log()).map(|node| node.id));
         for missed in leading.followed.missed(at, state, is_there) {
             silent.insert(missed.node);
-            deaf.extend(missed.is_deaf.then_some(missed.node));
+            not_replicating.extend(missed.is_not_replicating.then_some(missed.node));
         }
-        for (session, agent) in leading.noted.now_due(at, to_note(state, healths, &deaf, &silent)) {
-            let (gone, deaf) = (agent != Agent::There, agent == Agent::Deaf);
-            self.propose(Proposed::Agent(session), Command::NoteAgent { session, gone, deaf });
+        for (session, agent) in leading.noted.now_due(at, to_note(state, healths, &not_replicating, &silent))
+        {
+            let (gone, not_replicating) = (agent != Agent::There, agent == Agent::NotReplicating);
+            self.propose(Proposed::Agent(session), Command::NoteAgent { session, gone, not_replicating });
         }
     }
 }
@@ -128,21 +131,22 @@ impl Noted {
 }
 
 /// Of which sessions it is not in the state yet that their hosts' agents are gone, or are back. It is back when a
-/// heartbeat says so: a short absence may only be what a voter knows that was restarted itself. The `deaf` ones are there
+/// heartbeat says so: a short absence may only be what a voter knows that was restarted itself. The `not_replicating` ones are there
 /// and hear nothing of the log.
 fn to_note(
     state: &State,
     healths: &BTreeMap<SessionId, SessionHealth>,
-    deaf: &BTreeSet<NodeId>,
+    not_replicating: &BTreeSet<NodeId>,
     silent: &BTreeSet<NodeId>,
 ) -> Vec<Note> {
-    let is_understood = state.spoken_features() >= features::NOTES;
+    let is_understood = state.spoken_features() >= features::LEVEL_2_AGENT_NOTES;
     // Until then the state does not tell the two apart.
-    let deaf_is = if state.has_features(features::LOOKS) { Agent::Deaf } else { Agent::Gone };
+    let deaf_is =
+        if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
     let news = state.sessions.values().filter_map(|session| {
         let health = healths.get(&session.id).filter(|health| is_heard(health))?;
         let agent = match health.agent {
-            AgentHeard::Present if deaf.contains(&session.node) => deaf_is,
+            AgentHeard::Present if not_replicating.contains(&session.node) => deaf_is,
             // A new leader has heard of nobody yet: what the one before noted stands until the node answers.
             AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => {
                 return None;
@@ -160,7 +164,7 @@ fn to_note(
 fn noted(session: &Session) -> Agent {
     match session.agent_gone {
         None => Agent::There,
-        Some(_) if session.agent_deaf => Agent::Deaf,
+        Some(_) if session.agent_not_replicating => Agent::NotReplicating,
         Some(_) => Agent::Gone,
     }
 }
@@ -208,7 +212,7 @@ pub(super) mod tests {
     use muster_core::id::{BootId, NodeName, Reopens, Revision};
     use muster_core::spec::Enforcement;
     use muster_core::state::node::Lost;
-    use muster_core::time::{Stamp, Timing};
+    use muster_core::time::{Timestamp, Timing};
 
     use super::*;
 
@@ -217,12 +221,15 @@ pub(super) mod tests {
         let (mut state, mut healths) = (State::default(), BTreeMap::new());
         for (number, absent_s) in (1..).zip(absent_s) {
             let (id, session) = (NodeId(number), SessionId(100 + number));
-            let lost = Lost { since: Stamp(0), cause: LostCause::Fenced };
+            let lost = Lost { since: Timestamp(0), cause: LostCause::Fenced };
             let node = Node {
                 id,
                 name: NodeName::new(&format!("n{number}")).unwrap(),
                 role: Role::Auto,
-                description: NodeDescription { features: (1, features::NOTES), ..NodeDescription::default() },
+                description: NodeDescription {
+                    features: (1, features::LEVEL_2_AGENT_NOTES),
+                    ..NodeDescription::default()
+                },
                 labels: muster_core::spec::Labels::new(),
                 cordoned: false,
                 maintenance: false,
@@ -230,7 +237,7 @@ pub(super) mod tests {
                 session: absent_s.map(|_| session),
                 lost: absent_s.is_none().then_some(lost),
                 boot: None,
-                joined: Stamp(0),
+                joined: Timestamp(0),
                 report: std::sync::Arc::default(),
                 certificates: muster_core::state::trust::Certificates::default(),
             };
@@ -257,9 +264,9 @@ pub(super) mod tests {
                     timing: Timing::LAN,
                     enforcement: Enforcement::Kernel,
                     reopens: Reopens(0),
-                    opened: Stamp(0),
+                    opened: Timestamp(0),
                     agent_gone: None,
-                    agent_deaf: false,
+                    agent_not_replicating: false,
                     missing: BTreeSet::new(),
                     looked: Revision(0),
                 };
@@ -292,7 +299,7 @@ pub(super) mod tests {
     #[test]
     fn nobody_is_released_for_a_host_that_would_be_given_nothing() {
         let (mut state, healths) = cluster(&[Some(0), Some(61)]);
-        state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Stamp(7));
+        state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Timestamp(7));
         assert!(to_release(&state, &healths).is_empty());
     }
 
@@ -317,7 +324,7 @@ pub(super) mod tests {
             to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()),
             [(SessionId(102), Agent::Gone)]
         );
-        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Stamp(7));
+        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Timestamp(7));
         assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
         let mut heard = |agent| {
             healths.get_mut(&SessionId(102)).unwrap().agent = agent;
@@ -337,22 +344,22 @@ pub(super) mod tests {
         let (mut state, healths) = cluster(&[Some(0), Some(0)]);
         let (start, mut out_of_reach) = (clock::monotonic(), OutOfReach::default());
         let after = |ms| start + Duration::from_millis(ms);
-        let mut deaf = |ms, age: Option<u64>| {
+        let mut not_replicating = |ms, age: Option<u64>| {
             let age = age.map(Duration::from_millis);
             out_of_reach.look(after(ms), || BTreeMap::from([(1, Some(Duration::ZERO)), (2, age)]));
             out_of_reach.by_now(after(ms))
         };
-        assert_eq!(deaf(0, None), [].into(), "this leader has just been elected");
-        assert_eq!(deaf(1900, Some(1900)), [].into());
-        let found = deaf(2200, Some(2200));
+        assert_eq!(not_replicating(0, None), [].into(), "this leader has just been elected");
+        assert_eq!(not_replicating(1900, Some(1900)), [].into());
+        let found = not_replicating(2200, Some(2200));
         assert_eq!(found, [NodeId(2)].into());
         assert_eq!(to_note(&state, &healths, &found, &BTreeSet::new()), [(SessionId(102), Agent::Gone)]);
-        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Stamp(7));
+        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Timestamp(7));
         assert_eq!(to_note(&state, &healths, &found, &BTreeSet::new()), []);
-        state.features = features::LOOKS;
-        assert_eq!(to_note(&state, &healths, &found, &found), [(SessionId(102), Agent::Deaf)]);
+        state.features = features::LEVEL_5_HOST_PROBES;
+        assert_eq!(to_note(&state, &healths, &found, &found), [(SessionId(102), Agent::NotReplicating)]);
         assert_eq!(
-            to_note(&state, &healths, &deaf(2500, Some(100)), &BTreeSet::new()),
+            to_note(&state, &healths, &not_replicating(2500, Some(100)), &BTreeSet::new()),
             [(SessionId(102), Agent::There)]
         );
     }
@@ -362,7 +369,7 @@ pub(super) mod tests {
         let (mut state, healths) = cluster(&[Some(0), Some(9), None]);
         state.nodes.get_mut(&NodeId(3)).unwrap().description.features = (1, 1);
         assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
-        state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Stamp(7));
+        state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Timestamp(7));
         assert_eq!(
             to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()),
             [(SessionId(101), Agent::There)],
@@ -390,7 +397,7 @@ pub(super) mod tests {
         let health = healths.get_mut(&SessionId(102)).unwrap();
         health.overdue = true;
         assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
-        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Stamp(7));
+        state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Timestamp(7));
         *healths.get_mut(&SessionId(102)).unwrap() =
             SessionHealth { lease_age: None, ..healths[&SessionId(101)] };
         assert_eq!(

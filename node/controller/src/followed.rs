@@ -30,7 +30,7 @@ struct Word {
 pub(super) struct Missed {
     pub node: NodeId,
     /// That has been so for too long to count on it.
-    pub is_deaf: bool,
+    pub is_not_replicating: bool,
 }
 
 impl Followed {
@@ -42,7 +42,7 @@ impl Followed {
     /// Which nodes outside Raft follow nobody, of those whose agents are there.
     pub fn missed(&mut self, at: Instant, state: &State, is_there: impl Fn(NodeId) -> bool) -> Vec<Missed> {
         // Older agents don't say who follows them.
-        if !state.has_features(features::LOOKS) {
+        if !state.has_features(features::LEVEL_5_HOST_PROBES) {
             return Vec::new();
         }
         // Sessions keep the timing with which they were opened, and members are asked as seldom as those allow.
@@ -55,7 +55,7 @@ impl Followed {
             let word = *self.0.entry(node).or_insert(Word { at, follows: false });
             let silence = at.saturating_duration_since(word.at);
             let is_missed = !word.follows || silence >= ttl / WORDS_IN_TTL;
-            is_missed.then_some(Missed { node, is_deaf: silence >= ttl + PATIENCE })
+            is_missed.then_some(Missed { node, is_not_replicating: silence >= ttl + PATIENCE })
         });
         missed.collect()
     }
@@ -75,10 +75,10 @@ mod tests {
         state.standbys.insert(first);
         let begin = Instant::now();
         let after = |ms| begin + Duration::from_millis(ms);
-        let missed = |is_deaf| [Missed { node: second, is_deaf }];
+        let missed = |is_not_replicating| [Missed { node: second, is_not_replicating }];
         let mut followed = Followed::default();
         assert_eq!(followed.missed(begin, &state, |_| true), [], "agents of that level tell nobody");
-        state.features = features::LOOKS;
+        state.features = features::LEVEL_5_HOST_PROBES;
         assert_eq!(
             followed.missed(begin, &state, |_| true),
             missed(false),
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn members_are_asked_as_seldom_as_the_longest_lease_allows() {
         let (mut state, _) = cluster(&[Some(0), Some(0)]);
-        state.features = features::LOOKS;
+        state.features = features::LEVEL_5_HOST_PROBES;
         state.standbys.insert(NodeId(1));
         // It was opened before the timing was shortened.
         state.sessions.get_mut(&SessionId(101)).unwrap().timing.lease_ttl_ms = 10_000;
@@ -111,7 +111,7 @@ mod tests {
         followed.heard(begin, [NodeId(2)]);
         let mut missed = |ms| followed.missed(begin + Duration::from_millis(ms), &state, |_| true);
         assert_eq!(missed(4999), []);
-        assert_eq!(missed(11_999), [Missed { node: NodeId(2), is_deaf: false }]);
-        assert_eq!(missed(12_000), [Missed { node: NodeId(2), is_deaf: true }]);
+        assert_eq!(missed(11_999), [Missed { node: NodeId(2), is_not_replicating: false }]);
+        assert_eq!(missed(12_000), [Missed { node: NodeId(2), is_not_replicating: true }]);
     }
 }

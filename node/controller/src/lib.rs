@@ -36,7 +36,7 @@ use muster_core::plan::Action;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -132,7 +132,7 @@ struct Leading {
     thinking: Option<AbortOnDropHandle<()>>,
     plan_in_flight: bool,
     planned_for: Option<(Revision, Revision)>,
-    replan_at: Option<Stamp>,
+    replan_at: Option<Timestamp>,
     last_plan: Option<(Vec<Action>, tokio::time::Instant)>,
     members_in_flight: bool,
     members_checked: Option<tokio::time::Instant>,
@@ -294,7 +294,7 @@ impl Controller {
     /// Proposes on this leader, without waiting. The task ends when the outcome is known.
     fn propose(&self, what: Proposed, command: Command) -> JoinHandle<()> {
         let proposal =
-            Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "muster".into(), command };
+            Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "muster".into(), command };
         let encoded: Bytes = muster_wire::encode_proposal(&proposal);
         let (proposer, news) = (self.proposer.clone(), self.news.clone());
         tokio::spawn(async move {

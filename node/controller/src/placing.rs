@@ -47,7 +47,7 @@ impl Controller {
         if plan.actions.is_empty() {
             return;
         }
-        if plan.base != state.topology && !state.has_features(features::DRIVERS) {
+        if plan.base != state.topology && !state.has_features(features::LEVEL_6_DRIVERS) {
             // By the older rules it would be refused as a whole.
             leading.planned_for = None;
             return;

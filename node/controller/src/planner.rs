@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use muster_core::plan::Plan;
 use muster_core::scheduler;
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ const LONGEST_SECONDS: u32 = 120;
 /// Thinks about states.
 pub trait Planner: Send + Sync {
     /// What is to be done in this state; nothing when the agent ends before that is known.
-    fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>>;
+    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>>;
 }
 
 /// What came of it.
@@ -31,13 +31,13 @@ pub struct Thought {
     /// What is to be done now.
     pub plan: Plan,
     /// When time alone will change that.
-    pub wakeup: Option<Stamp>,
+    pub wakeup: Option<Timestamp>,
 }
 
 impl Thought {
     /// Thinks, here and now.
     #[must_use]
-    pub fn about(state: &State, now: Stamp) -> Self {
+    pub fn about(state: &State, now: Timestamp) -> Self {
         Self { plan: scheduler::plan(state, now), wakeup: scheduler::next_wakeup(state, now) }
     }
 }
@@ -53,7 +53,7 @@ impl Default for BackgroundPlanner {
 }
 
 impl Planner for BackgroundPlanner {
-    fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>> {
+    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>> {
         let turns = Arc::clone(&self.0);
         let thought = async move {
             let turn = turns.acquire_owned().await.ok()?;

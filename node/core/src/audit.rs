@@ -14,7 +14,7 @@ pub use trail::{AuditTrail, KEPT_CHANGES, KEPT_REFUSALS};
 
 use crate::command::UserRole;
 use crate::id::{NodeId, Revision};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// The longest name, address or verb in a record, in bytes; the longest user name is far shorter.
 pub const MAX_NAME_BYTES: usize = 128;
@@ -127,7 +127,7 @@ pub struct AuditRecord {
     /// Its number among the records of that entry.
     pub sequence: u32,
     /// When: the entry's stamp, or when the first of these calls was refused.
-    pub time: Stamp,
+    pub time: Timestamp,
     /// The state on which it was judged.
     pub before: Revision,
     /// Who.
@@ -159,7 +159,7 @@ pub struct RecordedCalls {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedCall {
     /// When the first one came, by the agent's clock.
-    pub time: Stamp,
+    pub time: Timestamp,
     /// What the agent knew then.
     pub before: Revision,
     /// Who; [`Actor::via`] is not believed but filled in at apply.

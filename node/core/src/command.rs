@@ -14,13 +14,13 @@ use crate::plan::Plan;
 use crate::problem::HostReport;
 use crate::spec::{Enforcement, HostPath, Labels, Resources, ServiceSpec};
 use crate::state::slot::InstanceState;
-use crate::time::{Stamp, Timing};
+use crate::time::{Timestamp, Timing};
 
 /// One write as it stands in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// The proposing leader's wall clock. Only [`Command::CorrectClock`] makes time run backwards.
-    pub stamp: Stamp,
+    pub stamp: Timestamp,
     /// For applying a retry once.
     pub request: RequestId,
     /// Who asked, for the audit trail.
@@ -55,16 +55,16 @@ pub enum Command {
     Fenced { session: SessionId, plan: Plan },
     /// Takes a node back that a minority gave up by mistake (R9).
     Reopen { session: SessionId, to: Reopens },
-    /// The leader has heard that the agent of a session's host is gone while its guard goes on, or is back. `deaf`: it is there,
-    /// and can't follow the log; counts from [`crate::state::features::LOOKS`] on.
-    NoteAgent { session: SessionId, gone: bool, deaf: bool },
+    /// The leader has heard that the agent of a session's host is gone while its guard goes on, or is back. `not_replicating`: it is there,
+    /// and can't follow the log; counts from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    NoteAgent { session: SessionId, gone: bool, not_replicating: bool },
     /// An agent tells what of that which tasks need is not on its host, and which is the newest declaration whose needs it has
-    /// looked for. Known from [`crate::state::features::PROGRAMS`] on, and `looked` from [`crate::state::features::LOOKS`] on.
+    /// looked for. Known from [`crate::state::features::LEVEL_4_TASK_OPTIONS`] on, and `looked` from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     NotePaths { node: NodeId, session: SessionId, missing: BTreeSet<HostPath>, looked: Revision },
-    /// An agent replaces its report about its own host. Known from [`crate::state::features::NODE_PROBLEMS`] on.
+    /// An agent replaces its report about its own host. Known from [`crate::state::features::LEVEL_8_NODE_PROBLEMS`] on.
     ReportHost { node: NodeId, report: Arc<HostReport> },
-    /// Sets the cluster time back after a wall clock was ahead. Known from [`crate::state::features::CLOCK_CORRECTION`] on.
-    CorrectClock { to: Stamp },
+    /// Sets the cluster time back after a wall clock was ahead. Known from [`crate::state::features::LEVEL_8_CLOCK_CORRECTION`] on.
+    CorrectClock { to: Timestamp },
     /// Every agent speaks this feature level: its rules hold from here on ([`crate::state::features`]).
     RaiseFeatures { to: u32 },
 
@@ -91,9 +91,9 @@ pub enum Command {
     /// Goes back to the declaration before the current one.
     RollbackService { service: ServiceName },
     /// An operator decides on a rollout that waits, or takes one back.
-    DecideRollout { service: ServiceName, wish: RolloutWish },
+    DecideRollout { service: ServiceName, decision: RolloutDecision },
     /// Goes to a certain declaration that is kept: the one that revision `made` made. Only where every agent speaks
-    /// [`features::PROGRAMS`](crate::state::features::PROGRAMS).
+    /// [`features::LEVEL_4_TASK_OPTIONS`](crate::state::features::LEVEL_4_TASK_OPTIONS).
     RollbackTo { service: ServiceName, made: Revision },
     /// Sets or (`None`) removes an annotation of a service.
     AnnotateService { service: ServiceName, key: String, value: Option<String> },
@@ -135,7 +135,7 @@ pub enum Command {
 
 /// See [`Command::DecideRollout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RolloutWish {
+pub enum RolloutDecision {
     /// It goes on.
     Resume,
     /// The service goes back to the declaration before.
@@ -340,7 +340,7 @@ pub enum NodeChange {
     /// Leave running what runs, touch nothing.
     Maintenance(bool),
     /// Move everything away.
-    Drain(DrainWish),
+    Drain(DrainOptions),
     /// End of the drain.
     Undrain,
     /// Sets or (`None`) removes a label; operators' labels win over the configuration's.
@@ -349,7 +349,7 @@ pub enum NodeChange {
 
 /// How a node is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DrainWish {
+pub struct DrainOptions {
     /// After that, what could not be moved is stopped. None: it keeps running.
     pub deadline: Option<Duration>,
     /// At most so many instances move at once; 0: no limit.
@@ -459,7 +459,7 @@ pub struct Observation {
     pub restarts: u32,
     /// In words, when there is something to say.
     pub message: Option<String>,
-    /// What led to the last restart, in words. Counts from [`crate::state::features::LOOKS`] on.
+    /// What led to the last restart, in words. Counts from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     pub restarted_for: Option<String>,
 }
 
@@ -473,7 +473,7 @@ pub struct TokenGrant {
     /// What joins with it.
     pub role: Role,
     /// No use after that.
-    pub expires: Stamp,
+    pub expires: Timestamp,
     /// How often it can still be used.
     pub uses: u32,
 }

@@ -14,7 +14,7 @@ use crate::id::NodeId;
 use crate::lease::membership::majority_of;
 use crate::state::State;
 use crate::state::node::Node;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How many voters Muster aims for.
 pub const TARGET_VOTERS: usize = 3;
@@ -33,7 +33,7 @@ pub struct Facts {
     /// Whether no session is overdue: each membership change restarts all ages.
     pub sessions_in_time: bool,
     /// The leader's wall clock.
-    pub now: Stamp,
+    pub now: Timestamp,
 }
 
 /// One step of the membership.

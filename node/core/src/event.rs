@@ -2,7 +2,7 @@
 
 use crate::id::ServiceName;
 use crate::id::{NodeName, Revision, SlotId};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub struct Event {
     /// The entry that caused it.
     pub revision: Revision,
     /// When, by the entry's stamp.
-    pub time: Stamp,
+    pub time: Timestamp,
     /// What kind.
     pub kind: EventKind,
     /// The node it is about.

@@ -19,9 +19,9 @@
 //! | R4 kill before the end; the lapse is final; `Fenced` | [`host::HostLease::phase`], `timer_boottime_ns`, `fenced` |
 //! | R5 promise | [`voter::VoterLease::promise`]; whom to ask: [`crate::detector`] |
 //! | R6 'just acked' | [`voter::VoterLease`]: `new`, `membership_applied`, `snapshot_installed`, `session_opened`, `tick` |
-//! | R7 close | [`close::judge_close`], at apply |
-//! | R8 `VoterUp` | [`close::judge_voter_up`], at apply |
-//! | R9 `Reopen` | [`close::judge_reopen`], at apply; [`voter::VoterLease::session_reopened`] |
+//! | R7 close | [`close::validate_close`], at apply |
+//! | R8 `VoterUp` | [`close::validate_voter_up`], at apply |
+//! | R9 `Reopen` | [`close::validate_reopen`], at apply; [`voter::VoterLease::session_reopened`] |
 //! | R10, R11 assignments and sessions | the replicated state; the lease test at a start: [`host::HostLease::may_start`] |
 //!
 //! The rules are a parameter ([`rules::Rules`]); production uses [`rules::Sound`].
@@ -35,6 +35,8 @@ pub mod voter;
 
 pub use host::{Grant, HostEffect, HostLease, HostLeaseState, Phase, Target};
 pub use membership::Membership;
-pub use message::{Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Tenure, VoterAddresses, VoterList};
+pub use message::{
+    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, SessionIdentity, VoterAddresses, VoterList,
+};
 pub use rules::{Rules, Sound};
 pub use voter::VoterLease;

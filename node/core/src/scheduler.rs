@@ -41,7 +41,7 @@ pub(crate) use crate::plan;
 use crate::id::SessionId;
 use crate::plan::Plan;
 use crate::state::State;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 use plan_context::PlanContext;
 
 pub(crate) use fit::Fit;
@@ -67,7 +67,7 @@ const MAX_PASSES: usize = 64;
 
 /// What is to be done now. Empty when all is as it should be, or has to wait: see [`next_wakeup`].
 #[must_use]
-pub fn plan(state: &State, now: Stamp) -> Plan {
+pub fn plan(state: &State, now: Timestamp) -> Plan {
     let mut context = PlanContext::new(state, now);
     run_passes(&mut context);
     context.into_plan(state.topology)
@@ -75,14 +75,14 @@ pub fn plan(state: &State, now: Stamp) -> Plan {
 
 /// The plan that goes with the close of a session: see [`Losses::plan`].
 #[must_use]
-pub fn plan_after_loss(state: &State, session: SessionId, now: Stamp) -> Plan {
+pub fn plan_after_loss(state: &State, session: SessionId, now: Timestamp) -> Plan {
     Losses::new(state, &[session].into(), now).plan(session)
 }
 
 /// When time alone will change the plan: a drain's deadline, the end of a wait for a lost host, of a pause after
 /// failures, of the brake.
 #[must_use]
-pub fn next_wakeup(state: &State, now: Stamp) -> Option<Stamp> {
+pub fn next_wakeup(state: &State, now: Timestamp) -> Option<Timestamp> {
     wakeup::next(state, now)
 }
 

@@ -6,8 +6,8 @@ pub mod delegate;
 pub mod driver;
 pub mod duration;
 pub mod file;
-pub mod futile;
 mod host_path;
+pub mod lint;
 pub mod mount;
 pub mod reload;
 pub mod selector;
@@ -288,8 +288,8 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
-            _ if has_new_keys => features::PROGRAMS,
-            true => features::EDGES,
+            _ if has_new_keys => features::LEVEL_4_TASK_OPTIONS,
+            true => features::LEVEL_3_STRICT_APPLY,
             false => features::LOWEST,
         };
         self.tasks.iter().map(TaskSpec::features).fold(own, u32::max)

@@ -27,7 +27,7 @@ use crate::id::{
 use crate::lease::membership::Membership;
 use crate::lease::{VoterAddresses, VoterList};
 use crate::spec::Mode;
-use crate::time::{Stamp, Timing};
+use crate::time::{Timestamp, Timing};
 use client::ClientTable;
 use modified_revision::ModifiedRevisions;
 use node::Node;
@@ -52,7 +52,7 @@ pub struct State {
     /// The last revision that changed an address of a node: part of the version of the voters' list.
     pub addresses: Revision,
     /// The stamp of the last command. It runs backwards only at `clock_corrected`.
-    pub now: Stamp,
+    pub now: Timestamp,
     /// The last revision that set `now` back.
     pub clock_corrected: Revision,
     /// The feature level in force ([`features`]); 0 in states of versions that knew none. It only rises.
@@ -99,7 +99,7 @@ pub struct Cluster {
     /// For sessions opened from now on.
     pub timing: Timing,
     /// When it was made.
-    pub created: Stamp,
+    pub created: Timestamp,
 }
 
 impl State {

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 /// clock, never running backwards) and serves people: no safety decision rests on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Stamp(pub u64);
+pub struct Timestamp(pub u64);
 
-impl Stamp {
+impl Timestamp {
     /// The stamp `after` later, saturating.
     #[must_use]
     pub fn plus(self, after: Duration) -> Self {

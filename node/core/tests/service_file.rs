@@ -17,7 +17,7 @@ use muster_core::spec::{
     OnQuorumLoss, OnTaskFailure, OnUpdateFailure, PlacementSpec, Preference, Reload, Resources, Restart,
     RestartPolicy, ServiceSpec, TaskSpec, UpdatePolicy,
 };
-use muster_core::spec::{delegate, futile};
+use muster_core::spec::{delegate, lint};
 use muster_core::state::features;
 use muster_text::Syntax;
 use proptest::prelude::*;
@@ -105,7 +105,7 @@ fn one_of(label: &str, values: &[&str]) -> Requirement {
 fn only_agents_that_know_the_key_are_given_a_reload() {
     let needed = |text: &str| read(text).unwrap()[0].features();
     assert_eq!(needed(SMALL), features::LOWEST);
-    assert_eq!(needed(&format!("{SMALL}reload = 'HUP'\n")), features::PROGRAMS);
+    assert_eq!(needed(&format!("{SMALL}reload = 'HUP'\n")), features::LEVEL_4_TASK_OPTIONS);
 }
 
 /// The task of [`FULL`].

@@ -16,7 +16,7 @@ mod rejection;
 use std::sync::Arc;
 
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, SessionId};
-use muster_core::lease::{Ack, Answer, Closed, Fenced, Heartbeat, Tenure};
+use muster_core::lease::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity};
 
 pub use self::rejection::{Rejection, Rejections};
 use crate::key::SessionKey;
@@ -146,8 +146,8 @@ impl Header {
         })
     }
 
-    const fn tenure(&self, node: NodeId) -> Tenure {
-        Tenure { cluster: self.cluster, incarnation: self.incarnation, node, session: self.session }
+    const fn tenure(&self, node: NodeId) -> SessionIdentity {
+        SessionIdentity { cluster: self.cluster, incarnation: self.incarnation, node, session: self.session }
     }
 }
 
@@ -232,7 +232,7 @@ pub fn open_answer(datagram: &[u8], key: &SessionKey) -> Result<Answer, Datagram
 /// Reads an answer `Closed` without verifying it, for a successor of a crashed guard, which has no key. The most
 /// that a forger gains is that `Fenced` is no longer sent, and the session is closed by its age instead.
 #[must_use]
-pub fn read_closed_unverified(datagram: &[u8]) -> Option<Tenure> {
+pub fn read_closed_unverified(datagram: &[u8]) -> Option<SessionIdentity> {
     let header = Header::read(datagram).ok().filter(|header| header.kind == Kind::Closed)?;
     let mut reader = Reader::new(&datagram[HEADER_BYTES..datagram.len() - TAG_BYTES]);
     Some(header.tenure(NodeId(reader.u64().ok()?)))
@@ -240,7 +240,7 @@ pub fn read_closed_unverified(datagram: &[u8]) -> Option<Tenure> {
 
 fn seal(
     kind: Kind,
-    tenure: &Tenure,
+    tenure: &SessionIdentity,
     key: &SessionKey,
     buffer: &mut Buffer,
     body: impl FnOnce(&mut Writer<'_>),
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn who_has_no_key_reads_that_a_session_is_closed() {
-        let tenure = Tenure {
+        let tenure = SessionIdentity {
             cluster: ClusterId(1),
             incarnation: Incarnation(2),
             node: NodeId(3),

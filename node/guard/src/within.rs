@@ -141,13 +141,13 @@ pub fn children() -> Vec<Pid> {
 
 /// Hears what processes of this task say of themselves, as `sd_notify` does.
 #[derive(Debug)]
-pub struct Ear {
+pub struct NotifySocket {
     /// The value of `NOTIFY_SOCKET` for them.
     pub name: String,
     socket: OwnedFd,
 }
 
-impl Ear {
+impl NotifySocket {
     /// Begins to hear.
     ///
     /// # Errors
@@ -172,7 +172,7 @@ impl Ear {
     }
 }
 
-impl AsFd for Ear {
+impl AsFd for NotifySocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::{
-    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Membership, Tenure, VoterAddresses, VoterList,
+    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterAddresses,
+    VoterList,
 };
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, DatagramError, FromGuard};
 use muster_guard::key::SessionKey;
@@ -14,8 +15,8 @@ use muster_guard::protocol::{FRAME_BYTES_MAX, Request, RequestFrame, TaskSpec};
 use proptest::prelude::*;
 
 prop_compose! {
-    fn tenure()(cluster: u128, incarnation: u64, node: u64, session: u64) -> Tenure {
-        Tenure {
+    fn tenure()(cluster: u128, incarnation: u64, node: u64, session: u64) -> SessionIdentity {
+        SessionIdentity {
             cluster: ClusterId(cluster),
             incarnation: Incarnation(incarnation),
             node: NodeId(node),
@@ -189,8 +190,12 @@ fn the_longest_frame_is_read_and_a_longer_one_not_written() {
 #[test]
 fn another_version_is_told_from_garbage() {
     let key = SessionKey([7; 32]);
-    let tenure =
-        Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(1), session: SessionId(1) };
+    let tenure = SessionIdentity {
+        cluster: ClusterId(1),
+        incarnation: Incarnation(1),
+        node: NodeId(1),
+        session: SessionId(1),
+    };
     let mut bytes = sealed(&FromGuard::Fenced(Fenced { tenure }), &key);
     bytes[2] = 9;
     assert_eq!(datagram::Header::read(&bytes), Err(DatagramError::Version(9)));
@@ -208,8 +213,12 @@ fn addresses_that_no_heartbeat_may_go_to_are_left_out() {
         addresses_revision: Revision(1),
         voters: vec![VoterAddresses { node: NodeId(1), addresses }],
     };
-    let tenure =
-        Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(1), session: SessionId(1) };
+    let tenure = SessionIdentity {
+        cluster: ClusterId(1),
+        incarnation: Incarnation(1),
+        node: NodeId(1),
+        session: SessionId(1),
+    };
     let ack = Answer::Ack(Ack {
         tenure,
         voter: NodeId(1),
@@ -249,8 +258,12 @@ fn an_environment_is_never_shown_and_not_kept_once_it_was_read() {
 #[test]
 fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
     let key = SessionKey([7; 32]);
-    let tenure =
-        Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(1), session: SessionId(1) };
+    let tenure = SessionIdentity {
+        cluster: ClusterId(1),
+        incarnation: Incarnation(1),
+        node: NodeId(1),
+        session: SessionId(1),
+    };
     let list = ListVersion { membership: MembershipId(1), addresses: Revision(1) };
     let voter = NodeId(1);
     let heartbeat = FromGuard::Heartbeat(Heartbeat { tenure, seq: 1, list, agent_present: true });
@@ -265,8 +278,12 @@ fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
 #[test]
 fn two_faults_of_a_tag_do_not_make_up_for_each_other() {
     let key = SessionKey([7; 32]);
-    let tenure =
-        Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(1), session: SessionId(1) };
+    let tenure = SessionIdentity {
+        cluster: ClusterId(1),
+        incarnation: Incarnation(1),
+        node: NodeId(1),
+        session: SessionId(1),
+    };
     let mut bytes = sealed(&FromGuard::Fenced(Fenced { tenure }), &key);
     let length = bytes.len();
     bytes[length - 2..].iter_mut().for_each(|byte| *byte ^= 1);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use muster_guard::protocol::ExitHow;
-use muster_unit_ocf::unit::Unfit;
+use muster_unit_ocf::unit::Unsupported;
 use tokio::time::Instant;
 
 use muster_base::clock;
@@ -35,7 +35,7 @@ pub enum ForegroundError {
         /// Which.
         unit: String,
         /// The setting that says so.
-        source: Unfit,
+        source: Unsupported,
     },
     /// The unit only asks others to do its work.
     #[error("{unit}: '{call}' delegates its work to {to}, where it continues when this host loses its lease")]

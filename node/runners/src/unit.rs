@@ -11,8 +11,8 @@ use std::time::Duration;
 use muster_core::spec::delegate;
 use muster_guard::protocol::ExitHow;
 use muster_guard::within;
-use muster_unit_ocf::unit::work::{Kind, Line};
-use muster_unit_ocf::unit::{Work, load, values};
+use muster_unit_ocf::unit::run_plan::{Kind, Line};
+use muster_unit_ocf::unit::{RunPlan, load, values};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     let unread = |source| ForegroundError::NoUnit { unit: name.to_owned(), source };
     let found = load::find(name).map_err(unread)?;
     let unfit = |source| ForegroundError::Unfit { unit: name.to_owned(), source };
-    let work = Work::read(&found, values::of_this_host()).map_err(unfit)?;
+    let work = RunPlan::read(&found, values::of_this_host()).map_err(unfit)?;
     if let Some((call, to)) = work.commands().find_map(|command| delegate::handed_work(&command)) {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
@@ -45,7 +45,8 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     }
     let children = Children::begin().map_err(failed("monitor child processes"))?;
     let reloads = Reloads::listen(said);
-    let environment = ProcessEnvironment::make(&work, &children.ear.name).map_err(ForegroundError::NotUp)?;
+    let environment =
+        ProcessEnvironment::make(&work, &children.notify_socket.name).map_err(ForegroundError::NotUp)?;
     let mut life = Life {
         work,
         children,
@@ -93,7 +94,7 @@ impl From<io::Error> for Halt {
 }
 
 struct Life {
-    work: Work,
+    work: RunPlan,
     children: Children,
     reloads: Reloads,
     environment: ProcessEnvironment,

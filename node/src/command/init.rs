@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_core::id::{CertificateId, ClusterId, NodeId};
 use muster_core::state::apply::NODE_CERTIFICATE_LIFE;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_tls::{Authority, CertificateError, Credentials, KeyPair, Subject, Trust};
 
 use super::{Init, systemd};
@@ -85,7 +85,7 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
 fn first_credentials(
     authority: &Authority,
     cluster: ClusterId,
-    now: Stamp,
+    now: Timestamp,
 ) -> Result<Credentials, CertificateError> {
     let key = KeyPair::generate()?;
     let identity = muster_tls::Identity {

@@ -148,7 +148,7 @@ async fn wait(
 mod tests {
     use muster_core::id::{CertificateId, NodeId};
     use muster_core::refusal::Refusal;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
     use muster_auth::admission;
@@ -159,8 +159,8 @@ mod tests {
     fn a_node_that_is_shut_out_by_its_own_removal_has_left() {
         let mut state = muster_fixtures::newest();
         state.nodes.clear();
-        let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Stamp(1) };
-        let removed = admission::admit(&state, &node, Stamp(0)).unwrap_err();
+        let node = Principal::Node { id: NodeId(1), certificate: CertificateId(1), ends: Timestamp(1) };
+        let removed = admission::admit(&state, &node, Timestamp(0)).unwrap_err();
         let unknown = ApiError::from(Refusal::NoSuchNode("n1".into()));
         let revoked = ApiError::NotAdmitted { who: "n1".into(), why: "its certificate was revoked".into() };
         let told = [removed, unknown, revoked, ApiError::Busy];

@@ -9,7 +9,7 @@ use muster_core::id::NodeId;
 use muster_core::problem::{Problem, kind};
 use muster_core::scheduler::span;
 use muster_core::state::{State, features};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use tokio::time::Instant;
 
@@ -44,7 +44,7 @@ impl Monitor {
                 Skew::FromMajority(offset_ms) => {
                     self.proposer
                         .clock()
-                        .follow(Some(Stamp(clock::wall_now().0.saturating_add_signed(offset_ms))));
+                        .follow(Some(Timestamp(clock::wall_now().0.saturating_add_signed(offset_ms))));
                     Some(offset_ms)
                 }
                 Skew::Disputed(offset_ms) => Some(offset_ms),
@@ -115,7 +115,7 @@ impl Monitor {
 
     fn must_correct(&self) -> bool {
         let state = self.state();
-        state.has_features(features::CLOCK_CORRECTION)
+        state.has_features(features::LEVEL_8_CLOCK_CORRECTION)
             && state.now.since(self.proposer.clock().agreed()) > SKEW_TOLERANCE
             && self.raft.status().role == Role::Leader
     }
@@ -134,7 +134,7 @@ impl Monitor {
 }
 
 /// Returns whether the wall clock was stepped since it showed `wall` at the instant `at`.
-fn has_stepped(wall: Stamp, at: Instant) -> bool {
+fn has_stepped(wall: Timestamp, at: Instant) -> bool {
     let expected = wall.plus(clock::monotonic() - at);
     u128::from(expected.0.abs_diff(clock::wall_now().0)) > TICK.as_millis()
 }

@@ -7,7 +7,7 @@ use muster_core::id::Revision;
 use muster_core::problem::{Problem, kind};
 use muster_core::scheduler::{self, Budget, ItemAction};
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use super::{Findings, HUNG_AFTER, Monitor, Probe, TICK, record};
 use muster_auth::rejections::Cause;
@@ -105,7 +105,7 @@ impl Monitor {
     }
 }
 
-fn without_failover_target(state: &State, now: Stamp) -> Vec<Problem> {
+fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
     if state.sessions.len() < 2 {
         return Vec::new();
     }

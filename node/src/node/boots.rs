@@ -79,7 +79,7 @@ impl Boots {
     pub(super) fn has_twin(&self, state: &State) -> bool {
         let Some(current) = state.nodes.get(&self.me).and_then(|node| node.boot) else { return false };
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
-        if !state.has_features(features::EDGES) {
+        if !state.has_features(features::LEVEL_3_STRICT_APPLY) {
             // An older agent may have run here since, which wrote down nothing.
             record.seen = None;
         }
@@ -123,13 +123,13 @@ impl Boots {
 #[cfg(test)]
 mod tests {
     use muster_core::command::{Command, NodeDescription};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
     const ME: NodeId = NodeId(1);
 
-    const NOW: Stamp = Stamp(0);
+    const NOW: Timestamp = Timestamp(0);
 
     fn cluster() -> State {
         let features = (features::LOWEST, features::HIGHEST);

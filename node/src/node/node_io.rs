@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_core::id::SessionId;
 use muster_core::state::State;
-use muster_tls::Live;
+use muster_tls::ReloadableCredentials;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -55,7 +55,7 @@ pub struct NodeIo<I> {
     /// What was refused at the door.
     pub rejections: Rejections,
     /// This node's credentials, to be renewed in time; none where no certificates are needed.
-    pub live: Option<Live>,
+    pub live: Option<ReloadableCredentials>,
     /// The operator's socket on this host.
     pub unix: Option<UnixListener>,
     /// For probes and metrics.
@@ -74,7 +74,7 @@ pub(super) async fn on_this_host(
     directory: &DataDirectory,
     raft_runtime: Handle,
 ) -> Result<NodeIo<ReceiverStream<std::io::Result<Secured>>>, NodeError> {
-    let live = Live::new(Store::new(directory.path()).load()?)?;
+    let live = ReloadableCredentials::new(Store::new(directory.path()).load()?)?;
     let rejections = Rejections::default();
     let sockets = Sockets::open(&options.config).await?;
     let path = directory.raft().join(raft::LOG_DIRECTORY);

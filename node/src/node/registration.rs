@@ -11,7 +11,7 @@ use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, RequestId};
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -237,7 +237,7 @@ async fn make_cluster(
         id: wish.token.id,
         hash,
         role: command::Role::Auto,
-        expires: Stamp(wish.token.expires_ms),
+        expires: Timestamp(wish.token.expires_ms),
         uses: wish.token.uses,
     };
     done(&proposer, Command::CreateToken(grant)).await;

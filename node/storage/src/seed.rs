@@ -112,7 +112,7 @@ mod tests {
     use muster_core::command::{Role, TokenGrant};
     use muster_core::id::{ClusterId, Incarnation};
     use muster_core::state::Cluster;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -127,12 +127,12 @@ mod tests {
             name: "c".into(),
             incarnation: Incarnation(1),
             timing: Timing::LAN,
-            created: Stamp(1),
+            created: Timestamp(1),
         });
         let made = Seed::renewed(&state, NodeId(1), &mut undone).unwrap();
         assert_eq!(made.bootstrap, Some(first), "a crash now must not lose it");
         let grant =
-            TokenGrant { id: "abc".into(), hash: [0; 32], role: Role::Auto, expires: Stamp(1), uses: 1 };
+            TokenGrant { id: "abc".into(), hash: [0; 32], role: Role::Auto, expires: Timestamp(1), uses: 1 };
         state.tokens.insert("abc".into(), grant);
         assert_eq!(Seed::renewed(&state, NodeId(1), &mut undone).unwrap().bootstrap, None);
         state.tokens.remove("abc");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::command::{CertificateHolder, Command, Role, UserRole};
 use muster_core::id::{NodeId, UserName};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::joining_client::JoiningClient;
@@ -229,7 +229,7 @@ async fn a_stream_ends_with_its_certificate_on_a_busy_cluster() {
         () = busy => {}
         ended = tokio::time::timeout(Duration::from_secs(10), ended) => ended.expect("the stream ends"),
     }
-    assert!(muster_base::clock::wall_now() >= Stamp(ends.0 / 1000 * 1000), "it ended too early");
+    assert!(muster_base::clock::wall_now() >= Timestamp(ends.0 / 1000 * 1000), "it ended too early");
     solo.stop().await;
 }
 
@@ -253,8 +253,8 @@ async fn certificates_out_of_time_or_of_another_ca_get_no_connection() {
     let solo = Solo::start().await;
     let user = || Subject::User { name: UserName::new("alice").unwrap(), role: UserRole::Admin };
     let now = muster_base::clock::wall_now();
-    let ago = |hours: u64| Stamp(now.0 - hours * 3_600_000);
-    let later = |hours: u64| Stamp(now.0 + hours * 3_600_000);
+    let ago = |hours: u64| Timestamp(now.0 - hours * 3_600_000);
+    let later = |hours: u64| Timestamp(now.0 + hours * 3_600_000);
     let impostor = Authority::generate(CLUSTER, now).unwrap();
     let of_impostor = solo::credentials(&impostor, user(), 5);
     let ours = muster_tls::Trust::new(CLUSTER, vec![solo.authority.certificate().clone()]);
@@ -297,7 +297,7 @@ async fn a_node_speaks_for_itself_only() {
             NodeLinkClient::new(solo.with(solo.credentials(credentials.identity().subject.clone(), node.0)));
         let sender = v1::Sender { node: node.0, ..solo.sender() };
         let proposal = muster_core::command::Proposal {
-            stamp: Stamp(0),
+            stamp: Timestamp(0),
             request: muster_core::id::RequestId::default(),
             actor: "somebody else".into(),
             command: command.clone(),

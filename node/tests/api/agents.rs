@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::command::{Command, Proposal, Role};
 use muster_core::id::{RequestId, SessionId};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::node_link_client::NodeLinkClient;
 
@@ -105,7 +105,7 @@ async fn what_a_node_says_of_itself_is_written_once_and_under_its_own_name() {
     let mut description = solo.handles.published.state.borrow().nodes[&node].description.clone();
     description.version = "newer".to_owned();
     let proposal = Proposal {
-        stamp: Stamp(0),
+        stamp: Timestamp(0),
         request: RequestId::default(),
         actor: "somebody else".into(),
         command: Command::DescribeNode { node, description: description.clone() },

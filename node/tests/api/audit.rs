@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_core::command::{Command, Proposal, Role, UserRole};
 use muster_core::id::{NodeId, Revision};
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::joining_client::JoiningClient;
@@ -181,7 +181,7 @@ async fn what_only_the_history_has_comes_in_pages_and_what_nobody_has_is_counted
         let (request, command) = (Default::default(), Command::SetTiming(timing));
         state.apply(
             Revision(state.revision.0 + 1),
-            &Proposal { stamp: Stamp(0), request, actor: "test".into(), command },
+            &Proposal { stamp: Timestamp(0), request, actor: "test".into(), command },
         );
     }
     copy.send_replace(state.into());

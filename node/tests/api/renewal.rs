@@ -9,18 +9,18 @@ use muster_cluster::peers::Peers;
 use muster_cluster::renewal::Renewal;
 use muster_core::command::{CertificateHolder, Command, Role, UserRole};
 use muster_core::id::{NodeId, UserName};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
-use muster_tls::{Authority, KeyPair, Live, Subject, Trust};
+use muster_tls::{Authority, KeyPair, ReloadableCredentials, Subject, Trust};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{code, status};
 use crate::solo::{self, Solo, meta};
 
 /// The renewal of a node's credentials, which runs in the agent.
-fn renewal(solo: &Solo, me: NodeId, live: &Live, store: &Store) -> Renewal {
+fn renewal(solo: &Solo, me: NodeId, live: &ReloadableCredentials, store: &Store) -> Renewal {
     let (live, store, state) = (live.clone(), store.clone(), solo.handles.published.state.clone());
     let peers = Peers::new(state.clone(), Arc::new(SecureDial(live.clone())));
     Renewal { me, live, store, state, proposer: solo.handles.proposer.clone(), peers }
@@ -35,7 +35,7 @@ async fn a_ca_that_the_cluster_does_not_trust_is_forgotten() {
     let former = Authority::generate(solo::CLUSTER, now).unwrap();
     let both = [&solo.authority, &former].map(|authority| authority.certificate().clone()).to_vec();
     let own = own.amid(Trust::new(solo::CLUSTER, both), own.chain()[1..].to_vec()).unwrap();
-    let (directory, live) = (tempfile::tempdir().unwrap(), Live::new(own).unwrap());
+    let (directory, live) = (tempfile::tempdir().unwrap(), ReloadableCredentials::new(own).unwrap());
     let (store, stop) = (Store::new(directory.path()), CancellationToken::new());
     let renewing = tokio::spawn(renewal(&solo, NodeId(1), &live, &store).run(stop.clone()));
     solo::until("it is forgotten", async || live.credentials().trust().authorities().len() == 1).await;
@@ -53,7 +53,8 @@ async fn a_node_renews_its_certificate_by_itself() {
     let (worker, of_worker) = solo.node("w1", Role::Worker).await;
     let of_member = solo.credentials(Subject::Node(NodeId(1)), 1);
     for (me, credentials) in [(NodeId(1), of_member), (worker, of_worker)] {
-        let (directory, live) = (tempfile::tempdir().unwrap(), Live::new(credentials).unwrap());
+        let (directory, live) =
+            (tempfile::tempdir().unwrap(), ReloadableCredentials::new(credentials).unwrap());
         let (store, stop) = (Store::new(directory.path()), CancellationToken::new());
         let old = live.credentials().identity().certificate;
         let renewing = tokio::spawn(renewal(&solo, me, &live, &store).run(stop.clone()));
@@ -79,11 +80,11 @@ async fn only_near_its_end_a_certificate_is_extended_without_the_cluster() {
     let mut alone = solo.state();
     Arc::make_mut(&mut alone).membership = Default::default();
     for (days_left, is_extended) in [(15, false), (1, true)] {
-        let begins = Stamp(now.0 - 20 * 86_400_000);
+        let begins = Timestamp(now.0 - 20 * 86_400_000);
         let own =
             solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, begins, now.plus(day * days_left));
         let (directory, ends, live) =
-            (tempfile::tempdir().unwrap(), own.identity().ends, Live::new(own).unwrap());
+            (tempfile::tempdir().unwrap(), own.identity().ends, ReloadableCredentials::new(own).unwrap());
         let renewal = renewal(&solo, NodeId(1), &live, &Store::new(directory.path()));
         // Nobody writes this state, so that it looks once.
         let state = tokio::sync::watch::channel(Arc::clone(&alone)).1;
@@ -131,7 +132,7 @@ async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token(
     assert!(identity.certificate.0 > id.0);
     // Long after: the certificate has expired, and the host shows that it has the key.
     let now = muster_base::clock::wall_now();
-    let old = solo::between(&solo.authority, Subject::Node(id), id.0, Stamp(0), Stamp(now.0 - 1000));
+    let old = solo::between(&solo.authority, Subject::Node(id), id.0, Timestamp(0), Timestamp(now.0 - 1000));
     let token = solo.cluster().create_token(v1::CreateTokenRequest { uses: 1, ..Default::default() }).await;
     let token = token.unwrap().into_inner().token;
     let come_back = |proof_of: &muster_tls::Credentials, shown: &muster_tls::Credentials, name: &str| {
@@ -149,7 +150,8 @@ async fn a_node_renews_its_certificate_with_its_own_and_comes_back_with_a_token(
             ..Default::default()
         }
     };
-    let other = solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, Stamp(0), Stamp(now.0 - 1000));
+    let other =
+        solo::between(&solo.authority, Subject::Node(NodeId(1)), 1, Timestamp(0), Timestamp(now.0 - 1000));
     let mut joining = solo.joining();
     for wrong in [come_back(&other, &old, "w1"), come_back(&other, &other, "w1"), come_back(&old, &old, "n1")]
     {

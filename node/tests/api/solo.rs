@@ -51,7 +51,9 @@ use muster_proto::v1::joining_client::JoiningClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
 use muster_storage::history::History;
 use muster_storage::keys;
-use muster_tls::{Authority, Credentials, Expected, KeyPair, Live, Pinned, SecureConnector, Subject};
+use muster_tls::{
+    Authority, Credentials, Expected, KeyPair, Pinned, ReloadableCredentials, SecureConnector, Subject,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -105,7 +107,7 @@ struct Member {
 fn raft_options(
     member: &Member,
     directory: &std::path::Path,
-    live: &Live,
+    live: &ReloadableCredentials,
     lease_voter: &LeaseVoter,
     replica: NodeReplica,
 ) -> raft::Options {
@@ -199,7 +201,8 @@ impl Solo {
         let directory = tempfile::tempdir().unwrap();
         let (http_listener, http_address) = listening().await;
         let Member { id, name, .. } = member;
-        let live = Live::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
+        let live =
+            ReloadableCredentials::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let history = History::open(&directory.path().join("history"));
         let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
@@ -365,7 +368,7 @@ impl Solo {
 
     /// A channel to this agent with credentials.
     pub fn with(&self, credentials: Credentials) -> Channel {
-        let live = Live::new(credentials).unwrap();
+        let live = ReloadableCredentials::new(credentials).unwrap();
         let connector = SecureConnector::new(
             live,
             &self.address,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use muster_core::audit::{AuditOutcome, AuditRecord};
 use muster_core::id::Revision;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_storage::history::{AuditQuery, Event, History, Query, survives_panics};
 
 fn event(revision: u64, service: Option<&str>) -> Event {
@@ -163,7 +163,7 @@ fn line(revision: u64, sequence: u32) -> Arc<AuditRecord> {
     Arc::new(AuditRecord {
         revision: Revision(revision),
         sequence,
-        time: Stamp(revision * 10),
+        time: Timestamp(revision * 10),
         before: Revision(revision - 1),
         actor: "user alice".into(),
         verb: "service annotate".to_owned(),

@@ -138,7 +138,7 @@ fn believe(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic:
     if let Some(origin) = origin.and_then(|bytes| muster_proto::v1::RaftOrigin::decode(bytes).ok()) {
         let id = muster_core::id::NodeId(origin.from);
         let certificate = muster_core::id::CertificateId(origin.from);
-        let principal = Principal::Node { id, certificate, ends: muster_core::time::Stamp(u64::MAX) };
+        let principal = Principal::Node { id, certificate, ends: muster_core::time::Timestamp(u64::MAX) };
         request.extensions_mut().insert(Caller {
             principal,
             remote: None,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::Wrong;
+use super::ParseError;
 
 const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 
@@ -10,7 +10,7 @@ const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 ///
 /// # Errors
 /// The first line that is no text.
-pub fn decode(bytes: &[u8]) -> Result<String, Wrong> {
+pub fn decode(bytes: &[u8]) -> Result<String, ParseError> {
     let text = match (marked_utf16(bytes), bytes) {
         (Some(text), _) => text?,
         // Without a mark: no text that is read here has NUL as its first or second character.
@@ -34,16 +34,16 @@ pub fn without_mark(bytes: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Wrong> {
+fn utf8(bytes: &[u8]) -> Result<&str, ParseError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let (before, rest) = bytes.split_at(error.valid_up_to());
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let byte = rest.first().copied().unwrap_or_default();
-        Wrong::at(line, format!("is not UTF-8 text (byte 0x{byte:02X}); save the file as UTF-8"))
+        ParseError::at(line, format!("is not UTF-8 text (byte 0x{byte:02X}); save the file as UTF-8"))
     })
 }
 
-fn marked_utf16(bytes: &[u8]) -> Option<Result<String, Wrong>> {
+fn marked_utf16(bytes: &[u8]) -> Option<Result<String, ParseError>> {
     match bytes {
         [0xFF, 0xFE, text @ ..] => Some(utf16(text, u16::from_le_bytes)),
         [0xFE, 0xFF, text @ ..] => Some(utf16(text, u16::from_be_bytes)),
@@ -51,7 +51,7 @@ fn marked_utf16(bytes: &[u8]) -> Option<Result<String, Wrong>> {
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Wrong> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, ParseError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     // Half a letter at the end is none.
     let cut = (!rest.is_empty()).then_some(0xD800);
@@ -59,7 +59,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Wrong> {
     for letter in char::decode_utf16(pairs.iter().map(|pair| unit(*pair)).chain(cut)) {
         let Ok(letter) = letter else {
             let line = text.matches('\n').count() + 1;
-            return Err(Wrong::at(
+            return Err(ParseError::at(
                 line,
                 "starts as UTF-16 but is not valid UTF-16 text; save the file as UTF-8",
             ));

@@ -4,9 +4,9 @@
 use serde::de::IgnoredAny;
 
 use super::tree::{Node, Value};
-use super::{MAX_DEPTH, Wrong, too_deep};
+use super::{MAX_DEPTH, ParseError, too_deep};
 
-pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
+pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     if let Err(error) = serde_json::from_str::<IgnoredAny>(text) {
         // Whoever wants to know a value is told more exactly what is wrong with it.
         let error = serde_json::from_str::<serde_json::Value>(text).err().unwrap_or(error);
@@ -17,7 +17,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
         let is_comment = ["//", "/*", "#"].iter().any(|begin| written.starts_with(begin));
         let problem =
             if is_comment { "JSON does not allow comments; remove this one, or use YAML" } else { problem };
-        return Err(Wrong::syntax(text, error.line(), problem));
+        return Err(ParseError::syntax(text, error.line(), problem));
     }
     Reader { rest: text, line: 1 }.node(0)
 }
@@ -42,7 +42,7 @@ impl<'t> Reader<'t> {
         taken
     }
 
-    fn node(&mut self, depth: usize) -> Result<Node, Wrong> {
+    fn node(&mut self, depth: usize) -> Result<Node, ParseError> {
         let first = self.peek();
         let line = self.line;
         if depth > MAX_DEPTH {
@@ -57,7 +57,7 @@ impl<'t> Reader<'t> {
         Ok(Node { line, value })
     }
 
-    fn table(&mut self, depth: usize) -> Result<Value, Wrong> {
+    fn table(&mut self, depth: usize) -> Result<Value, ParseError> {
         let mut members = Vec::new();
         self.take(1);
         while self.peek() == b'"' {
@@ -71,7 +71,7 @@ impl<'t> Reader<'t> {
         Value::table(members)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Value, Wrong> {
+    fn list(&mut self, depth: usize) -> Result<Value, ParseError> {
         let mut items = Vec::new();
         self.take(1);
         while !matches!(self.peek(), b']' | 0) {
@@ -88,7 +88,7 @@ impl<'t> Reader<'t> {
         }
     }
 
-    fn text(&mut self) -> Result<String, Wrong> {
+    fn text(&mut self) -> Result<String, ParseError> {
         let mut is_escaped = true;
         let end = self.rest.bytes().position(|byte| {
             let ends = byte == b'"' && !is_escaped;
@@ -97,7 +97,7 @@ impl<'t> Reader<'t> {
         });
         let written = self.take(end.map_or(self.rest.len(), |end| end + 1));
         serde_json::from_str(written)
-            .map_err(|_| Wrong::at(self.line, format!("{written} is not a valid string")))
+            .map_err(|_| ParseError::at(self.line, format!("{written} is not a valid string")))
     }
 
     fn plain(&mut self) -> Value {

@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 pub use decode::{decode, without_mark};
 pub use tree::{Node, Value};
 
-/// What is wrong in a text, and where.
+/// An error in a file, with its line and key path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wrong {
+pub struct ParseError {
     /// The line, from 1.
     pub line: usize,
     /// The keys that lead there, and the names of what stands in lists.
@@ -34,9 +34,9 @@ pub struct Wrong {
     pub problem: String,
 }
 
-impl std::error::Error for Wrong {}
+impl std::error::Error for ParseError {}
 
-impl fmt::Display for Wrong {
+impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.path.is_empty() {
             return f.write_str(&self.problem);
@@ -45,7 +45,7 @@ impl fmt::Display for Wrong {
     }
 }
 
-impl Wrong {
+impl ParseError {
     fn at(line: usize, problem: impl Into<String>) -> Self {
         Self { line, path: Vec::new(), problem: problem.into() }
     }
@@ -81,7 +81,7 @@ impl Document {
     ///
     /// # Errors
     /// The first thing that does not fit.
-    pub fn read<T: DeserializeOwned>(&self) -> Result<T, Wrong> {
+    pub fn read<T: DeserializeOwned>(&self) -> Result<T, ParseError> {
         read::read(&self.root, self.syntax)
     }
 }
@@ -90,7 +90,7 @@ impl Document {
 ///
 /// # Errors
 /// The first line that is wrong, with what was probably meant.
-pub fn parse(text: &str, syntax: Syntax) -> Result<Vec<Document>, Wrong> {
+pub fn parse(text: &str, syntax: Syntax) -> Result<Vec<Document>, ParseError> {
     let roots = match syntax {
         Syntax::Toml => vec![toml::parse(text)?],
         Syntax::Json => vec![json::parse(text)?],
@@ -103,7 +103,7 @@ pub fn parse(text: &str, syntax: Syntax) -> Result<Vec<Document>, Wrong> {
 ///
 /// # Errors
 /// As [`parse`].
-pub fn parse_toml(text: &str) -> Result<Document, Wrong> {
+pub fn parse_toml(text: &str) -> Result<Document, ParseError> {
     Ok(Document { syntax: Syntax::Toml, root: toml::parse(text)? })
 }
 
@@ -116,6 +116,6 @@ pub fn quoted(text: &str) -> String {
 /// Deeper than this nothing is nested that people write.
 const MAX_DEPTH: usize = 64;
 
-fn too_deep(line: usize) -> Wrong {
-    Wrong::at(line, format!("is nested more than {MAX_DEPTH} levels deep"))
+fn too_deep(line: usize) -> ParseError {
+    ParseError::at(line, format!("is nested more than {MAX_DEPTH} levels deep"))
 }

@@ -9,14 +9,14 @@ use std::fmt::Display;
 use serde::de::{Deserialize, Deserializer, Expected, IntoDeserializer, Visitor};
 
 use super::tree::{Node, Value};
-use super::{Syntax, Wrong, quoted};
+use super::{ParseError, Syntax, quoted};
 use access::{Items, Members};
 use decode_error::{Cause, DecodeError};
 
 /// Longer texts are not repeated in messages.
 const MAX_REPEATED_BYTES: usize = 80;
 
-pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) -> Result<T, Wrong> {
+pub(crate) fn read<'de, T: Deserialize<'de>>(root: &'de Node, syntax: Syntax) -> Result<T, ParseError> {
     T::deserialize(Reader(root)).map_err(|error| error.at(root.line).told(syntax))
 }
 

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::tree::{Node, Value};
-use super::{Wrong, quoted};
+use super::{ParseError, quoted};
 
 /// Where the lines of a text end.
 pub(crate) struct Lines(Vec<usize>);
@@ -20,7 +20,7 @@ impl Lines {
     }
 }
 
-pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
+pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     let lines = Lines::of(text);
     let error = match DeTable::parse(text) {
         Ok(table) => return Ok(Node { line: 1, value: members(table.get_ref(), text, &lines) }),
@@ -30,11 +30,11 @@ pub(crate) fn parse(text: &str) -> Result<Node, Wrong> {
     let line = lines.at(span.start);
     if error.message() == "duplicate key" {
         let key = text.get(span).unwrap_or_default();
-        return Err(Wrong::at(line, format!("the key '{key}' appears twice; remove one of them")));
+        return Err(ParseError::at(line, format!("the key '{key}' appears twice; remove one of them")));
     }
     let written = text.lines().nth(line - 1).unwrap_or_default();
     let problem = meant(written).unwrap_or_else(|| error.message().to_owned());
-    Err(Wrong::syntax(text, line, &problem))
+    Err(ParseError::syntax(text, line, &problem))
 }
 
 fn members(table: &DeTable<'_>, text: &str, lines: &Lines) -> Value {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Wrong;
+use super::ParseError;
 
 /// A value and the line that it begins on; of a member of a table that is its key's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,13 +35,13 @@ impl Value {
     ///
     /// # Errors
     /// When a key is there twice: nobody can tell which of its values is meant.
-    pub(crate) fn table(members: Vec<(String, Node)>) -> Result<Self, Wrong> {
+    pub(crate) fn table(members: Vec<(String, Node)>) -> Result<Self, ParseError> {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         for (key, node) in &members {
             if let Some(first) = seen.insert(key, node.line) {
                 let problem =
                     format!("the key '{key}' appears twice, first on line {first}; remove one of them");
-                return Err(Wrong::at(node.line, problem));
+                return Err(ParseError::at(node.line, problem));
             }
         }
         Ok(Self::Table(members))

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
 use super::tree::{Node, Value};
-use super::{MAX_DEPTH, Wrong, look_alike, too_deep};
+use super::{MAX_DEPTH, ParseError, look_alike, too_deep};
 
 /// How much text and how many values anchors may bring in again: as much as a large file has. Anchors that name anchors
 /// would fill the memory from a few lines.
@@ -14,7 +14,7 @@ const MAX_REPEATED: usize = 16 * 1024 * 1024;
 /// The key that takes over the members of another table.
 const MERGE: &str = "<<";
 
-pub(crate) fn parse(text: &str) -> Result<Vec<Node>, Wrong> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Node>, ParseError> {
     let parser = Parser::new_from_str(text);
     let mut reader = Reader { text, parser, anchors: HashMap::new(), repeated: 0 };
     let mut documents = Vec::new();
@@ -37,12 +37,12 @@ struct Reader<'t> {
 }
 
 impl<'t> Reader<'t> {
-    fn next(&mut self) -> Result<(Event<'t>, usize), Wrong> {
+    fn next(&mut self) -> Result<(Event<'t>, usize), ParseError> {
         let next = self.parser.next_event().transpose().map_err(|error| wrong(self.text, &error))?;
         Ok(next.map_or((Event::StreamEnd, 1), |(event, span)| (event, span.start.line())))
     }
 
-    fn node(&mut self, event: Event<'t>, line: usize, depth: usize) -> Result<Node, Wrong> {
+    fn node(&mut self, event: Event<'t>, line: usize, depth: usize) -> Result<Node, ParseError> {
         if depth > MAX_DEPTH {
             return Err(too_deep(line));
         }
@@ -57,7 +57,7 @@ impl<'t> Reader<'t> {
                 known(tag.as_deref(), line)?;
                 (anchor, self.table(depth)?)
             }
-            _ => return Err(Wrong::at(line, "a value is missing")),
+            _ => return Err(ParseError::at(line, "a value is missing")),
         };
         let node = Node { line, value };
         if anchor > 0 {
@@ -67,23 +67,23 @@ impl<'t> Reader<'t> {
         Ok(node)
     }
 
-    fn repeat(&mut self, anchor: usize, line: usize) -> Result<Node, Wrong> {
+    fn repeat(&mut self, anchor: usize, line: usize) -> Result<Node, ParseError> {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(Wrong::at(line, "an anchor refers to itself"));
+            return Err(ParseError::at(line, "an anchor refers to itself"));
         };
         self.count(&node, line)?;
         Ok(Node { line, ..node })
     }
 
-    fn count(&mut self, node: &Node, line: usize) -> Result<(), Wrong> {
+    fn count(&mut self, node: &Node, line: usize) -> Result<(), ParseError> {
         self.repeated += weight(node);
         if self.repeated > MAX_REPEATED {
-            return Err(Wrong::at(line, "aliases expand to too much data; write the values out"));
+            return Err(ParseError::at(line, "aliases expand to too much data; write the values out"));
         }
         Ok(())
     }
 
-    fn list(&mut self, depth: usize) -> Result<Value, Wrong> {
+    fn list(&mut self, depth: usize) -> Result<Value, ParseError> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
@@ -93,7 +93,7 @@ impl<'t> Reader<'t> {
         }
     }
 
-    fn table(&mut self, depth: usize) -> Result<Value, Wrong> {
+    fn table(&mut self, depth: usize) -> Result<Value, ParseError> {
         let (mut members, mut merged) = (Vec::new(), Vec::new());
         loop {
             let (event, line) = self.next()?;
@@ -107,7 +107,7 @@ impl<'t> Reader<'t> {
             match key.value {
                 _ if merges => merged.push(value),
                 Value::Text(key) | Value::Plain(key) | Value::Nothing(key) => members.push((key, value)),
-                _ => return Err(Wrong::at(line, "a key must be a string, not a list or a table")),
+                _ => return Err(ParseError::at(line, "a key must be a string, not a list or a table")),
             }
         }
         let table = Value::table(members)?;
@@ -115,18 +115,18 @@ impl<'t> Reader<'t> {
     }
 }
 
-fn wrong(text: &str, error: &ScanError) -> Wrong {
+fn wrong(text: &str, error: &ScanError) -> ParseError {
     let line = error.marker().line();
     // 'key:' without a plain space behind it begins a text, which only the next line can't go on.
     let before = line.checked_sub(2).and_then(|before| text.lines().nth(before));
     match before.and_then(look_alike::found_space) {
-        Some(problem) => Wrong::at(line - 1, problem),
-        None => Wrong::syntax(text, line, error.info()),
+        Some(problem) => ParseError::at(line - 1, problem),
+        None => ParseError::syntax(text, line, error.info()),
     }
 }
 
 /// A table with those members of others that it does not have itself; the first one's hold.
-fn merge(table: Value, merged: Vec<Node>) -> Result<Value, Wrong> {
+fn merge(table: Value, merged: Vec<Node>) -> Result<Value, ParseError> {
     let Value::Table(mut members) = table else { return Ok(table) };
     let mut has: BTreeSet<String> = members.iter().map(|(key, _)| key.clone()).collect();
     for from in merged {
@@ -134,7 +134,7 @@ fn merge(table: Value, merged: Vec<Node>) -> Result<Value, Wrong> {
         let tables = if let Value::List(tables) = from.value { tables } else { vec![from] };
         for table in tables {
             let Value::Table(others) = table.value else {
-                return Err(Wrong::at(
+                return Err(ParseError::at(
                     line,
                     "'<<' merges a table: write <<: *NAME, and mark that table with &NAME",
                 ));
@@ -154,16 +154,21 @@ fn weight(node: &Node) -> usize {
 }
 
 /// A tag of YAML itself says what is there anyway. Others mean something to another program.
-fn known(tag: Option<&Tag>, line: usize) -> Result<(), Wrong> {
+fn known(tag: Option<&Tag>, line: usize) -> Result<(), ParseError> {
     match tag {
         Some(tag) if !tag.is_yaml_core_schema() => {
-            Err(Wrong::at(line, format!("the tag {tag} is not supported; remove it")))
+            Err(ParseError::at(line, format!("the tag {tag} is not supported; remove it")))
         }
         _ => Ok(()),
     }
 }
 
-fn scalar(text: Cow<'_, str>, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Result<Value, Wrong> {
+fn scalar(
+    text: Cow<'_, str>,
+    style: ScalarStyle,
+    tag: Option<&Tag>,
+    line: usize,
+) -> Result<Value, ParseError> {
     known(tag, line)?;
     let text = text.into_owned();
     let is_text = tag.map_or(style != ScalarStyle::Plain, |tag| tag.suffix == "str");

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
 use crate::TlsStream;
 use crate::error::CertificateError;
 use crate::identity::Identity;
-use crate::live::Live;
 use crate::read_ahead::read_ahead;
+use crate::reloadable::ReloadableCredentials;
 use crate::trust::Usage;
 
 /// How long a handshake may take. It is two round trips; whoever is slower only holds a place.
@@ -78,14 +78,14 @@ impl Refused {
 /// Takes connections with the credentials in use.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
-    live: Live,
+    live: ReloadableCredentials,
     limit: Duration,
 }
 
 impl Acceptor {
     /// With these credentials.
     #[must_use]
-    pub fn new(live: Live) -> Self {
+    pub fn new(live: ReloadableCredentials) -> Self {
         Self { live, limit: HANDSHAKE_TIMEOUT }
     }
 
@@ -99,7 +99,7 @@ impl Acceptor {
     ///
     /// # Errors
     /// [`Refused`]; the connection is closed then.
-    pub async fn accept<T>(&self, io: T, now: Stamp) -> Result<Accepted<T>, Refused>
+    pub async fn accept<T>(&self, io: T, now: Timestamp) -> Result<Accepted<T>, Refused>
     where
         T: AsyncRead + AsyncWrite + Unpin,
     {

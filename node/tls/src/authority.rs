@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_core::id::ClusterId;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, SanType, SerialNumber,
@@ -36,7 +36,7 @@ impl Authority {
     ///
     /// # Errors
     /// When the system has no randomness to give.
-    pub fn generate(cluster: ClusterId, now: Stamp) -> Result<Self, CertificateError> {
+    pub fn generate(cluster: ClusterId, now: Timestamp) -> Result<Self, CertificateError> {
         let key = KeyPair::generate()?;
         let params = ca_params(cluster, &key, now)?;
         let certificate = params.self_signed(&key.0).map_err(CertificateError::not_made)?;
@@ -77,7 +77,7 @@ impl Authority {
         &self,
         older: &Self,
         cluster: ClusterId,
-        now: Stamp,
+        now: Timestamp,
     ) -> Result<Certificate, CertificateError> {
         let params = ca_params(cluster, &self.key, now)?;
         let signed = params.signed_by(&self.key.0, &older.issuer()?).map_err(CertificateError::not_made)?;
@@ -108,7 +108,11 @@ impl Authority {
 }
 
 /// The name of a CA holds its key's pin: two CAs of one cluster never share a name.
-fn ca_params(cluster: ClusterId, key: &KeyPair, now: Stamp) -> Result<CertificateParams, CertificateError> {
+fn ca_params(
+    cluster: ClusterId,
+    key: &KeyPair,
+    now: Timestamp,
+) -> Result<CertificateParams, CertificateError> {
     use rcgen::PublicKeyData;
     let mut params = CertificateParams::default();
     let pin = crate::pin::Pin::of(&key.0.subject_public_key_info()).to_string();
@@ -166,7 +170,7 @@ pub(crate) fn issued_life(total: Duration) -> Duration {
     }
 }
 
-fn life(begins: Stamp, ends: Stamp) -> Result<(OffsetDateTime, OffsetDateTime), CertificateError> {
+fn life(begins: Timestamp, ends: Timestamp) -> Result<(OffsetDateTime, OffsetDateTime), CertificateError> {
     let life = Duration::from_millis(ends.0.saturating_sub(begins.0));
     let tolerance = life.clamp(*CLOCK_TOLERANCE.start(), *CLOCK_TOLERANCE.end());
     let tolerance = u64::try_from(tolerance.as_millis()).unwrap_or_default();
@@ -186,7 +190,7 @@ mod tests {
         for seconds in [1, 60, 299, 300, 301, 600, 86_399, 86_400, 86_401, 90 * 86_400] {
             let issued = Duration::from_secs(seconds);
             let (begins, ends) =
-                life(Stamp(1_000_000_000_000), Stamp(1_000_000_000_000).plus(issued)).unwrap();
+                life(Timestamp(1_000_000_000_000), Timestamp(1_000_000_000_000).plus(issued)).unwrap();
             let total = Duration::try_from(ends - begins).unwrap();
             assert_eq!(issued_life(total), issued);
         }

@@ -1,7 +1,7 @@
 //! One certificate in DER: what it says, without any judgement whether that is true.
 
 use muster_core::id::{CertificateId, ClusterId};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -13,8 +13,8 @@ use crate::pin::Pin;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     der: CertificateDer<'static>,
-    begins: Stamp,
-    ends: Stamp,
+    begins: Timestamp,
+    ends: Timestamp,
     serial: Option<u64>,
     pin: Pin,
     public_key: Vec<u8>,
@@ -40,7 +40,7 @@ impl Certificate {
         if !rest.is_empty() {
             return Err(unreadable(&"unexpected trailing data"));
         }
-        let stamp = |seconds: i64| Stamp(u64::try_from(seconds).unwrap_or_default().saturating_mul(1000));
+        let stamp = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or_default().saturating_mul(1000));
         let key_info = parsed.public_key();
         Ok(Self {
             begins: stamp(parsed.validity().not_before.timestamp()),
@@ -69,13 +69,13 @@ impl Certificate {
 
     /// Until when it holds.
     #[must_use]
-    pub fn ends(&self) -> Stamp {
+    pub fn ends(&self) -> Timestamp {
         self.ends
     }
 
     /// Since when it holds.
     #[must_use]
-    pub fn begins(&self) -> Stamp {
+    pub fn begins(&self) -> Timestamp {
         self.begins
     }
 

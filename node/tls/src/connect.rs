@@ -21,8 +21,8 @@ use crate::ClientStream;
 use crate::certificate::Certificate;
 use crate::error::ConnectError;
 use crate::identity::Subject;
-use crate::live::{Live, Pinned};
 use crate::read_ahead::read_ahead;
+use crate::reloadable::{Pinned, ReloadableCredentials};
 
 /// Connecting and shaking hands takes no longer than this, whatever the channel allows.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ pub enum Expected {
 
 #[derive(Clone, Debug)]
 enum Source {
-    Live(Live),
+    Reloadable(ReloadableCredentials),
     Fixed(Arc<ClientConfig>),
 }
 
@@ -62,8 +62,8 @@ pub struct SecureConnector {
 impl SecureConnector {
     /// To HOST:PORT, with credentials.
     #[must_use]
-    pub fn new(live: Live, address: &str, expected: Expected) -> Self {
-        Self { source: Source::Live(live), address: address.into(), expected }
+    pub fn new(live: ReloadableCredentials, address: &str, expected: Expected) -> Self {
+        Self { source: Source::Reloadable(live), address: address.into(), expected }
     }
 
     /// To HOST:PORT, knowing a pin only.
@@ -93,7 +93,7 @@ impl SecureConnector {
 
     async fn secure(&self, tcp: TcpStream) -> Result<ClientStream<TcpStream>, ConnectError> {
         let config = match &self.source {
-            Source::Live(live) => live.client(),
+            Source::Reloadable(live) => live.client(),
             Source::Fixed(config) => Arc::clone(config),
         };
         let name = server_name(&self.address)?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use muster_core::command::UserRole;
 use muster_core::id::{CertificateId, ClusterId, NodeId, UserName};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 /// The holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -74,9 +74,9 @@ pub struct Identity {
     /// Which one: the log index of the entry that issued it.
     pub certificate: CertificateId,
     /// From when it holds.
-    pub begins: Stamp,
+    pub begins: Timestamp,
     /// Until when it holds.
-    pub ends: Stamp,
+    pub ends: Timestamp,
 }
 
 impl Identity {
@@ -88,8 +88,8 @@ impl Identity {
 
     /// When it should be replaced: at half of its life.
     #[must_use]
-    pub fn half_life(&self) -> Stamp {
-        Stamp(self.begins.0 + self.ends.0.saturating_sub(self.begins.0) / 2)
+    pub fn half_life(&self) -> Timestamp {
+        Timestamp(self.begins.0 + self.ends.0.saturating_sub(self.begins.0) / 2)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whom a cluster trusts: the certificates of its CAs. While the CA is being replaced there are two.
 
 use muster_core::id::ClusterId;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
@@ -71,7 +71,7 @@ impl Trust {
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        now: Stamp,
+        now: Timestamp,
         usage: Usage,
     ) -> Result<Identity, CertificateError> {
         let parsed = webpki::EndEntityCert::try_from(leaf)?;

@@ -1,6 +1,6 @@
 //! What TLS asks during a handshake: is this certificate one of ours?
 
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -24,8 +24,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     provider().signature_verification_algorithms
 }
 
-fn stamp(now: UnixTime) -> Stamp {
-    Stamp(now.as_secs().saturating_mul(1000))
+fn stamp(now: UnixTime) -> Timestamp {
+    Timestamp(now.as_secs().saturating_mul(1000))
 }
 
 /// Accepts clients with a certificate of this cluster, and clients without one: they may ask to join, no more.
@@ -90,7 +90,7 @@ impl Servers {
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        now: Stamp,
+        now: Timestamp,
     ) -> Result<Identity, CertificateError> {
         let identity = match self {
             Self::Trusted(trust) => trust.verify(leaf, others, now, Usage::Server)?,

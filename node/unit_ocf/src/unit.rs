@@ -8,9 +8,9 @@ pub mod claim;
 pub mod command;
 pub mod load;
 mod reader;
+pub mod run_plan;
 pub mod settings;
 pub mod syntax;
 pub mod values;
-pub mod work;
 
-pub use work::{Unfit, Work};
+pub use run_plan::{RunPlan, Unsupported};

@@ -3,7 +3,7 @@
 use muster_core::audit::{Actor, ActorRole, AuditOutcome, AuditRecord, RecordedCall, RecordedCalls};
 use muster_core::command::UserRole;
 use muster_core::id::{NodeId, Revision};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required};
@@ -62,7 +62,7 @@ pub(crate) fn calls_to_proto(told: &RecordedCalls) -> v1::RecordedCalls {
 pub(crate) fn calls_from_proto(told: v1::RecordedCalls) -> Result<RecordedCalls, DecodeError> {
     let call = |call: v1::RecordedCall| {
         Ok(RecordedCall {
-            time: Stamp(call.time_ms),
+            time: Timestamp(call.time_ms),
             before: Revision(call.before),
             actor: actor_from_proto(required(call.actor, "recorded_call.actor")?)?,
             verb: call.verb,
@@ -107,7 +107,7 @@ pub fn audit_from_proto(record: v1::AuditRecord) -> Result<AuditRecord, DecodeEr
     Ok(AuditRecord {
         revision: Revision(record.revision),
         sequence: record.sequence,
-        time: Stamp(record.time_ms),
+        time: Timestamp(record.time_ms),
         before: Revision(record.before),
         actor: actor_from_proto(required(record.actor, "audit_record.actor")?)?,
         verb: record.verb,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::command::{Bootstrap, Command, NodeDescription, RolloutWish};
+use muster_core::command::{Bootstrap, Command, NodeDescription, RolloutDecision};
 use muster_core::id::{BootId, NodeId, Reopens, Revision, ServiceName, SessionId};
 use muster_core::spec::HostPath;
 use muster_core::state::features;
@@ -32,13 +32,17 @@ use crate::{host_report, secret};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
-    let wire = if bootstrap.node.features.1 >= features::LOOKS { Wire::Found } else { Wire::Bootstrap };
+    let wire = if bootstrap.node.features.1 >= features::LEVEL_5_HOST_PROBES {
+        Wire::Found
+    } else {
+        Wire::Bootstrap
+    };
     wire(bootstrap_to_proto(bootstrap))
 }
 
 /// The same for rules that are raised later.
 fn raise_to_proto(to: u32) -> Wire {
-    let wire = if to >= features::LOOKS { Wire::RaiseRules } else { Wire::RaiseFeatures };
+    let wire = if to >= features::LEVEL_5_HOST_PROBES { Wire::RaiseRules } else { Wire::RaiseFeatures };
     wire(v1::RaiseFeatures { to })
 }
 
@@ -62,8 +66,8 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
             Wire::Fenced(v1::Fenced { session: session.0, plan: Some(plan_to_proto(plan)) })
         }
         Command::Reopen { session, to } => Wire::Reopen(v1::Reopen { session: session.0, to: to.0 }),
-        Command::NoteAgent { session, gone, deaf } => {
-            Wire::NoteAgent(v1::NoteAgent { session: session.0, gone: *gone, deaf: *deaf })
+        Command::NoteAgent { session, gone, not_replicating } => {
+            Wire::NoteAgent(v1::NoteAgent { session: session.0, gone: *gone, deaf: *not_replicating })
         }
         Command::NotePaths { node, session, missing, looked } => {
             note_to_proto(*node, *session, missing, *looked)
@@ -104,7 +108,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
             Wire::ScaleService(v1::ScaleService { service: text(service), count: *count })
         }
         Command::RollbackService { service } => Wire::RollbackService(only_name(service)),
-        Command::DecideRollout { service, wish } => decide_to_proto(service, *wish),
+        Command::DecideRollout { service, decision } => decide_to_proto(service, *decision),
         Command::RollbackTo { service, made } => rollback_to_proto(service, *made),
         Command::AnnotateService { service, key, value } => annotate_to_proto(service, key, value.as_deref()),
         Command::ClearFailures { service } => Wire::ClearFailures(only_name(service)),
@@ -167,7 +171,7 @@ fn reopen_from_proto(reopen: &v1::Reopen) -> Command {
 }
 
 fn note_agent_from_proto(note: &v1::NoteAgent) -> Command {
-    Command::NoteAgent { session: SessionId(note.session), gone: note.gone, deaf: note.deaf }
+    Command::NoteAgent { session: SessionId(note.session), gone: note.gone, not_replicating: note.deaf }
 }
 
 pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> {
@@ -193,7 +197,9 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::NoteAgent(note) => note_agent_from_proto(&note),
         Wire::NotePaths(note) => note_from_proto(note),
         Wire::ReportHost(report) => host_report::command_from_proto(report)?,
-        Wire::CorrectClock(correct) => Command::CorrectClock { to: muster_core::time::Stamp(correct.to_ms) },
+        Wire::CorrectClock(correct) => {
+            Command::CorrectClock { to: muster_core::time::Timestamp(correct.to_ms) }
+        }
         Wire::RaiseFeatures(raise) | Wire::RaiseRules(raise) => raise_from_proto(&raise)?,
         Wire::ApplyPlan(plan) => Command::ApplyPlan(plan_from_proto(plan)?),
         Wire::Stopped(stopped) => Command::Stopped(stopped_from_proto(stopped)?),
@@ -258,15 +264,15 @@ fn scale_from_proto(scale: &v1::ScaleService) -> Result<Command, DecodeError> {
     Ok(Command::ScaleService { service, count: scale.count })
 }
 
-fn decide_to_proto(service: &ServiceName, wish: RolloutWish) -> Wire {
-    let revert = wish == RolloutWish::Revert;
+fn decide_to_proto(service: &ServiceName, decision: RolloutDecision) -> Wire {
+    let revert = decision == RolloutDecision::Revert;
     Wire::DecideRollout(v1::DecideRollout { service: text(service), revert })
 }
 
 fn decide_from_proto(decide: &v1::DecideRollout) -> Result<Command, DecodeError> {
     let service = service_name(&decide.service, "decide_rollout.service")?;
-    let wish = if decide.revert { RolloutWish::Revert } else { RolloutWish::Resume };
-    Ok(Command::DecideRollout { service, wish })
+    let decision = if decide.revert { RolloutDecision::Revert } else { RolloutDecision::Resume };
+    Ok(Command::DecideRollout { service, decision })
 }
 
 fn rollback_to_proto(service: &ServiceName, made: Revision) -> Wire {

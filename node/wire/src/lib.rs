@@ -27,7 +27,7 @@ pub use error::DecodeError;
 pub use event::event_to_proto;
 pub use log_positions::{LogPositions, TAIL_LINES};
 pub use node::{
-    description_from_proto, description_to_proto, drain_wish_from_proto, drain_wish_to_proto,
+    description_from_proto, description_to_proto, drain_options_from_proto, drain_options_to_proto,
     node_change_from_proto, node_change_to_proto, resources_from_proto, resources_to_proto, role_from_proto,
     role_to_proto, timing_from_proto, timing_to_proto, token_from_proto, token_to_proto,
 };

@@ -1,10 +1,10 @@
 //! Nodes: descriptions, roles, changes, tokens and the cluster's timing.
 
 use bytes::Bytes;
-use muster_core::command::{AddNode, Bootstrap, DrainWish, NodeChange, NodeDescription, Role, TokenGrant};
+use muster_core::command::{AddNode, Bootstrap, DrainOptions, NodeChange, NodeDescription, Role, TokenGrant};
 use muster_core::id::{ClusterId, Incarnation};
 use muster_core::spec::Resources;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use muster_proto::v1;
 use std::time::Duration;
 
@@ -145,14 +145,17 @@ pub(crate) fn add_node_from_proto(add: v1::AddNode) -> Result<AddNode, DecodeErr
 
 /// A drain's terms as a message.
 #[must_use]
-pub fn drain_wish_to_proto(wish: DrainWish) -> v1::DrainWish {
-    v1::DrainWish { deadline_ms: wish.deadline.map(to_ms), max_parallel: wish.max_parallel }
+pub fn drain_options_to_proto(options: DrainOptions) -> v1::DrainWish {
+    v1::DrainWish { deadline_ms: options.deadline.map(to_ms), max_parallel: options.max_parallel }
 }
 
 /// A drain's terms of a message.
 #[must_use]
-pub fn drain_wish_from_proto(wish: v1::DrainWish) -> DrainWish {
-    DrainWish { deadline: wish.deadline_ms.map(Duration::from_millis), max_parallel: wish.max_parallel }
+pub fn drain_options_from_proto(options: v1::DrainWish) -> DrainOptions {
+    DrainOptions {
+        deadline: options.deadline_ms.map(Duration::from_millis),
+        max_parallel: options.max_parallel,
+    }
 }
 
 /// A change of a node as a message.
@@ -162,7 +165,7 @@ pub fn node_change_to_proto(change: &NodeChange) -> v1::change_node::Change {
     match change {
         NodeChange::Cordon(on) => Change::Cordon(*on),
         NodeChange::Maintenance(on) => Change::Maintenance(*on),
-        NodeChange::Drain(wish) => Change::Drain(drain_wish_to_proto(*wish)),
+        NodeChange::Drain(options) => Change::Drain(drain_options_to_proto(*options)),
         NodeChange::Undrain => Change::Undrain(v1::Undrain {}),
         NodeChange::Label { key, value } => {
             Change::Label(v1::LabelChange { key: key.clone(), value: value.clone() })
@@ -177,7 +180,7 @@ pub fn node_change_from_proto(change: v1::change_node::Change) -> NodeChange {
     match change {
         Change::Cordon(on) => NodeChange::Cordon(on),
         Change::Maintenance(on) => NodeChange::Maintenance(on),
-        Change::Drain(wish) => NodeChange::Drain(drain_wish_from_proto(wish)),
+        Change::Drain(options) => NodeChange::Drain(drain_options_from_proto(options)),
         Change::Undrain(v1::Undrain {}) => NodeChange::Undrain,
         Change::Label(label) => NodeChange::Label { key: label.key, value: label.value },
     }
@@ -203,7 +206,7 @@ pub fn token_from_proto(grant: v1::TokenGrant) -> Result<TokenGrant, DecodeError
     Ok(TokenGrant {
         hash: fixed(&grant.hash, "token.hash")?,
         role: role_from_proto(grant.role)?,
-        expires: Stamp(grant.expires_ms),
+        expires: Timestamp(grant.expires_ms),
         uses: grant.uses,
         id: grant.id,
     })

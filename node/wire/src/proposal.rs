@@ -6,7 +6,7 @@ use bytes::Bytes;
 use muster_core::audit::Actor;
 use muster_core::command::Proposal;
 use muster_core::id::RequestId;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use prost::Message;
 
@@ -51,7 +51,7 @@ pub fn proposal_to_proto(proposal: &Proposal) -> v1::Proposal {
 pub fn proposal_from_proto(proposal: v1::Proposal) -> Result<Proposal, DecodeError> {
     let command = proposal.command.ok_or(DecodeError::UnknownCommand)?;
     Ok(Proposal {
-        stamp: Stamp(proposal.stamp_ms),
+        stamp: Timestamp(proposal.stamp_ms),
         request: request_from_proto(required(proposal.request, "proposal.request")?),
         actor: Actor {
             name: proposal.actor,

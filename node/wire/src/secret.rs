@@ -4,7 +4,7 @@ use bytes::Bytes;
 use muster_core::command::{Command, PutSecret, SealedValue, SecretWrite};
 use muster_core::id::{NodeId, Revision, SecretKeyId, SecretName};
 use muster_core::state::secret::{Secret, SecretKey};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use crate::error::{DecodeError, fixed, required, secret_name};
@@ -103,7 +103,7 @@ pub(crate) fn secret_key_to_proto(key: &SecretKey) -> v1::StoredSecretKey {
 pub(crate) fn secret_key_from_proto(stored: &v1::StoredSecretKey) -> Result<SecretKey, DecodeError> {
     Ok(SecretKey {
         id: secret_key_id_from_bytes(&stored.id)?,
-        since: Stamp(stored.since_ms),
+        since: Timestamp(stored.since_ms),
         holders: stored.holders.iter().copied().map(NodeId).collect(),
         counts: stored.counts,
     })
@@ -126,8 +126,8 @@ pub(crate) fn secret_to_proto(name: &SecretName, secret: &Secret, keys: SessionK
 pub(crate) fn secret_from_proto(stored: &v1::StoredSecret) -> Result<(SecretName, Secret), DecodeError> {
     let secret = Secret {
         revision: Revision(stored.revision),
-        created: Stamp(stored.created_ms),
-        changed: Stamp(stored.changed_ms),
+        created: Timestamp(stored.created_ms),
+        changed: Timestamp(stored.changed_ms),
         key: secret_key_id_from_bytes(&stored.key)?,
         sealed: sealed_from_bytes(&stored.sealed)?,
     };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use muster_core::command::{AuthorityKey, CertificateHolder, NewAuthority, NewCertificate, UserRole};
 use muster_core::id::{CertificateId, NodeId, UserName};
 use muster_core::state::trust::{Authority, Certificates, User};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use crate::error::{DecodeError, fixed, known, required, to_ms, user_name};
@@ -116,7 +116,7 @@ pub(crate) fn certificates_from_proto(stored: Option<v1::StoredCertificates>) ->
     Certificates {
         oldest: CertificateId(stored.oldest),
         newest: CertificateId(stored.newest),
-        ends: Stamp(stored.ends_ms),
+        ends: Timestamp(stored.ends_ms),
     }
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn authority_from_proto(stored: v1::StoredAuthority) -> Result<Author
     let new = new_authority_from_proto(&required(stored.authority, "authority.authority")?);
     Ok(Authority {
         id: CertificateId(stored.id),
-        since: Stamp(stored.since_ms),
+        since: Timestamp(stored.since_ms),
         certificate: new.certificate,
         introduction: new.introduction,
         key: new.key,
@@ -160,7 +160,7 @@ pub(crate) fn user_from_proto(stored: v1::StoredUser) -> Result<User, DecodeErro
     Ok(User {
         name: user_name(&stored.name, "user.name")?,
         role: user_role_from_proto(stored.role)?,
-        created: Stamp(stored.created_ms),
+        created: Timestamp(stored.created_ms),
         certificates: certificates_from_proto(stored.certificates),
     })
 }

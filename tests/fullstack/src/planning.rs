@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use muster_controller::planner::{Planner, Thought};
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use crate::kernel;
 use crate::mutant::Mutant;
@@ -29,7 +29,7 @@ pub struct Thinking {
 }
 
 impl Planner for Thinking {
-    fn think(&self, state: Arc<State>, now: Stamp) -> BoxFuture<'static, Option<Thought>> {
+    fn think(&self, state: Arc<State>, now: Timestamp) -> BoxFuture<'static, Option<Thought>> {
         let takes_ns = self.takes_ns.load(Ordering::Relaxed);
         if self.mutant.is_some_and(Mutant::thinks_in_place) {
             self.busy_until_ns.store(kernel::world_ns() + takes_ns, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_core::id::{Generation, SessionId, SlotId, TaskName};
-use muster_core::lease::Tenure;
+use muster_core::lease::SessionIdentity;
 use muster_core::time::HostInstant;
 use muster_guard::protocol::{Binding, ExitHow};
 use tokio::sync::Notify;
@@ -52,7 +52,7 @@ pub struct Ended {
 #[derive(Clone, Debug)]
 pub struct Note {
     /// The session.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
     /// Its `Fenced`, sealed with the session's key.
     pub fenced: Vec<u8>,
     /// To whom.

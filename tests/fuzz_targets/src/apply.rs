@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use muster_core::check::violations;
 use muster_core::command::{
-    AuthorityKey, CloseSession, Command, DrainWish, NewAuthority, NewCertificate, NodeChange, Observation,
-    OpenSession, Proposal, RolloutWish, SessionKey, StopCause, Stopped, UserRole,
+    AuthorityKey, CloseSession, Command, DrainOptions, NewAuthority, NewCertificate, NodeChange, Observation,
+    OpenSession, Proposal, RolloutDecision, SessionKey, StopCause, Stopped, UserRole,
 };
 use muster_core::id::{BootId, NodeId, Reopens, RequestId, Revision, SlotId, UserName};
 use muster_core::scheduler;
@@ -202,7 +202,7 @@ fn commands() -> Vec<(&'static str, Vec<Command>)> {
     let generation = placement.generation;
     let stopped = |why| Stopped { slot: slot.clone(), node, session, generation, guard_boot, why };
     let failed = StopCause::Failed { message: "exit 1".to_owned() };
-    let drain = DrainWish { deadline: Some(Duration::from_secs(5)), max_parallel: 1 };
+    let drain = DrainOptions { deadline: Some(Duration::from_secs(5)), max_parallel: 1 };
     let timing = Timing { lease_ttl_ms: 3000, ..Timing::LAN };
     vec![
         ("close", vec![Command::CloseSession(close), Command::OpenSession(open)]),
@@ -247,7 +247,7 @@ fn services(service: &muster_core::id::ServiceName, slot: &SlotId) -> Vec<Comman
         annotation(None),
         Command::ClearFailures { service: service() },
         Command::RollbackService { service: service() },
-        Command::DecideRollout { service: service(), wish: RolloutWish::Revert },
+        Command::DecideRollout { service: service(), decision: RolloutDecision::Revert },
         Command::MoveInstance { slot: slot.clone(), to: None },
         Command::SetServiceWanted { service: service(), wanted: false },
         Command::RemoveService { service: service() },

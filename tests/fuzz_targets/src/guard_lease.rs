@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use muster_core::id::{BootId, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::message::{MAX_ADDRESSES, MAX_LISTED};
-use muster_core::lease::{Ack, Answer, Closed, Grant, HostLease, ListVersion, Phase, Tenure};
+use muster_core::lease::{Ack, Answer, Closed, Grant, HostLease, ListVersion, Phase, SessionIdentity};
 use muster_core::time::HostInstant;
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX};
 
@@ -40,8 +40,13 @@ impl Step {
         [Self::Raw, Self::Sealed, Self::Ack, Self::Beat, Self::Wait, Self::NothingLeft, Self::Restart];
 }
 
-fn tenure() -> Tenure {
-    Tenure { cluster: CLUSTER, incarnation: Incarnation(1), node: NodeId(4), session: SessionId(SESSION) }
+fn tenure() -> SessionIdentity {
+    SessionIdentity {
+        cluster: CLUSTER,
+        incarnation: Incarnation(1),
+        node: NodeId(4),
+        session: SessionId(SESSION),
+    }
 }
 
 struct Scene {

@@ -11,12 +11,12 @@ use muster_core::id::{
 use muster_core::scheduler;
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, Resources, ServiceSpec, TaskSpec};
 use muster_core::state::State;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 
 /// The cluster.
 pub(super) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab_cdef);
 /// The time at which everything happened.
-pub(super) const NOW: Stamp = Stamp(1_000_000);
+pub(super) const NOW: Timestamp = Timestamp(1_000_000);
 const TOKEN: [u8; 32] = [7; 32];
 const NODES: u64 = 4;
 
@@ -50,7 +50,7 @@ pub(super) fn cluster() -> State {
         id: "t".to_owned(),
         hash: TOKEN,
         role: Role::Auto,
-        expires: Stamp(u64::MAX),
+        expires: Timestamp(u64::MAX),
         uses: u32::MAX,
     }));
     for number in 2..=NODES {

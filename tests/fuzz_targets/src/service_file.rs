@@ -5,7 +5,7 @@
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;
 use muster_core::spec::validate::check;
-use muster_core::spec::{delegate, futile};
+use muster_core::spec::{delegate, lint};
 use muster_text::Syntax;
 
 pub(super) fn body(bytes: &[u8]) {
@@ -20,7 +20,7 @@ pub(super) fn body(bytes: &[u8]) {
         assert!(check(spec).is_ok(), "accepted, and not right: {spec:?}");
         let wire = muster_wire::spec_to_proto(spec);
         assert_eq!(muster_wire::spec_from_proto(wire).ok().as_ref(), Some(spec));
-        let _judged = (delegate::check(spec), futile::check(spec), futile::doubts(spec));
+        let _judged = (delegate::check(spec), lint::errors(spec), lint::warnings(spec));
     }
     let file: ServiceFile = specs.iter().collect();
     for (syntax, printed) in [

@@ -10,7 +10,7 @@ use muster_cluster::lease_voter::LeaseVoter;
 use muster_core::id::{BootId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::voter::{Applied, CloseRequest, OpenSession, VoterIdentity, VoterLease};
 use muster_core::lease::{
-    Answer, Fenced, Heartbeat, ListVersion, Membership, Tenure, VoterAddresses, VoterList,
+    Answer, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterAddresses, VoterList,
 };
 use muster_core::time::{HostInstant, closing_age_ms};
 use muster_guard::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard};
@@ -233,8 +233,12 @@ fn step(step: Step, session: u8) -> Output {
 
 pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let list = ListVersion::default();
-    let tenure =
-        Tenure { cluster: CLUSTER, incarnation: Incarnation(1), node: NodeId(1), session: SessionId(1) };
+    let tenure = SessionIdentity {
+        cluster: CLUSTER,
+        incarnation: Incarnation(1),
+        node: NodeId(1),
+        session: SessionId(1),
+    };
     let heartbeat = Heartbeat { tenure, seq: 5, list, agent_present: true };
     let sealed = |message: FromGuard| {
         let mut buffer = [0; DATAGRAM_BYTES_MAX];

@@ -10,18 +10,18 @@ use futures::{StreamExt, TryStreamExt};
 use muster_auth::issue::issued_from_proto;
 use muster_core::command::{self, Command, NodeDescription, OpenSession, Proposal};
 use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, RequestId, Revision};
-use muster_core::lease::{Heartbeat, ListVersion, Tenure};
+use muster_core::lease::{Heartbeat, ListVersion, SessionIdentity};
 use muster_core::spec::Enforcement;
 use muster_core::state::apply::ReplyValue;
 use muster_core::state::features;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use muster_guard::datagram::{self, FromGuard};
 use muster_guard::key::SessionKey;
 use muster_proto::v1;
 use muster_proto::v1::follow_item::Item;
 use muster_proto::v1::joining_client::JoiningClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
-use muster_tls::{Credentials, Expected, KeyPair, Live, SecureConnector};
+use muster_tls::{Credentials, Expected, KeyPair, ReloadableCredentials, SecureConnector};
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 
@@ -49,8 +49,8 @@ pub struct Crowd {
 
 struct Worker {
     sender: v1::Sender,
-    live: Live,
-    tenure: OnceLock<Tenure>,
+    live: ReloadableCredentials,
+    tenure: OnceLock<SessionIdentity>,
 }
 
 impl Crowd {
@@ -137,7 +137,7 @@ impl Worker {
         let v1::JoinReply { cluster_id, incarnation, node, certificates, .. } =
             JoiningClient::new(door).join(request).await?.into_inner();
         let issued = issued_from_proto(&certificates.unwrap_or_default())?;
-        let live = Live::new(Credentials::new(key, issued.chain, issued.trust)?)?;
+        let live = ReloadableCredentials::new(Credentials::new(key, issued.chain, issued.trust)?)?;
         Ok(Arc::new(Self {
             sender: v1::Sender { cluster_id, incarnation, node },
             live,
@@ -160,14 +160,15 @@ impl Worker {
             inventory: Vec::new(),
             enforcement: Enforcement::User,
         });
-        let proposal = Proposal { stamp: Stamp(0), request: RequestId::default(), actor: "".into(), command };
+        let proposal =
+            Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "".into(), command };
         let proposal = muster_wire::encode_proposal(&proposal);
         let request = v1::ForwardRequest { sender: Some(self.sender.clone()), proposal };
         let reply = muster_wire::reply_from_proto(self.link(leader).forward(request).await?.into_inner())??;
         let ReplyValue::Session(session) = reply.value else { return Err("it got no session".into()) };
         let cluster = ClusterId(u128::from_be_bytes(self.sender.cluster_id.as_ref().try_into()?));
         let incarnation = Incarnation(self.sender.incarnation);
-        self.tenure.get_or_init(|| Tenure { cluster, incarnation, node, session });
+        self.tenure.get_or_init(|| SessionIdentity { cluster, incarnation, node, session });
         Ok(reply.revision.0)
     }
 

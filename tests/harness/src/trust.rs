@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use hyper_util::rt::TokioIo;
-use muster_tls::{ConnectError, Credentials, Expected, Live, SecureConnector};
+use muster_tls::{ConnectError, Credentials, Expected, ReloadableCredentials, SecureConnector};
 use serde::Deserialize;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -13,7 +13,7 @@ use super::HarnessError;
 
 /// The operator's credentials, once the cluster has made them.
 #[derive(Clone, Debug, Default)]
-pub struct Operator(Arc<OnceLock<Live>>);
+pub struct Operator(Arc<OnceLock<ReloadableCredentials>>);
 
 /// What is needed of a context file.
 #[derive(Deserialize)]
@@ -33,7 +33,7 @@ impl Operator {
         let context: Context = toml::from_str(&text).map_err(|e| wrong(&e))?;
         let credentials =
             Credentials::from_pem(&context.credentials, &context.trusted).map_err(|e| wrong(&e))?;
-        let live = Live::new(credentials).map_err(|e| wrong(&e))?;
+        let live = ReloadableCredentials::new(credentials).map_err(|e| wrong(&e))?;
         self.0.set(live).map_err(|_| HarnessError::broken("the operator is somebody already"))
     }
 

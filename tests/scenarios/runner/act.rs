@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::command::{Command, DrainWish, NodeChange, RolloutWish, StopCause};
+use muster_core::command::{Command, DrainOptions, NodeChange, RolloutDecision, StopCause};
 use muster_core::id::NodeId;
 use muster_core::scheduler::{self, Budget};
 use muster_core::spec::{Enforcement, HostPath};
@@ -156,7 +156,11 @@ fn note_agent(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
     let session = cluster.state.nodes[&cluster.node(&words[1])].session.expect("a session");
     answer(
         cluster,
-        Command::NoteAgent { session, gone: words[0] != "agent-back", deaf: words[0] == "agent-deaf" },
+        Command::NoteAgent {
+            session,
+            gone: words[0] != "agent-back",
+            not_replicating: words[0] == "agent-deaf",
+        },
     )
 }
 
@@ -202,7 +206,7 @@ fn change_node(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
     let node = cluster.node(&words[1]);
     let option = |key: &str| words.iter().find_map(|w| w.strip_prefix(key)?.strip_prefix('='));
     let change = match words[0].as_str() {
-        "drain" => NodeChange::Drain(DrainWish {
+        "drain" => NodeChange::Drain(DrainOptions {
             deadline: option("deadline").map(declare::time),
             max_parallel: option("parallel").map_or(0, |n| n.parse().expect("a number")),
         }),
@@ -232,8 +236,8 @@ fn change_service(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
         "scale" => Command::ScaleService { service, count: words[2].parse().expect("a number") },
         "remove" => Command::RemoveService { service },
         "rollback" => Command::RollbackService { service },
-        "resume" => Command::DecideRollout { service, wish: RolloutWish::Resume },
-        "revert" => Command::DecideRollout { service, wish: RolloutWish::Revert },
+        "resume" => Command::DecideRollout { service, decision: RolloutDecision::Resume },
+        "revert" => Command::DecideRollout { service, decision: RolloutDecision::Revert },
         _ => Command::ClearFailures { service },
     };
     answer(cluster, command)

@@ -14,7 +14,7 @@ use muster_core::refusal::Refusal;
 use muster_core::spec::{Enforcement, Labels, Resources};
 use muster_core::state::slot::{InstanceState, Placement};
 use muster_core::state::{State, features};
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 
 const TOKEN: [u8; 32] = [1; 32];
 const GUARD: BootId = BootId(1);
@@ -22,7 +22,7 @@ const FEATURES: (u32, u32) = (features::LOWEST, features::HIGHEST);
 
 pub struct Cluster {
     pub state: State,
-    pub now: Stamp,
+    pub now: Timestamp,
 }
 
 /// How a node of a scenario differs from a plain one.
@@ -37,7 +37,7 @@ pub struct NodeTraits {
 
 impl Cluster {
     pub fn new() -> Self {
-        let mut cluster = Self { state: State::default(), now: Stamp(1_000_000) };
+        let mut cluster = Self { state: State::default(), now: Timestamp(1_000_000) };
         cluster.must(Command::Bootstrap(Bootstrap {
             cluster: ClusterId(1),
             name: "scenario".to_owned(),
@@ -52,7 +52,7 @@ impl Cluster {
             id: "t".to_owned(),
             hash: TOKEN,
             role: Role::Auto,
-            expires: Stamp(u64::MAX),
+            expires: Timestamp(u64::MAX),
             uses: u32::MAX,
         }));
         cluster

@@ -65,7 +65,7 @@ fn placement(state: &State, p: &Placement) -> String {
         Phase::Active => format!("{node} {}", p.observed.state.as_str()),
         Phase::Revoking { target: None, .. } => format!("{node} (to stop)"),
         Phase::Revoking { target: Some(t), .. } => format!("{node} (to go to {})", state.name_of(t.node)),
-        Phase::Adrift { .. } => format!("{node} (lost)"),
+        Phase::Orphaned { .. } => format!("{node} (lost)"),
     }
 }
 

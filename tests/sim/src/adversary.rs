@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_core::id::{BootId, Generation, MembershipId, NodeId, Reopens, SessionId};
 use muster_core::lease::close::CloseSession;
 use muster_core::lease::voter::{CloseRequest, OpenSession, Promise};
-use muster_core::lease::{Fenced, Tenure};
+use muster_core::lease::{Fenced, SessionIdentity};
 
 use super::clocks::MS;
 use super::events::Event;
@@ -223,7 +223,7 @@ impl World {
     /// Somebody with the node's identity but without the session's key says that the session is fenced.
     pub(super) fn forge_fenced(&mut self, node: NodeId) {
         let Some(session) = self.hosts.get(&node).and_then(|host| host.session()) else { return };
-        let tenure = Tenure { cluster: CLUSTER, incarnation: INCARNATION, node, session };
+        let tenure = SessionIdentity { cluster: CLUSTER, incarnation: INCARNATION, node, session };
         let replicas: Vec<NodeId> = self.replicas.ids().collect();
         tell!(self, "somebody else says that session {session} is fenced");
         for replica in replicas {

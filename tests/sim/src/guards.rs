@@ -1,7 +1,7 @@
 //! What guards and agents do: heartbeats, kills, starts, stops, and asking for sessions (R1, R3, R4, R10, R11).
 
 use muster_core::id::{ClusterId, Generation, Incarnation, NodeId, SessionId};
-use muster_core::lease::{Answer, Fenced, Grant, Phase, Tenure};
+use muster_core::lease::{Answer, Fenced, Grant, Phase, SessionIdentity};
 
 use super::check::Violation;
 use super::clocks::{MS, Time};
@@ -278,7 +278,8 @@ impl World {
             return;
         };
         let timing = Self::timing(ttl_ms);
-        let tenure = Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: id, session };
+        let tenure =
+            SessionIdentity { cluster: ClusterId(1), incarnation: Incarnation(1), node: id, session };
         let grant = Grant {
             tenure,
             ttl_ms,

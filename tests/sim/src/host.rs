@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_core::id::{Generation, NodeId, SessionId};
-use muster_core::lease::Tenure;
+use muster_core::lease::SessionIdentity;
 use muster_core::time::HostInstant;
 
 use super::clocks::{Clocks, Time};
@@ -61,7 +61,7 @@ pub struct Guard {
     /// What ended, for the agent to report.
     pub ended: BTreeMap<Slot, (SessionId, Generation)>,
     /// The predecessor's session, fenced by the token in the run directory once it is cleaned up.
-    pub predecessor: Option<(Tenure, u64)>,
+    pub predecessor: Option<(SessionIdentity, u64)>,
 }
 
 /// One host.
@@ -87,7 +87,7 @@ pub struct Host {
     /// The timer has fired: the shim is dead.
     pub shim_dead: bool,
     /// What a dead guard left in the run directory for its successor: its session and key.
-    pub predecessor: Option<(Tenure, u64)>,
+    pub predecessor: Option<(SessionIdentity, u64)>,
     /// What runs.
     pub tasks: BTreeMap<Slot, Task>,
     /// What is not undone yet.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use muster_core::id::{BootId, Generation, MembershipId, NodeId, Reopens, Revision, SessionId};
-use muster_core::lease::close::{CloseSession, judge_reopen};
+use muster_core::lease::close::{CloseSession, validate_reopen};
 use muster_core::lease::voter::{Applied, OpenSession};
 use muster_core::lease::{Membership, VoterAddresses, VoterList};
 
@@ -119,7 +119,7 @@ impl Ledger {
             }
             Entry::VoterUp { voter, boot, replaces } => {
                 let current = self.boots.get(voter).copied().unwrap_or_default();
-                let taken = (protocol.judge_voter_up)(current, *boot, *replaces);
+                let taken = (protocol.validate_voter_up)(current, *boot, *replaces);
                 taken.then(|| {
                     self.boots.insert(*voter, *boot);
                     Effect::Up(*voter, *boot)
@@ -129,7 +129,7 @@ impl Ledger {
             Entry::Close { close, plan } => {
                 let open = self.sessions.get(&close.session).map(|session| session.open.reopens);
                 let newest = |node| self.boots.get(&node).copied();
-                if !(protocol.judge_close)(close, open, &self.list.membership, &newest) {
+                if !(protocol.validate_close)(close, open, &self.list.membership, &newest) {
                     return None;
                 }
                 self.close(close.session);
@@ -223,7 +223,7 @@ impl Ledger {
 
     fn reopen(&mut self, session: SessionId, to: Reopens) -> Option<Effect> {
         let known = self.sessions.get_mut(&session)?;
-        if judge_reopen(Some(known.open.reopens), to).is_ok() {
+        if validate_reopen(Some(known.open.reopens), to).is_ok() {
             known.open.reopens = to;
         }
         Some(Effect::Reopened(session, known.open.reopens))

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::{BootId, MembershipId, NodeId, Reopens, Revision, SessionId};
-use muster_core::lease::close::{CloseSession, judge_close, judge_voter_up};
+use muster_core::lease::close::{CloseSession, validate_close, validate_voter_up};
 use muster_core::lease::voter::{
     AgeReports, Applied, CloseRequest, FencedEffect, OpenSession, Promise, Refusal, VoterIdentity,
 };
 use muster_core::lease::{
-    Answer, Fenced, Grant, Heartbeat, HostEffect, HostLease, Membership, Phase, Rules, Target, Tenure,
-    VoterLease, VoterList,
+    Answer, Fenced, Grant, Heartbeat, HostEffect, HostLease, Membership, Phase, Rules, SessionIdentity,
+    Target, VoterLease, VoterList,
 };
 use muster_core::time::HostInstant;
 
@@ -71,7 +71,7 @@ impl Habits {
 /// The host's half under any rules.
 pub trait HostHalf {
     /// See [`HostLease::tenure`].
-    fn tenure(&self) -> Tenure;
+    fn tenure(&self) -> SessionIdentity;
     /// See [`HostLease::phase`].
     fn phase(&mut self, now: HostInstant) -> Phase;
     /// See [`HostLease::heartbeat`].
@@ -101,7 +101,7 @@ pub trait HostHalf {
 }
 
 impl<R: Rules> HostHalf for HostLease<R> {
-    fn tenure(&self) -> Tenure {
+    fn tenure(&self) -> SessionIdentity {
         Self::tenure(self)
     }
     fn phase(&mut self, now: HostInstant) -> Phase {
@@ -244,9 +244,9 @@ pub struct Protocol {
     /// Starts a voter.
     pub voter: fn(HostInstant, VoterIdentity, Applied) -> Box<dyn VoterHalf>,
     /// R7.
-    pub judge_close: JudgeClose,
+    pub validate_close: JudgeClose,
     /// R8.
-    pub judge_voter_up: fn(BootId, BootId, BootId) -> bool,
+    pub validate_voter_up: fn(BootId, BootId, BootId) -> bool,
 }
 
 impl Protocol {
@@ -259,10 +259,12 @@ impl Protocol {
             habits: Habits::SOUND,
             host: |now, grant| Box::new(HostLease::<R>::new(now, grant)),
             voter: |now, identity, applied| Box::new(VoterLease::<R>::new(now, identity, applied)),
-            judge_close: |close, open, membership, boot| {
-                judge_close::<R>(close, open, membership, boot).is_ok()
+            validate_close: |close, open, membership, boot| {
+                validate_close::<R>(close, open, membership, boot).is_ok()
             },
-            judge_voter_up: |current, boot, replaces| judge_voter_up::<R>(current, boot, replaces).is_ok(),
+            validate_voter_up: |current, boot, replaces| {
+                validate_voter_up::<R>(current, boot, replaces).is_ok()
+            },
         }
     }
 

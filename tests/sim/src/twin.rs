@@ -15,7 +15,7 @@ use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, ServiceSpec, TaskSpec};
 use muster_core::state::slot::Phase;
 use muster_core::state::{State, features};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use super::ledger::{Entry, Ledger, Placement, Slot};
 use super::replica::{CLUSTER, INCARNATION};
@@ -195,7 +195,7 @@ impl Twin {
         let placement = placements.first()?;
         let revoking = match placement.phase {
             Phase::Revoking { target, .. } => Some(target.and_then(|target| target.session)),
-            Phase::Active | Phase::Adrift { .. } => None,
+            Phase::Active | Phase::Orphaned { .. } => None,
         };
         let session = placement.session?;
         Some(Holder { node: placement.node, session, generation: placement.generation, revoking })
@@ -217,7 +217,12 @@ fn holder(held: Placement) -> Holder {
 }
 
 fn proposal(client: u64, command: Command) -> Proposal {
-    Proposal { stamp: Stamp(1), request: RequestId { client, seq: 1 }, actor: "simulation".into(), command }
+    Proposal {
+        stamp: Timestamp(1),
+        request: RequestId { client, seq: 1 },
+        actor: "simulation".into(),
+        command,
+    }
 }
 
 fn service_name(slot: Slot) -> ServiceName {

@@ -74,7 +74,7 @@ mod tests {
         let principal = Principal::Node {
             id: NodeId(2),
             certificate: muster_core::id::CertificateId(2),
-            ends: muster_core::time::Stamp(1),
+            ends: muster_core::time::Timestamp(1),
         };
         let (remote, listener_kind) =
             (Some(std::net::IpAddr::from([10, 0, 0, 2])), principal::ListenerKind::Any);

@@ -72,7 +72,7 @@ where
 mod tests {
     use futures::FutureExt;
     use muster_core::id::{CertificateId, NodeId, Revision};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
     use muster_auth::principal::{ListenerKind, Principal};
@@ -85,7 +85,7 @@ mod tests {
 
         fn connect_info(&self) -> Caller {
             let principal =
-                Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Stamp(0) };
+                Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Timestamp(0) };
             Caller { principal, remote: None, uid: None, listener_kind: ListenerKind::Any }
         }
     }

@@ -161,8 +161,8 @@ fn agent(handles: &Handles) {
     for (reason, count) in handles.rejections.counts() {
         counter!("muster_refused_total", "reason" => reason).absolute(count);
     }
-    let seconds = |stamp: muster_core::time::Stamp| float(stamp.0 / 1000);
-    if let Some(own) = handles.live.as_ref().map(muster_tls::Live::credentials) {
+    let seconds = |stamp: muster_core::time::Timestamp| float(stamp.0 / 1000);
+    if let Some(own) = handles.live.as_ref().map(muster_tls::ReloadableCredentials::credentials) {
         gauge!("muster_certificate_end_timestamp_seconds", "of" => "node").set(seconds(own.identity().ends));
         if let Some(ends) = own.trust().authorities().iter().map(Certificate::ends).min() {
             gauge!("muster_certificate_end_timestamp_seconds", "of" => "ca").set(seconds(ends));

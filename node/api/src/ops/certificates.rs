@@ -10,7 +10,7 @@ use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::apply::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
 use muster_core::state::trust::{Certificates, User};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_tls::{Authority, Certificate, Subject};
 
@@ -95,7 +95,7 @@ impl Operations {
             0 => newest(&self.state()).ok_or_else(|| Refusal::NoSuchUser(name.clone()))?,
             certificate => CertificateId(certificate),
         };
-        let ends = Stamp(u64::MAX);
+        let ends = Timestamp(u64::MAX);
         let principal = Principal::User { name: name.clone(), role, certificate: shown, ends, life };
         admit(&self.state(), &principal, self.handles.proposer.now(&self.state()))?;
         let issued =
@@ -265,7 +265,7 @@ impl Operations {
 }
 
 /// A CA that replaces the one of this state, introduced by it.
-fn next_authority(state: &State, now: Stamp) -> Result<NewAuthority, ApiError> {
+fn next_authority(state: &State, now: Timestamp) -> Result<NewAuthority, ApiError> {
     let old = state.signing_authority().filter(|old| !old.key.0.is_empty());
     let (old, cluster) = old.zip(state.cluster.as_ref()).ok_or(issue::IssueError::NoKey)?;
     let make = || {
@@ -286,9 +286,9 @@ fn user_name(name: &str) -> Result<UserName, ApiError> {
 }
 
 /// What an operator should know in time: certificates that were not renewed, a CA near its end, one being replaced.
-pub(super) fn warnings(state: &State, now: Stamp) -> Vec<String> {
+pub(super) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     let mut warnings = Vec::new();
-    let days = |ends: Stamp| ends.since(now).as_secs() / (24 * 3600);
+    let days = |ends: Timestamp| ends.since(now).as_secs() / (24 * 3600);
     for node in state.nodes.values() {
         let ends = node.certificates.ends;
         if ends <= now {
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_not_renewed_is_told_before_it_ends() {
-        let stamp = Stamp(1_000_000);
+        let stamp = Timestamp(1_000_000);
         let state = muster_fixtures::founded(stamp, NodeDescription::default());
         let after = |days: u64| stamp.plus(Duration::from_secs(days * 24 * 3600));
         assert!(
@@ -377,8 +377,9 @@ mod tests {
         let (mut state, authority) = (muster_fixtures::newest(), muster_fixtures::authority());
         let (certificate, key) = (authority.certificate(), AuthorityKey(authority.key_der().into()));
         let new = NewAuthority { certificate: certificate.der().as_ref().into(), introduction: None, key };
-        muster_fixtures::write(&mut state, Stamp(0), Command::AddAuthority(new));
-        let before = |days: u64| warnings(&state, Stamp(certificate.ends().0 - days * 86_400_000)).join("\n");
+        muster_fixtures::write(&mut state, Timestamp(0), Command::AddAuthority(new));
+        let before =
+            |days: u64| warnings(&state, Timestamp(certificate.ends().0 - days * 86_400_000)).join("\n");
         assert!(!before(180).contains("CA"), "{}", before(180));
         assert!(before(179).contains("the cluster's CA expires in 179 days"));
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_core::id::Revision;
 use muster_core::scheduler::Budget;
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::sync::Semaphore;
 
 use super::{CallContext, OpResult, Operations};
@@ -27,7 +27,7 @@ impl Operations {
         &self,
         context: &CallContext,
         stale: bool,
-        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+        dry_run: impl FnOnce(&State, Timestamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> OpResult<T> {
         if stale {
             return Ok(self.dry_run_on(context, self.state(), context.timeout, dry_run).await?);
@@ -44,7 +44,7 @@ impl Operations {
         context: &CallContext,
         state: Arc<State>,
         timeout: Duration,
-        dry_run: impl FnOnce(&State, Stamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
+        dry_run: impl FnOnce(&State, Timestamp, &Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let now = self.handles.proposer.now(&state);
         self.dry_runs.run(&context.actor.name, timeout, move |budget| dry_run(&state, now, budget)).await

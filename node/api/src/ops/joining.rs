@@ -7,7 +7,7 @@ use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::apply::{Reply, ReplyValue};
 use muster_core::state::node::{LostCause, Node};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_tls::{Certificate, Proof, Subject, Usage};
 
@@ -108,7 +108,7 @@ impl Operations {
         let old = Certificate::from_der(&returning.certificate).map_err(unusable)?;
         let trust = issue::trust_of(&state).map_err(unusable)?.ok_or(Refusal::NoCluster)?;
         // It has expired, that is why it is here; everything else about it must hold.
-        let while_it_held = Stamp(old.ends().0.saturating_sub(1000));
+        let while_it_held = Timestamp(old.ends().0.saturating_sub(1000));
         let identity = trust.verify(old.der(), &[], while_it_held, Usage::Client).map_err(unusable)?;
         if identity.subject != Subject::Node(node.id) {
             return Err(refused("its certificate belongs to another node"));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::command::{Command, DrainWish, NodeChange};
+use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::control_plane;
 use muster_core::id::NodeId;
 use muster_core::scheduler::Budget;
@@ -110,11 +110,11 @@ impl Operations {
         let node = convert::node(&state, &request.node)?.id;
         context.check_may_touch(&state, node)?;
         let begun = clock::monotonic();
-        let wish = DrainWish {
+        let options = DrainOptions {
             deadline: request.deadline_ms.map(Duration::from_millis),
             max_parallel: request.max_parallel,
         };
-        let command = Command::ChangeNode { node, change: NodeChange::Drain(wish) };
+        let command = Command::ChangeNode { node, change: NodeChange::Drain(options) };
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
         // Whoever empties a host needs no forecast for it: that is made from the state before, while things move.
         let name = request.node.clone();
@@ -210,13 +210,13 @@ fn without_forecast(node: &str, why: &ApiError) -> v1::PlanReply {
 mod tests {
     use muster_core::command::{Command, NodeDescription};
     use muster_core::id::Revision;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
     #[test]
     fn the_leadership_goes_to_a_voter_that_answers_and_stays() {
-        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
         let next = |state: &State, ready: &[u64], wanted: Option<u64>| {
             successor(state, ready, wanted.map(NodeId)).map(|node| node.0).map_err(|error| error.to_string())
@@ -225,8 +225,12 @@ mod tests {
         assert_eq!(next(&state, &[1, 2], Some(2)), Ok(2));
         assert!(next(&state, &[1, 2], Some(3)).unwrap_err().contains("is not responding"));
         assert!(next(&state, &[1, 2, 4], Some(4)).unwrap_err().contains("is not a voter"));
-        let drain = NodeChange::Drain(DrainWish { deadline: None, max_parallel: 0 });
-        muster_fixtures::write(&mut state, Stamp(0), Command::ChangeNode { node: NodeId(1), change: drain });
+        let drain = NodeChange::Drain(DrainOptions { deadline: None, max_parallel: 0 });
+        muster_fixtures::write(
+            &mut state,
+            Timestamp(0),
+            Command::ChangeNode { node: NodeId(1), change: drain },
+        );
         assert_eq!(next(&state, &[1, 2], None), Ok(2));
         assert!(next(&state, &[1], None).is_err());
     }

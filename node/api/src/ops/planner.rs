@@ -6,7 +6,7 @@ use muster_core::id::{NodeId, ServiceName, SlotId};
 use muster_core::plan::Plan;
 use muster_core::scheduler::{self, Budget, Item, ItemAction, NodeVerdict};
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use super::dry_run::MAX_DRY_RUN_TIME;
@@ -16,7 +16,7 @@ use muster_auth::api_error::ApiError;
 const NODES_NAMED: usize = 4;
 
 /// For each service that should run and has an instance without a place: why, in one line.
-pub(super) fn unplaced(state: &State, now: Stamp) -> BTreeMap<ServiceName, String> {
+pub(super) fn unplaced(state: &State, now: Timestamp) -> BTreeMap<ServiceName, String> {
     let nothing_planned = Plan { base: state.topology, actions: Vec::new() };
     let budget = Budget::patient();
     let mut reasons = BTreeMap::new();
@@ -48,7 +48,7 @@ pub(super) fn destination(
     state: &State,
     slot: &SlotId,
     to: Option<NodeId>,
-    now: Stamp,
+    now: Timestamp,
 ) -> Result<Option<NodeId>, ApiError> {
     if let Some(to) = to {
         scheduler::check_move(state, slot, to, now)?;
@@ -62,7 +62,7 @@ pub(super) fn destination(
 }
 
 /// The instance, and what speaks against a few nodes.
-fn with_refusals(state: &State, slot: &SlotId, now: Stamp) -> String {
+fn with_refusals(state: &State, slot: &SlotId, now: Timestamp) -> String {
     let items = scheduler::explain_service(state, &slot.service, Some(slot), now, &Budget::patient());
     let verdicts = items.into_iter().flatten().flat_map(|item| item.refusals);
     let refused: Vec<NodeVerdict> = verdicts.filter(|v| !v.reasons.is_empty()).collect();

@@ -11,7 +11,7 @@ use muster_core::scheduler::{self, Budget, Item, ItemAction};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::State;
 use muster_core::state::node::Node;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::declared_service::What;
 
@@ -26,7 +26,7 @@ const ZONE: &str = "zone";
 /// What applying these declarations would do. Steps that are to be done anyway are not its doing.
 pub(super) fn apply(
     state: &State,
-    now: Stamp,
+    now: Timestamp,
     request: v1::ApplyRequest,
     budget: &Budget<'_>,
 ) -> Result<v1::ApplyReply, ApiError> {
@@ -78,7 +78,7 @@ fn check_revision(state: &State, specs: &[ServiceSpec], expected: Option<Revisio
 /// What draining a node would do.
 pub(super) fn drain(
     state: &State,
-    now: Stamp,
+    now: Timestamp,
     node: &str,
     budget: &Budget<'_>,
 ) -> Result<v1::PlanReply, ApiError> {
@@ -99,7 +99,7 @@ pub(super) fn drain(
 /// Where the instances of a service are, why there, and why not elsewhere.
 fn explain(
     state: &State,
-    now: Stamp,
+    now: Timestamp,
     request: &v1::ExplainRequest,
     budget: &Budget<'_>,
 ) -> Result<v1::PlanReply, ApiError> {
@@ -117,7 +117,7 @@ fn explain(
 /// What losing nodes would do: those that are named, or the worst of all combinations of so many.
 fn simulate(
     state: &State,
-    now: Stamp,
+    now: Timestamp,
     request: &v1::SimulateRequest,
     budget: &Budget<'_>,
 ) -> Result<v1::PlanReply, ApiError> {
@@ -215,7 +215,7 @@ fn moves(plan: &Plan) -> Vec<(SlotId, NodeId)> {
 }
 
 /// Which instances would go to clearly better nodes.
-fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> (v1::PlanReply, Plan) {
+fn rebalance(state: &State, now: Timestamp, budget: &Budget<'_>) -> (v1::PlanReply, Plan) {
     let plan = scheduler::rebalance(state, now, budget);
     let items = scheduler::items_of_plan(state, &plan, now, &budget.beside());
     let items: Vec<Item> = items.into_iter().filter(|item| item.action != ItemAction::Unplaced).collect();
@@ -296,12 +296,16 @@ mod tests {
 
     /// One node; the services that are named run on it.
     fn state(services: &[&str]) -> State {
-        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         muster_fixtures::open_session(&mut state);
         let services = services.iter().map(|name| service(name)).collect();
-        muster_fixtures::write(&mut state, Stamp(0), Command::PutServices { services, if_revision: None });
-        let plan = scheduler::plan(&state, Stamp(0));
-        muster_fixtures::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+        muster_fixtures::write(
+            &mut state,
+            Timestamp(0),
+            Command::PutServices { services, if_revision: None },
+        );
+        let plan = scheduler::plan(&state, Timestamp(0));
+        muster_fixtures::write(&mut state, Timestamp(0), Command::ApplyPlan(plan));
         state
     }
 
@@ -318,7 +322,7 @@ mod tests {
     fn a_drain_that_would_leave_something_says_so() {
         let look = |services: &[&str]| {
             let state = state(services);
-            drain(&state, Stamp(0), "n1", &Budget::patient()).unwrap()
+            drain(&state, Timestamp(0), "n1", &Budget::patient()).unwrap()
         };
         let (nothing, stuck) = (look(&[]), look(&["web"]));
         assert_eq!((nothing.changes, nothing.summary.as_str()), (false, "draining n1: nothing to move"));
@@ -331,11 +335,11 @@ mod tests {
         let told = |items: &[Item], keeps_quorum| losing(&names, items, keeps_quorum, &patient);
         assert_eq!(told(&[], true), "losing n1, n2: nothing moves; all instances remain placed");
         assert!(told(&[], false).contains("the quorum is lost"));
-        let state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
-        let lost = scheduler::plan_for_services(&state, &[service("web")], Stamp(0), &patient).unwrap();
+        let state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
+        let lost = scheduler::plan_for_services(&state, &[service("web")], Timestamp(0), &patient).unwrap();
         assert!(!told(&lost, true).contains("remain placed"), "{}", told(&lost, true));
         let running = self::state(&["web"]);
-        let kept = scheduler::plan_for_services(&running, &[service("web")], Stamp(0), &patient).unwrap();
+        let kept = scheduler::plan_for_services(&running, &[service("web")], Timestamp(0), &patient).unwrap();
         assert!(told(&kept, true).ends_with("all instances remain placed"));
     }
 
@@ -347,22 +351,26 @@ mod tests {
             v1::SimulateRequest { survive, lose_nodes, ..Default::default() }
         };
         for request in [lose(1, &[]), lose(0, &["n1"])] {
-            let answer = simulate(&state, Stamp(0), &request, &Budget::new(&|| false)).unwrap();
+            let answer = simulate(&state, Timestamp(0), &request, &Budget::new(&|| false)).unwrap();
             assert!(answer.cut_short && !answer.summary.contains("remain placed"), "{answer:?}");
         }
-        let drained = drain(&state, Stamp(0), "n1", &Budget::new(&|| false)).unwrap();
+        let drained = drain(&state, Timestamp(0), "n1", &Budget::new(&|| false)).unwrap();
         assert!(drained.cut_short && !drained.changes, "{drained:?}");
 
         // Something waits for a node already: a file that changes nothing is not to blame, however little time there is.
-        let mut waiting = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut waiting = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let services = vec![service("db"), service("web")];
-        muster_fixtures::write(&mut waiting, Stamp(0), Command::PutServices { services, if_revision: None });
+        muster_fixtures::write(
+            &mut waiting,
+            Timestamp(0),
+            Command::PutServices { services, if_revision: None },
+        );
         for looks in 0..8_u32 {
             let left = std::cell::Cell::new(looks);
             let is_awaited = || left.replace(left.get().saturating_sub(1)) > 0;
             let services = vec![muster_wire::spec_to_proto(&service("web"))];
             let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
-            let answer = apply(&waiting, Stamp(0), request, &Budget::new(&is_awaited)).unwrap();
+            let answer = apply(&waiting, Timestamp(0), request, &Budget::new(&is_awaited)).unwrap();
             assert!(!answer.plan.unwrap().changes, "{looks} looks");
         }
     }
@@ -390,7 +398,7 @@ mod tests {
     fn a_plan_tells_of_each_service_and_of_where_new_instances_go() {
         let services = ["new", "web"].map(|name| muster_wire::spec_to_proto(&service(name))).into();
         let request = v1::ApplyRequest { services, dry_run: true, ..Default::default() };
-        let answer = apply(&state(&["web"]), Stamp(0), request, &Budget::patient()).unwrap();
+        let answer = apply(&state(&["web"]), Timestamp(0), request, &Budget::patient()).unwrap();
         assert_eq!(
             answer.services.iter().map(|it| it.what()).collect::<Vec<_>>(),
             [What::Created, What::Unchanged]
@@ -403,7 +411,7 @@ mod tests {
         let ask =
             |index| v1::ExplainRequest { service: "web".into(), index: Some(index), ..Default::default() };
         let is_explained =
-            |index| explain(&state(&["web"]), Stamp(0), &ask(index), &Budget::patient()).is_ok();
+            |index| explain(&state(&["web"]), Timestamp(0), &ask(index), &Budget::patient()).is_ok();
         assert_eq!([0, 1].map(is_explained), [true, false]);
     }
 
@@ -416,7 +424,10 @@ mod tests {
         }
         for (survive, told) in [(1, ""), (6, "there are more than 500 cases")] {
             let request = v1::SimulateRequest { survive, ..Default::default() };
-            assert_eq!(simulate(&state, Stamp(0), &request, &Budget::patient()).unwrap().incomplete, told);
+            assert_eq!(
+                simulate(&state, Timestamp(0), &request, &Budget::patient()).unwrap().incomplete,
+                told
+            );
         }
     }
 
@@ -425,10 +436,10 @@ mod tests {
         let mut state = state(&[]);
         muster_fixtures::write(
             &mut state,
-            Stamp(0),
+            Timestamp(0),
             Command::PutServices { services: vec![service("db")], if_revision: None },
         );
         let slot = SlotId { service: service("db").name, index: 0 };
-        assert_eq!(moves(&scheduler::plan(&state, Stamp(0))), [(slot, NodeId(1))]);
+        assert_eq!(moves(&scheduler::plan(&state, Timestamp(0))), [(slot, NodeId(1))]);
     }
 }

@@ -181,21 +181,21 @@ mod tests {
     use muster_core::command::{NodeDescription, OpenSession, SessionKey};
     use muster_core::id::{BootId, Revision};
     use muster_core::spec::Enforcement;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
     #[test]
     fn who_may_still_run_something_is_not_taken_out_of_the_control_plane() {
         let node = NodeId(1);
-        let mut lost = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut lost = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         lost.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
         let judged = |state: &State| check_gone(state, &state.nodes[&node], true);
         assert_eq!(judged(&lost), Ok(()));
         let mut alive = lost.clone();
         let (guard_boot, key, inventory) = (BootId(1), SessionKey::default(), Vec::new());
         let open = OpenSession { node, guard_boot, key, inventory, enforcement: Enforcement::Kernel };
-        muster_fixtures::write(&mut alive, Stamp(0), Command::OpenSession(open));
+        muster_fixtures::write(&mut alive, Timestamp(0), Command::OpenSession(open));
         let name = || lost.nodes[&node].name.clone();
         assert_eq!(judged(&alive), Err(Refusal::NodeAlive(name())));
         let mut alone = lost.clone();
@@ -227,7 +227,7 @@ mod tests {
             caught_up,
             outdated,
             sessions_in_time: true,
-            now: Stamp(0),
+            now: Timestamp(0),
         };
         let told = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
         assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use muster_core::command::{Command, Proposal, RolloutWish};
+use muster_core::command::{Command, Proposal, RolloutDecision};
 use muster_core::id::{RequestId, Revision, ServiceName};
 use muster_core::refusal::Refusal;
 use muster_core::spec::selector::NODE_LABEL;
 use muster_core::spec::validate::{self, SpecError};
-use muster_core::spec::{Driver, ServiceSpec, delegate, futile};
+use muster_core::spec::{Driver, ServiceSpec, delegate, lint};
 use muster_core::state::apply::ReplyValue;
 use muster_core::state::{State, features};
 use muster_proto::v1;
@@ -60,7 +60,7 @@ impl Operations {
                 .all(|spec| state.services.get(&spec.name).is_some_and(|known| *known.spec == *spec))
         };
         // Only what looks so here is worth asking the leader.
-        if !self.state().has_features(features::KEEP_SERVICES) || !is_known(&self.state()) {
+        if !self.state().has_features(features::LEVEL_8_KEEP_SERVICES) || !is_known(&self.state()) {
             return None;
         }
         let newest = Revision(self.newest_revision(context).await.ok()?);
@@ -110,19 +110,19 @@ impl Operations {
             ),
             Act::Rollout(decision) => {
                 let state = self.state();
-                state.check_spoken(features::PROGRAMS)?;
-                if !state.has_features(features::PROGRAMS) {
+                state.check_spoken(features::LEVEL_4_TASK_OPTIONS)?;
+                if !state.has_features(features::LEVEL_4_TASK_OPTIONS) {
                     return Err(ApiError::NotInForce(service.to_string()).into());
                 }
                 let revert = decision == i32::from(v1::RolloutDecision::Revert);
-                let wish = if revert { RolloutWish::Revert } else { RolloutWish::Resume };
+                let decision = if revert { RolloutDecision::Revert } else { RolloutDecision::Resume };
                 let done = if revert {
                     "is being reverted to its previous service spec"
                 } else {
                     "is resuming its rollout"
                 };
                 (
-                    Command::DecideRollout { service, wish },
+                    Command::DecideRollout { service, decision },
                     done.into(),
                     "has no rollout waiting for a decision".into(),
                 )
@@ -146,10 +146,10 @@ impl Operations {
     /// An older agent would stop at a command that it does not know.
     fn check_rollback_is_active(&self, service: &ServiceName) -> Result<(), ApiError> {
         let state = self.state();
-        if state.has_features(features::PROGRAMS) {
+        if state.has_features(features::LEVEL_4_TASK_OPTIONS) {
             return Ok(());
         }
-        state.check_spoken(features::PROGRAMS)?;
+        state.check_spoken(features::LEVEL_4_TASK_OPTIONS)?;
         Err(ApiError::NotInForce(service.to_string()))
     }
 
@@ -248,11 +248,11 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
         validate::check(&spec).map_err(invalid)?;
         // What an older version accepted stays declared, and can be changed until all agents know the way out.
         let is_new = state.services.get(&spec.name).is_none_or(|known| *known.spec != spec);
-        if is_new && state.has_features(features::EDGES) {
+        if is_new && state.has_features(features::LEVEL_3_STRICT_APPLY) {
             delegate::check(&spec).map_err(invalid)?;
         }
         if is_new {
-            futile::check(&spec).map_err(invalid)?;
+            lint::errors(&spec).map_err(invalid)?;
         }
         check_features(state, &spec)?;
         check_addresses(state, &spec)?;
@@ -302,7 +302,7 @@ pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
         |name: &ServiceName| state.services.contains_key(name) || specs.iter().any(|spec| spec.name == *name);
     let mut warnings = Vec::new();
     for spec in specs {
-        warnings.extend(futile::doubts(spec));
+        warnings.extend(lint::warnings(spec));
         let placement = &spec.placement;
         let required = placement.require.iter().map(|r| ("require", &r.label));
         let preferred = placement.prefer.iter().map(|p| ("prefer", &p.label.label));
@@ -328,17 +328,17 @@ pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
 mod tests {
     use muster_core::command::NodeDescription;
     use muster_core::spec::{Mode, TaskSpec, VipSpec};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
     #[test]
     fn a_service_that_nobody_declares_is_doubted() {
         let name = |name: &str| ServiceName::new(name).unwrap();
-        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let known =
             Command::PutServices { services: vec![muster_fixtures::service("known")], if_revision: None };
-        muster_fixtures::write(&mut state, Stamp(0), known);
+        muster_fixtures::write(&mut state, Timestamp(0), known);
         let mut front = muster_fixtures::service("front");
         front.placement.with = ["known", "beside", "unknown"].map(name).into();
         let doubts = warnings(&state, &[front, muster_fixtures::service("beside")]);
@@ -351,16 +351,16 @@ mod tests {
             let mut odd = muster_fixtures::service("odd");
             odd.tasks[0].driver.as_exec_mut().unwrap().command =
                 command.iter().map(ToString::to_string).collect();
-            let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+            let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
             let declared = |state: &State| {
                 specs(
-                    &State { features: features::EDGES, ..state.clone() },
+                    &State { features: features::LEVEL_3_STRICT_APPLY, ..state.clone() },
                     vec![muster_wire::spec_to_proto(&odd)],
                 )
             };
             assert!(declared(&state).is_err());
             let accepted = Command::PutServices { services: vec![odd.clone()], if_revision: None };
-            muster_fixtures::write(&mut state, Stamp(0), accepted);
+            muster_fixtures::write(&mut state, Timestamp(0), accepted);
             assert_eq!(declared(&state).unwrap(), [odd.clone()]);
         }
     }
@@ -369,15 +369,17 @@ mod tests {
     fn a_key_that_all_agents_know_still_waits_until_it_is_in_force() {
         let mut db = muster_fixtures::service("db");
         db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
-        let state = State { features: features::EDGES, ..muster_fixtures::newest() };
+        let state = State { features: features::LEVEL_3_STRICT_APPLY, ..muster_fixtures::newest() };
         assert_eq!(check_features(&state, &db), Err(ApiError::NotInForce("db".into())));
     }
 
     #[test]
     fn the_address_of_a_node_is_not_given_away() {
         let addresses = vec!["10.0.0.1:7420".to_owned(), "n1:7420".to_owned(), "[fd00::1]:7420".to_owned()];
-        let state =
-            muster_fixtures::founded(Stamp(0), NodeDescription { addresses, ..NodeDescription::default() });
+        let state = muster_fixtures::founded(
+            Timestamp(0),
+            NodeDescription { addresses, ..NodeDescription::default() },
+        );
         let check = |address: &str| {
             let vip = VipSpec::new(address.parse().unwrap());
             let task = TaskSpec::new(muster_core::id::TaskName::new("address").unwrap(), Driver::Vip(vip));

@@ -168,7 +168,7 @@ mod tests {
     use muster_core::command::Command;
     use muster_core::id::Revision;
     use muster_core::spec::selector::{Requirement, Test};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -192,17 +192,17 @@ mod tests {
                 (0..count).map(|number| muster_fixtures::service(&format!("s{number}"))).collect();
             muster_fixtures::write(
                 &mut state,
-                Stamp(0),
+                Timestamp(0),
                 Command::PutServices { services: services.clone(), if_revision: None },
             );
-            let plan = scheduler::plan(&state, Stamp(0));
-            muster_fixtures::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+            let plan = scheduler::plan(&state, Timestamp(0));
+            muster_fixtures::write(&mut state, Timestamp(0), Command::ApplyPlan(plan));
             for service in &mut services {
                 service.placement.require.push(Requirement { label: "gpu".into(), test: Test::Has });
             }
             muster_fixtures::write(
                 &mut state,
-                Stamp(0),
+                Timestamp(0),
                 Command::PutServices { services, if_revision: None },
             );
             let told = misplaced(&state);

@@ -186,7 +186,7 @@ mod tests {
     use muster_core::command::{Command, NodeDescription};
     use muster_core::id::Revision;
     use muster_core::plan::{Action, ActionKind, Plan, Target};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -198,14 +198,18 @@ mod tests {
 
     /// Two services with a task `server` each, of which `web` runs on n1.
     fn state() -> State {
-        let mut state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let services = ["web", "db"].map(muster_fixtures::service).into();
-        muster_fixtures::write(&mut state, Stamp(0), Command::PutServices { services, if_revision: None });
+        muster_fixtures::write(
+            &mut state,
+            Timestamp(0),
+            Command::PutServices { services, if_revision: None },
+        );
         let session = muster_fixtures::open_session(&mut state);
         let kind = ActionKind::Assign(Target { node: NODE, session: Some(session) });
         let actions = vec![Action { slot: slot("web", 0), kind, reason: String::new() }];
         let plan = Plan { base: Revision(session.0), actions };
-        muster_fixtures::write(&mut state, Stamp(0), Command::ApplyPlan(plan));
+        muster_fixtures::write(&mut state, Timestamp(0), Command::ApplyPlan(plan));
         state
     }
 

@@ -19,7 +19,7 @@ use muster_core::id::{NodeId, SessionId};
 use muster_core::problem::HostReport;
 use muster_core::spec::{Labels, Resources};
 use muster_core::state::State;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 pub(super) use self::page::Page;
@@ -46,7 +46,7 @@ pub(super) struct LiveStatus {
     /// What the leader's detector sees; empty elsewhere.
     pub healths: BTreeMap<SessionId, SessionHealth>,
     /// The scheduler's time.
-    pub now: Stamp,
+    pub now: Timestamp,
     /// Answered from the local copy.
     pub stale: bool,
     /// What the operator should know.

@@ -5,7 +5,7 @@ use muster_core::command::{Command, NewCertificate, NodeDescription};
 use muster_core::id::{CertificateId, Revision, UserName};
 use muster_core::refusal::Refusal;
 use muster_core::state::apply::Reply;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +40,7 @@ fn gate_for(role: Role, user_role: UserRole) -> (Authorizer, Principal) {
 }
 
 fn node(id: NodeId) -> Principal {
-    Principal::Node { id, certificate: CertificateId(id.0), ends: Stamp(u64::MAX) }
+    Principal::Node { id, certificate: CertificateId(id.0), ends: Timestamp(u64::MAX) }
 }
 
 fn judged(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::audit::{Actor, ActorRole, MAX_CALLS, RecordedCall};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use tokio::time::Instant;
 
 use super::AnsweredCall;
@@ -49,7 +49,7 @@ struct Who {
 #[derive(Clone, Debug)]
 struct Waiting {
     call: AnsweredCall,
-    first: Stamp,
+    first: Timestamp,
     count: u32,
 }
 
@@ -100,7 +100,7 @@ impl AuditBuffer {
     }
 
     /// Takes a call, in its own line or, where there is no room, in one that only counts.
-    pub(super) fn take(&mut self, now: Stamp, call: AnsweredCall) {
+    pub(super) fn take(&mut self, now: Timestamp, call: AnsweredCall) {
         let (key, call) = self.line_of(call);
         let waiting = self.waiting.entry(key).or_insert(Waiting { call, first: now, count: 0 });
         waiting.count = waiting.count.saturating_add(1);
@@ -228,13 +228,13 @@ mod tests {
         let mut buffer = AuditBuffer::default();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         let start = muster_base::clock::monotonic();
-        (0..3).for_each(|at| buffer.take(Stamp(at), alice()));
+        (0..3).for_each(|at| buffer.take(Timestamp(at), alice()));
         let due = buffer.due(start);
-        assert_eq!((counts(&due), due[0].call().time), (vec![("token create".to_owned(), 3)], Stamp(0)));
-        (0..100).for_each(|at| buffer.take(Stamp(at), alice()));
+        assert_eq!((counts(&due), due[0].call().time), (vec![("token create".to_owned(), 3)], Timestamp(0)));
+        (0..100).for_each(|at| buffer.take(Timestamp(at), alice()));
         assert!(buffer.due(start + Duration::from_secs(59)).is_empty(), "it was told a moment ago");
         assert_eq!(counts(&buffer.due(start + FIRST_REST)), [("token create".to_owned(), 100)]);
-        buffer.take(Stamp(9), alice());
+        buffer.take(Timestamp(9), alice());
         assert!(buffer.due(start + FIRST_REST * 2).is_empty(), "it rests twice as long now");
         assert_eq!(counts(&buffer.due(start + FIRST_REST * 3)), [("token create".to_owned(), 1)]);
     }
@@ -250,11 +250,11 @@ mod tests {
                 stranger.actor.from = format!("10.{}.{}.{}", second % 250, at / 250, at % 250);
                 stranger.target = format!("t{at}");
                 stranger.refused = Some((format!("MU{at}"), String::new()));
-                buffer.take(Stamp(second), stranger);
+                buffer.take(Timestamp(second), stranger);
             }
             if second == 300 {
                 buffer.take(
-                    Stamp(second),
+                    Timestamp(second),
                     call("user alice", ActorRole::User(UserRole::Viewer), "token create"),
                 );
             }
@@ -272,10 +272,10 @@ mod tests {
     fn many_callers_cannot_pass_the_limit_of_all() {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
-        buffer.take(Stamp(0), call("an unauthenticated client", ActorRole::Stranger, "join"));
+        buffer.take(Timestamp(0), call("an unauthenticated client", ActorRole::Stranger, "join"));
         for at in 0..10_000 {
             let name = format!("user u{at}");
-            buffer.take(Stamp(at), call(&name, ActorRole::User(UserRole::Viewer), "token create"));
+            buffer.take(Timestamp(at), call(&name, ActorRole::User(UserRole::Viewer), "token create"));
         }
         assert_eq!(buffer.waiting.len(), WAITING + 1);
         let others = buffer.waiting.values().find(|line| line.call.actor.name == "others").unwrap();
@@ -292,7 +292,7 @@ mod tests {
         let (mut buffer, start) = (AuditBuffer::default(), muster_base::clock::monotonic());
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
         for rests in [0, 2, 3] {
-            buffer.take(Stamp(0), alice());
+            buffer.take(Timestamp(0), alice());
             assert_eq!(buffer.due(start + FIRST_REST * rests).len(), 1, "after {rests} minutes");
         }
         for at in 0..RESTING + 9 {
@@ -306,11 +306,14 @@ mod tests {
         let mut buffer = AuditBuffer::default();
         let start = muster_base::clock::monotonic();
         let alice = || call("user alice", ActorRole::User(UserRole::Viewer), "token create");
-        buffer.take(Stamp(1), alice());
+        buffer.take(Timestamp(1), alice());
         let due = buffer.due(start);
-        buffer.take(Stamp(2), alice());
+        buffer.take(Timestamp(2), alice());
         buffer.put_back(due);
         let again = buffer.due(start + Duration::from_secs(5));
-        assert_eq!((counts(&again), again[0].call().time), (vec![("token create".to_owned(), 2)], Stamp(1)));
+        assert_eq!(
+            (counts(&again), again[0].call().time),
+            (vec![("token create".to_owned(), 2)], Timestamp(1))
+        );
     }
 }

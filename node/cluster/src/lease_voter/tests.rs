@@ -4,7 +4,9 @@
 use std::net::SocketAddr;
 
 use muster_core::id::{BootId, ClusterId, Incarnation};
-use muster_core::lease::{Ack, Closed, Fenced, Heartbeat, ListVersion, Membership, Tenure, VoterList};
+use muster_core::lease::{
+    Ack, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterList,
+};
 use muster_guard::datagram::Kind;
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -12,8 +14,12 @@ use super::*;
 
 const IDENTITY: VoterIdentity =
     VoterIdentity { cluster: ClusterId(7), incarnation: Incarnation(1), node: NodeId(1), boot: BootId(11) };
-const TENURE: Tenure =
-    Tenure { cluster: ClusterId(7), incarnation: Incarnation(1), node: NodeId(9), session: SessionId(20) };
+const SESSION_IDENTITY: SessionIdentity = SessionIdentity {
+    cluster: ClusterId(7),
+    incarnation: Incarnation(1),
+    node: NodeId(9),
+    session: SessionId(20),
+};
 const KEY: DatagramKey = DatagramKey([3; 32]);
 /// Nothing comes later than that over loopback, unless the test is to fail.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -37,8 +43,8 @@ impl Voter {
                 revision: Revision(30),
                 list: Arc::new(VoterList { membership, ..VoterList::default() }),
                 sessions: vec![OpenSession {
-                    session: TENURE.session,
-                    node: TENURE.node,
+                    session: SESSION_IDENTITY.session,
+                    node: SESSION_IDENTITY.node,
                     ttl_ms: 1000,
                     reopens: Reopens(0),
                 }],
@@ -46,7 +52,7 @@ impl Voter {
                 pending: BTreeSet::new(),
             };
             inner.lease.snapshot_installed(clock::host_now(), applied);
-            inner.keys.insert(TENURE.session, SessionKey(KEY.0));
+            inner.keys.insert(SESSION_IDENTITY.session, SessionKey(KEY.0));
             // Closed, but its guard can still be told so.
             inner.keys.insert(SessionId(12), SessionKey(KEY.0));
         }
@@ -80,7 +86,7 @@ impl Voter {
         }
         let later = self.lease_voter.ages();
         assert!(later.sessions[0].age >= age.sessions[0].age, "{rejection:?} made the session younger");
-        self.send(&heartbeat(TENURE, seq, KEY));
+        self.send(&heartbeat(SESSION_IDENTITY, seq, KEY));
         let Ok(Answer::Ack(ack)) = datagram::open_answer(&self.receive(), &KEY) else {
             panic!("{rejection:?} was answered")
         };
@@ -92,7 +98,7 @@ impl Voter {
     }
 }
 
-fn heartbeat(tenure: Tenure, seq: u64, key: DatagramKey) -> Vec<u8> {
+fn heartbeat(tenure: SessionIdentity, seq: u64, key: DatagramKey) -> Vec<u8> {
     let list = ListVersion { membership: MembershipId(5), addresses: Revision(0) };
     sealed(&FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present: true }), &key)
 }
@@ -112,7 +118,7 @@ fn answered(answer: &Answer) -> Vec<u8> {
 #[test]
 fn what_is_not_the_guards_is_passed_over_and_counted() {
     let voter = Voter::start();
-    let good = heartbeat(TENURE, 1, KEY);
+    let good = heartbeat(SESSION_IDENTITY, 1, KEY);
     let with = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
         change(&mut bytes);
@@ -124,12 +130,21 @@ fn what_is_not_the_guards_is_passed_over_and_counted() {
         (with(&|bytes| bytes[2] = 9), Rejection::Version),
         (with(&|bytes| bytes.resize(DATAGRAM_BYTES_MAX + 1, 0)), Rejection::Malformed),
         (with(&|bytes| bytes[3] = 77), Rejection::Malformed),
-        (heartbeat(Tenure { cluster: ClusterId(8), ..TENURE }, 1, KEY), Rejection::Cluster),
-        (heartbeat(Tenure { incarnation: Incarnation(2), ..TENURE }, 1, KEY), Rejection::Cluster),
-        (heartbeat(Tenure { session: SessionId(99), ..TENURE }, 1, KEY), Rejection::Session),
-        (heartbeat(TENURE, 1, DatagramKey([4; 32])), Rejection::Mac),
+        (
+            heartbeat(SessionIdentity { cluster: ClusterId(8), ..SESSION_IDENTITY }, 1, KEY),
+            Rejection::Cluster,
+        ),
+        (
+            heartbeat(SessionIdentity { incarnation: Incarnation(2), ..SESSION_IDENTITY }, 1, KEY),
+            Rejection::Cluster,
+        ),
+        (
+            heartbeat(SessionIdentity { session: SessionId(99), ..SESSION_IDENTITY }, 1, KEY),
+            Rejection::Session,
+        ),
+        (heartbeat(SESSION_IDENTITY, 1, DatagramKey([4; 32])), Rejection::Mac),
         (with(&|bytes| *bytes.last_mut().unwrap() ^= 1), Rejection::Mac),
-        (heartbeat(Tenure { node: NodeId(8), ..TENURE }, 1, KEY), Rejection::Node),
+        (heartbeat(SessionIdentity { node: NodeId(8), ..SESSION_IDENTITY }, 1, KEY), Rejection::Node),
     ];
     for (seq, (bytes, rejection)) in (100..).zip(cases) {
         voter.is_passed_over(&bytes, rejection, seq);
@@ -139,21 +154,21 @@ fn what_is_not_the_guards_is_passed_over_and_counted() {
 #[test]
 fn a_datagram_that_comes_back_is_passed_over() {
     let voter = Voter::start();
-    voter.send(&heartbeat(TENURE, 1, KEY));
+    voter.send(&heartbeat(SESSION_IDENTITY, 1, KEY));
     let ack = voter.receive();
     voter.is_passed_over(&ack, Rejection::Direction, 100);
     // Called a heartbeat, it is still MACed as an answer.
     let mut turned = ack;
     turned[3] = Kind::Heartbeat as u8;
     voter.is_passed_over(&turned, Rejection::Mac, 101);
-    let closed = answered(&Answer::Closed(Closed { tenure: TENURE, voter: NodeId(1) }));
+    let closed = answered(&Answer::Closed(Closed { tenure: SESSION_IDENTITY, voter: NodeId(1) }));
     voter.is_passed_over(&closed, Rejection::Direction, 102);
 }
 
 #[test]
 fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() {
     let voter = Voter::start();
-    let recorded = heartbeat(TENURE, 1, KEY);
+    let recorded = heartbeat(SESSION_IDENTITY, 1, KEY);
     voter.send(&recorded);
     voter.receive();
     let before = voter.lease_voter.ages();
@@ -163,7 +178,7 @@ fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() 
         assert!(answer.len() <= recorded.len(), "{} bytes for {}", answer.len(), recorded.len());
     }
     assert!(voter.lease_voter.ages().sessions[0].age >= before.sessions[0].age);
-    voter.send(&heartbeat(TENURE, 100, KEY));
+    voter.send(&heartbeat(SESSION_IDENTITY, 100, KEY));
     voter.receive();
     voter.is_passed_over(&recorded, Rejection::Replayed, 101);
     assert_eq!(voter.lease_voter.counters().rejected(Rejection::Replayed), 1);
@@ -173,7 +188,7 @@ fn a_recorded_datagram_makes_nothing_younger_and_gets_no_more_than_it_is_long() 
 fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
     let mut voter = Voter::start();
     let ack = Ack {
-        tenure: TENURE,
+        tenure: SESSION_IDENTITY,
         voter: NodeId(1),
         boot: BootId(u64::MAX),
         seq: u64::MAX,
@@ -181,16 +196,16 @@ fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
         list: None,
         release: true,
     };
-    assert!(answered(&Answer::Ack(ack)).len() <= heartbeat(TENURE, 1, KEY).len());
-    let over = Tenure { session: SessionId(12), ..TENURE };
+    assert!(answered(&Answer::Ack(ack)).len() <= heartbeat(SESSION_IDENTITY, 1, KEY).len());
+    let over = SessionIdentity { session: SessionId(12), ..SESSION_IDENTITY };
     for asked in [sealed(&FromGuard::Fenced(Fenced { tenure: over }), &KEY), heartbeat(over, 1, KEY)] {
         voter.send(&asked);
         let told = voter.receive();
         assert!(matches!(datagram::open_answer(&told, &KEY), Ok(Answer::Closed(_))));
         assert!(told.len() <= asked.len(), "{} bytes for {}", told.len(), asked.len());
     }
-    voter.send(&sealed(&FromGuard::Fenced(Fenced { tenure: TENURE }), &KEY));
-    assert_eq!(voter.fenced.blocking_recv(), Some(TENURE.session), "a proof is handed on");
+    voter.send(&sealed(&FromGuard::Fenced(Fenced { tenure: SESSION_IDENTITY }), &KEY));
+    assert_eq!(voter.fenced.blocking_recv(), Some(SESSION_IDENTITY.session), "a proof is handed on");
 }
 
 #[test]

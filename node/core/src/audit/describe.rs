@@ -3,7 +3,7 @@
 
 use super::Actor;
 use crate::command::{
-    CertificateHolder, Command, NewCertificate, NodeChange, PutSecret, RolloutWish, SecretWrite,
+    CertificateHolder, Command, NewCertificate, NodeChange, PutSecret, RolloutDecision, SecretWrite,
 };
 use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::ServiceSpec;
@@ -61,7 +61,7 @@ impl Act {
             Command::RestartService { service } => Self::new("service restart", service.as_str()),
             Command::ScaleService { service, count } => Self::new("service scale", format!("{service} {count}")),
             Command::RollbackService { service } => Self::new("service rollback", service.as_str()),
-            Command::DecideRollout { service, wish } => Self::new(of_rollout(*wish), service.as_str()),
+            Command::DecideRollout { service, decision } => Self::new(of_rollout(*decision), service.as_str()),
             Command::RollbackTo { service, made } => Self::new("service rollback", format!("{service} to={made}")),
             Command::AnnotateService { service, key, value } => {
                 let mark = if value.is_some() { '=' } else { '-' };
@@ -103,16 +103,16 @@ fn joined(services: &[ServiceName]) -> String {
     services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" ")
 }
 
-fn of_rollout(wish: RolloutWish) -> &'static str {
-    match wish {
-        RolloutWish::Resume => "service rollout resume",
-        RolloutWish::Revert => "service rollout revert",
+fn of_rollout(decision: RolloutDecision) -> &'static str {
+    match decision {
+        RolloutDecision::Resume => "service rollout resume",
+        RolloutDecision::Revert => "service rollout revert",
     }
 }
 
 fn of_removal(state: &State, node: NodeId, host_is_off: bool) -> Act {
     // The audit trail is part of the state.
-    let is_told = host_is_off && state.has_features(features::EDGES);
+    let is_told = host_is_off && state.has_features(features::LEVEL_3_STRICT_APPLY);
     let off = if is_told { " host-is-off" } else { "" };
     Act::new("node remove", format!("{}{off}", state.name_of(node)))
 }
@@ -124,10 +124,11 @@ fn of_node(node: String, change: &NodeChange) -> Act {
         NodeChange::Maintenance(on) => {
             Act::new("node maintenance", format!("{node} {}", if *on { "on" } else { "off" }))
         }
-        NodeChange::Drain(wish) => {
-            let deadline = wish.deadline.map(|d| format!(" deadline={}s", d.as_secs())).unwrap_or_default();
-            let most = if wish.max_parallel > 0 {
-                format!(" max-parallel={}", wish.max_parallel)
+        NodeChange::Drain(options) => {
+            let deadline =
+                options.deadline.map(|d| format!(" deadline={}s", d.as_secs())).unwrap_or_default();
+            let most = if options.max_parallel > 0 {
+                format!(" max-parallel={}", options.max_parallel)
             } else {
                 String::new()
             };

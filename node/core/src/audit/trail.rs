@@ -7,7 +7,7 @@ use imbl::Vector;
 use super::{AuditOutcome, AuditRecord, RecordedCalls, clipped};
 use super::{MAX_CALLS, MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use crate::id::Revision;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How many changes the state keeps: about half a megabyte in memory and in a snapshot. The history keeps more.
 pub const KEPT_CHANGES: usize = 1024;
@@ -78,7 +78,7 @@ impl AuditTrail {
     }
 
     /// Appends what an agent tells of its calls. `via` is that agent's name, `at` the entry, `now` its time.
-    pub(crate) fn push_calls(&mut self, at: Revision, now: Stamp, via: &str, told: &RecordedCalls) {
+    pub(crate) fn push_calls(&mut self, at: Revision, now: Timestamp, via: &str, told: &RecordedCalls) {
         for (sequence, call) in (0u32..).zip(told.calls.iter().take(MAX_CALLS)) {
             let (outcome, code, message) = match &call.refused {
                 Some((code, message)) => (AuditOutcome::Refused, code.clone(), message.clone()),

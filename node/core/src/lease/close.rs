@@ -68,7 +68,7 @@ pub enum CloseRefusal {
 ///
 /// # Errors
 /// [`CloseRefusal`]: the entry does nothing.
-pub fn judge_close<R: Rules>(
+pub fn validate_close<R: Rules>(
     close: &CloseSession,
     open_reopens: Option<Reopens>,
     membership: &Membership,
@@ -120,7 +120,7 @@ pub enum VoterUpRefusal {
 ///
 /// # Errors
 /// [`VoterUpRefusal`]: the entry does nothing.
-pub fn judge_voter_up<R: Rules>(
+pub fn validate_voter_up<R: Rules>(
     current: BootId,
     boot: BootId,
     replaces: BootId,
@@ -152,7 +152,7 @@ pub enum ReopenRefusal {
 ///
 /// # Errors
 /// [`ReopenRefusal`]: the entry does nothing.
-pub fn judge_reopen(open_reopens: Option<Reopens>, to: Reopens) -> Result<(), ReopenRefusal> {
+pub fn validate_reopen(open_reopens: Option<Reopens>, to: Reopens) -> Result<(), ReopenRefusal> {
     let current = open_reopens.ok_or(ReopenRefusal::NotOpen)?;
     if to.0 == current.0.saturating_add(1) { Ok(()) } else { Err(ReopenRefusal::OtherReopens { current }) }
 }
@@ -174,7 +174,7 @@ mod tests {
     fn judge(close: &CloseSession, open: Option<u64>) -> Result<(), CloseRefusal> {
         let membership = Membership::uniform(MembershipId(5), [1, 2, 3].map(NodeId));
         // The newest boot of voter n is 10·n.
-        judge_close::<Sound>(close, open.map(Reopens), &membership, |node| Some(BootId(node.0 * 10)))
+        validate_close::<Sound>(close, open.map(Reopens), &membership, |node| Some(BootId(node.0 * 10)))
     }
 
     #[test]
@@ -202,19 +202,19 @@ mod tests {
 
     #[test]
     fn a_late_duplicate_of_a_voters_start_is_refused() {
-        assert_eq!(judge_voter_up::<Sound>(BootId(0), BootId(1), BootId(0)), Ok(()));
-        assert_eq!(judge_voter_up::<Sound>(BootId(1), BootId(2), BootId(1)), Ok(()));
-        let late = judge_voter_up::<Sound>(BootId(2), BootId(1), BootId(0));
+        assert_eq!(validate_voter_up::<Sound>(BootId(0), BootId(1), BootId(0)), Ok(()));
+        assert_eq!(validate_voter_up::<Sound>(BootId(1), BootId(2), BootId(1)), Ok(()));
+        let late = validate_voter_up::<Sound>(BootId(2), BootId(1), BootId(0));
         assert_eq!(late, Err(VoterUpRefusal::OtherPredecessor { current: BootId(2) }));
-        assert_eq!(judge_voter_up::<Sound>(BootId(2), BootId(0), BootId(2)), Err(VoterUpRefusal::NoBoot));
+        assert_eq!(validate_voter_up::<Sound>(BootId(2), BootId(0), BootId(2)), Err(VoterUpRefusal::NoBoot));
     }
 
     #[test]
     fn a_reopen_raises_the_count_by_one() {
-        assert_eq!(judge_reopen(Some(Reopens(1)), Reopens(2)), Ok(()));
-        assert_eq!(judge_reopen(None, Reopens(1)), Err(ReopenRefusal::NotOpen));
+        assert_eq!(validate_reopen(Some(Reopens(1)), Reopens(2)), Ok(()));
+        assert_eq!(validate_reopen(None, Reopens(1)), Err(ReopenRefusal::NotOpen));
         for to in [0, 1, 3] {
-            let refused = judge_reopen(Some(Reopens(1)), Reopens(to));
+            let refused = validate_reopen(Some(Reopens(1)), Reopens(to));
             assert_eq!(refused, Err(ReopenRefusal::OtherReopens { current: Reopens(1) }));
         }
     }

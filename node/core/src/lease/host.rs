@@ -35,7 +35,7 @@ use self::adoption::Offers;
 pub use self::saved::{HostLeaseState, SavedInstant, SavedPhase};
 use self::sends::SendTimes;
 use self::votes::{Vote, Votes};
-use super::message::{Ack, Answer, Fenced, Heartbeat, Tenure, VoterList};
+use super::message::{Ack, Answer, Fenced, Heartbeat, SessionIdentity, VoterList};
 use super::rules::{Rules, Sound};
 use crate::id::NodeId;
 use crate::time::HostInstant;
@@ -47,7 +47,7 @@ const WAITING_TTLS: u32 = 2;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The session and whose it is.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
     /// TTL, fixed for the session when it was opened.
     pub ttl_ms: u32,
     /// Period of the heartbeats, h.
@@ -139,7 +139,7 @@ impl<R: Rules> HostLease<R> {
 
     /// Whose session this is.
     #[must_use]
-    pub fn tenure(&self) -> Tenure {
+    pub fn tenure(&self) -> SessionIdentity {
         self.grant.tenure
     }
 

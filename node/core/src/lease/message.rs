@@ -21,7 +21,7 @@ pub const MAX_LISTED: usize = 2 * MAX_VOTERS;
 
 /// Which cluster's which session a datagram speaks of. A datagram that names another one is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Tenure {
+pub struct SessionIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// Its incarnation. A datagram of another incarnation is dropped (R12).
@@ -86,7 +86,7 @@ impl VoterList {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Whose.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
     /// Grows with every heartbeat of the session, from 1. All addresses of one round carry the same number.
     pub seq: u64,
     /// The list that the guard holds; a voter with a newer one sends it along.
@@ -100,14 +100,14 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fenced {
     /// Whose.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
 }
 
 /// R2: a voter has noted the heartbeat and counts the session's age from then.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ack {
     /// The session that was acked.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
     /// Who acks. Votes count per voter, never per address.
     pub voter: NodeId,
     /// The voter's boot.
@@ -126,7 +126,7 @@ pub struct Ack {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Closed {
     /// The session that is closed.
-    pub tenure: Tenure,
+    pub tenure: SessionIdentity,
     /// Who says so.
     pub voter: NodeId,
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub use self::promise::{AgeReport, AgeReports, AgentHeard, CloseRequest, Promise, Refusal};
 use self::session::{AgentSeen, Tracked};
-use super::message::{Ack, Answer, Closed, Fenced, Heartbeat, Tenure, VoterList};
+use super::message::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity, VoterList};
 use super::rules::{Rules, Sound};
 use crate::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use crate::time::HostInstant;
@@ -247,18 +247,22 @@ impl<R: Rules> VoterLease<R> {
 
     // ---- datagrams ----------------------------------------------------------------------------------------
 
-    /// [`Self::judge_heartbeat`], where nobody asks why there is no answer.
+    /// [`Self::validate_heartbeat`], where nobody asks why there is no answer.
     pub fn on_heartbeat(&mut self, now: HostInstant, heartbeat: &Heartbeat) -> Option<Answer> {
-        self.judge_heartbeat(now, heartbeat).ok()
+        self.validate_heartbeat(now, heartbeat).ok()
     }
 
     /// R2: answers a heartbeat whose MAC the caller has checked under the session's key.
     ///
     /// # Errors
     /// [`NoAnswer`]: why it gets none. One that is refused has no effect.
-    pub fn judge_heartbeat(&mut self, now: HostInstant, heartbeat: &Heartbeat) -> Result<Answer, NoAnswer> {
+    pub fn validate_heartbeat(
+        &mut self,
+        now: HostInstant,
+        heartbeat: &Heartbeat,
+    ) -> Result<Answer, NoAnswer> {
         self.tick(now);
-        let Tenure { node, session, .. } = heartbeat.tenure;
+        let SessionIdentity { node, session, .. } = heartbeat.tenure;
         if !self.is_ours(heartbeat.tenure) {
             return Err(NoAnswer::OtherCluster);
         }
@@ -302,7 +306,7 @@ impl<R: Rules> VoterLease<R> {
     /// as a heartbeat.
     #[must_use]
     pub fn on_fenced(&self, fenced: &Fenced) -> FencedEffect {
-        let Tenure { node, session, .. } = fenced.tenure;
+        let SessionIdentity { node, session, .. } = fenced.tenure;
         if !self.is_ours(fenced.tenure) {
             return FencedEffect::Ignore;
         }
@@ -395,7 +399,7 @@ impl<R: Rules> VoterLease<R> {
         self.sessions.values_mut().for_each(|session| session.last_ack = now);
     }
 
-    fn is_ours(&self, tenure: Tenure) -> bool {
+    fn is_ours(&self, tenure: SessionIdentity) -> bool {
         tenure.cluster == self.identity.cluster && tenure.incarnation == self.identity.incarnation
     }
 
@@ -404,7 +408,7 @@ impl<R: Rules> VoterLease<R> {
         session.0 <= self.revision.0 && !self.sessions.contains_key(&session)
     }
 
-    fn closed(&self, tenure: Tenure) -> Closed {
+    fn closed(&self, tenure: SessionIdentity) -> Closed {
         Closed { tenure, voter: self.identity.node }
     }
 }

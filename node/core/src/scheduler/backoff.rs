@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::spec::ServiceSpec;
 use crate::state::slot::{Failure, Slot};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// A node on which an instance failed is refused for at least so long.
 const REFUSED_AT_LEAST: Duration = Duration::from_secs(10);
@@ -17,12 +17,12 @@ const PAUSE_FACTOR: u32 = 10;
 pub(super) const REMEMBERED: Duration = Duration::from_secs(3600);
 
 /// Until when the node of this failure is refused.
-pub(super) fn refused_until(failure: &Failure, spec: &ServiceSpec) -> Stamp {
+pub(super) fn refused_until(failure: &Failure, spec: &ServiceSpec) -> Timestamp {
     failure.at.plus(spec.restart.window.max(REFUSED_AT_LEAST))
 }
 
 /// From when a slot that failed on every eligible node may be tried again; none if it never failed.
-pub(super) fn retry_at(slot: &Slot, spec: &ServiceSpec, now: Stamp) -> Option<Stamp> {
+pub(super) fn retry_at(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Option<Timestamp> {
     let last = slot.failures.iter().map(|f| f.at).max()?;
     let recent = slot.failures.iter().filter(|f| now.since(f.at) < REMEMBERED).count();
     let doublings = u32::try_from(recent.saturating_sub(1)).unwrap_or(u32::MAX);

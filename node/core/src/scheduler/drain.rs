@@ -10,12 +10,12 @@ use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::spec::Mode;
 use crate::state::node::Node;
 use crate::state::slot::{Phase, Placement};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// When the drain of a node stops waiting; none: never, or it is not being drained.
-pub(super) fn deadline(node: &Node) -> Option<Stamp> {
+pub(super) fn deadline(node: &Node) -> Option<Timestamp> {
     let drain = node.drain?;
-    Some(drain.since.plus(drain.wish.deadline?))
+    Some(drain.since.plus(drain.options.deadline?))
 }
 
 pub(super) fn drain(context: &mut PlanContext<'_>) {
@@ -100,7 +100,7 @@ fn is_active(context: &PlanContext<'_>, slot: &SlotId, generation: Generation) -
 
 /// Whether the drain may begin another move.
 fn has_room_for_a_move(context: &PlanContext<'_>, node: NodeId) -> bool {
-    let limit = context.node(node).and_then(|n| n.drain).map_or(0, |d| d.wish.max_parallel);
+    let limit = context.node(node).and_then(|n| n.drain).map_or(0, |d| d.options.max_parallel);
     if limit == 0 {
         return true;
     }

@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 use crate::spec::{Enforcement, ServiceSpec};
 use crate::state::State;
 use crate::state::slot::Phase;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How the reason begins when an instance has no node only until a host has pulled an image or reported what it has.
 /// `musterctl` keeps waiting while it sees this.
@@ -40,7 +40,7 @@ pub struct Explanation {
 
 /// Explains one instance.
 #[must_use]
-pub fn explain(state: &State, slot: &SlotId, now: Stamp) -> Explanation {
+pub fn explain(state: &State, slot: &SlotId, now: Timestamp) -> Explanation {
     explain_with(&PlanContext::to_look_at(state, now), &plan(state, now), slot)
 }
 
@@ -52,7 +52,7 @@ pub fn explain_service(
     state: &State,
     service: &ServiceName,
     only: Option<&SlotId>,
-    now: Stamp,
+    now: Timestamp,
     budget: &Budget<'_>,
 ) -> Result<Vec<Item>, Refusal> {
     let declared = state.services.get(service).ok_or_else(|| Refusal::NoSuchService(service.clone()))?;
@@ -121,7 +121,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
     let planned = plan.actions.iter().find(|a| a.slot == *slot);
     let on_its_way = placement.and_then(|p| match p.phase {
         Phase::Revoking { target, .. } => target.map(|t| t.node),
-        Phase::Active | Phase::Adrift { .. } => None,
+        Phase::Active | Phase::Orphaned { .. } => None,
     });
     let chosen = planned.map_or(on_its_way, |action| match action.kind {
         ActionKind::Assign(target) => Some(target.node),
@@ -155,7 +155,7 @@ fn is_weakly_enforced(spec: &ServiceSpec) -> bool {
 
 /// Every node that comes into question for a slot, as for a vacant one, or as for one that could stay.
 pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candidate> {
-    let placement = context.slot(slot).and_then(|s| s.current()).filter(|p| !p.is_adrift());
+    let placement = context.slot(slot).and_then(|s| s.current()).filter(|p| !p.is_orphaned());
     let purpose = placement.map_or(Purpose::Place, |p| Purpose::Stay(p.node));
     PlacementQuery::new(context, slot, purpose).map_or_else(Vec::new, |q| q.candidates())
 }
@@ -163,7 +163,7 @@ pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candid
 fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::slot::Placement) -> String {
     let drained = context.is_draining(placement.node);
     match placement.phase {
-        Phase::Adrift { since } => {
+        Phase::Orphaned { since } => {
             let service = context.service(&slot.service);
             let due = service.map(|s| since.plus(s.spec.replace_after)).unwrap_or_default();
             let lost = format!("{} was lost {}", context.name(placement.node), ago(context.now.since(since)));
@@ -227,7 +227,7 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
 
 /// What keeps a node's drain from being done, with the reasons.
 #[must_use]
-pub fn drain_blocked(state: &State, node: NodeId, now: Stamp) -> Vec<(SlotId, String)> {
+pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId, String)> {
     let context = PlanContext::new(state, now);
     let stuck = |slot: &SlotId| {
         let query = PlacementQuery::new(&context, slot, Purpose::Leave(node))?;
@@ -250,7 +250,7 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Stamp) -> Vec<(SlotId, St
 ///
 /// # Errors
 /// [`Refusal::NotEligible`] with the first thing that speaks against the node; or no such service or node.
-pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Stamp) -> Result<(), Refusal> {
+pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> Result<(), Refusal> {
     let context = PlanContext::new(state, now);
     let site = context.site(to).ok_or_else(|| Refusal::NoSuchNode(format!("#{to}")))?;
     let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
@@ -272,7 +272,7 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Stamp) -> Resul
 
 /// The best node other than the current one: where an instance goes that is to be anywhere else.
 #[must_use]
-pub fn best_elsewhere(state: &State, slot: &SlotId, now: Stamp) -> Option<NodeId> {
+pub fn best_elsewhere(state: &State, slot: &SlotId, now: Timestamp) -> Option<NodeId> {
     let context = PlanContext::new(state, now);
     let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
     let purpose = current.map_or(Purpose::Place, Purpose::Leave);

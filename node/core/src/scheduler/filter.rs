@@ -78,11 +78,11 @@ fn session(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 /// What is started anew where it is waits for the agent in any case.
 fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let session = site.session.filter(|_| query.purpose != Purpose::Stay(site.node.id));
-    let refused = |since, is_deaf| {
+    let refused = |since, is_not_replicating| {
         let gone = query.context.now.since(since);
-        if is_deaf { Refused::Deaf { time: gone } } else { Refused::NoAgent { gone } }
+        if is_not_replicating { Refused::NotReplicating { time: gone } } else { Refused::NoAgent { gone } }
     };
-    session.and_then(|s| Some(refused(s.agent_gone?, s.agent_deaf))).into_iter().collect()
+    session.and_then(|s| Some(refused(s.agent_gone?, s.agent_not_replicating))).into_iter().collect()
 }
 
 fn operator(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {

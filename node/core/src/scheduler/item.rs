@@ -10,7 +10,7 @@ use crate::plan::{Action, ActionKind, Plan};
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::slot::{Phase, Placement};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// One line of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl NodeVerdict {
 
 /// A plan as people read it: its steps, and the instances that cannot be placed.
 #[must_use]
-pub fn items_of_plan(state: &State, plan: &Plan, now: Stamp, budget: &Budget<'_>) -> Vec<Item> {
+pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     let mut items: Vec<Item> = plan.actions.iter().map(|action| of_action(state, action)).collect();
     // What the plan itself takes up is taken into account.
     let after = state.with_plan(plan);
@@ -207,15 +207,15 @@ pub(super) fn lacks_replacement(
     slot: &SlotId,
     was: &Placement,
     is: &Placement,
-    now: Stamp,
+    now: Timestamp,
 ) -> bool {
     let is_replica =
         || after.services.get(&slot.service).is_some_and(|s| matches!(s.spec.mode, Mode::Replicated { .. }));
-    is.is_adrift() && !was.is_adrift() && is_replica() && after.wants(slot) && !is_brake_on(after, now)
+    is.is_orphaned() && !was.is_orphaned() && is_replica() && after.wants(slot) && !is_brake_on(after, now)
 }
 
 /// What differs between two states, slot by slot: where each instance was, and where it is in the end.
-pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Budget<'_>) -> Vec<Item> {
+pub(super) fn difference(before: &State, after: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     // Both are in the order of their slots.
     let (mut old, mut new) = (before.slots.iter().peekable(), after.slots.iter().peekable());
     let mut items = Vec::new();
@@ -244,7 +244,7 @@ pub(super) fn difference(before: &State, after: &State, now: Stamp, budget: &Bud
                 let item = unplaced(context, slot.clone(), &mut last, budget);
                 items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
             }
-            Some(p) if p.is_adrift() => {
+            Some(p) if p.is_orphaned() => {
                 items.push(item(ItemAction::Keep, None, "left unchanged on its lost node".to_owned()));
             }
             Some(p) if from.is_none() => items.push(item(ItemAction::Start, Some(p.node), p.reason.clone())),

@@ -9,13 +9,13 @@ use super::{place, until_settled};
 use crate::id::{SessionId, SlotId};
 use crate::plan::Plan;
 use crate::state::State;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// Sessions that are given up together: none of their hosts is a target for what another one held, and what is planned for one
 /// leaves room for what is planned for the next.
 pub struct Losses {
     before: State,
-    now: Stamp,
+    now: Timestamp,
     /// Without those for which there is a plan, and with what has been planned.
     after: State,
     occupancy: Occupancy,
@@ -27,7 +27,7 @@ pub struct Losses {
 impl Losses {
     /// Looks at the state. What the plans have in common is gathered once: a whole zone may be lost.
     #[must_use]
-    pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Stamp) -> Self {
+    pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Timestamp) -> Self {
         let PlanContext { occupancy, work_queue, .. } = PlanContext::new(state, now);
         let (before, after) = (state.clone(), state.clone());
         let mut losses = Self { before, now, after, occupancy, work_queue, is_guess: false };

@@ -34,7 +34,7 @@ pub(super) fn ask(context: &PlanContext<'_>, slot: &SlotId, purpose: Purpose) ->
 /// Whether it is known what a host lacks of that which the present declaration needs: nothing is stopped for it before.
 pub(super) fn has_looked(context: &PlanContext<'_>, node: NodeId, service: &Service) -> bool {
     // Older agents don't say what they have looked for.
-    let is_told = context.state.has_features(features::LOOKS);
+    let is_told = context.state.has_features(features::LEVEL_5_HOST_PROBES);
     !is_told
         || context.state.session_of(node).is_some_and(|session| context.state.has_checked(session, service))
 }
@@ -265,7 +265,7 @@ fn unfulfilled(context: &PlanContext<'_>) -> Vec<Arc<Service>> {
 fn is_steady(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     context.slot(slot).is_none_or(|s| match s.placements.as_slice() {
         [] => true,
-        [only] => only.is_running() || only.is_adrift(),
+        [only] => only.is_running() || only.is_orphaned(),
         _ => false,
     })
 }

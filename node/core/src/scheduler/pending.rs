@@ -10,7 +10,7 @@ use crate::id::NodeName;
 use crate::spec::Mode;
 use crate::state::service::Service;
 use crate::state::{State, features};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How long a new service waits for the reports of all hosts. A host needs this long to give up on a hung file system.
 const REPORT_TIME: Duration = Duration::from_secs(5);
@@ -22,12 +22,12 @@ pub(super) struct Pending {
 }
 
 /// The time until which a new service waits for reports.
-pub(super) fn deadline(service: &Service) -> Stamp {
+pub(super) fn deadline(service: &Service) -> Timestamp {
     service.created.plus(REPORT_TIME)
 }
 
 /// The deadlines of the services that still wait.
-pub(super) fn deadlines(state: &State, now: Stamp) -> impl Iterator<Item = Stamp> {
+pub(super) fn deadlines(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
     let new = state.services.values().filter(move |service| now < deadline(service));
     new.filter(|service| service.wanted && service.spec.needs().next().is_some()).map(|s| deadline(s))
 }
@@ -36,7 +36,7 @@ impl PlacementQuery<'_> {
     fn is_first_placement(&self) -> bool {
         self.purpose == Purpose::Place
             && self.fit.entry.is_none()
-            && self.context.state.has_features(features::SAFE_ROLLOUTS)
+            && self.context.state.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
     }
 
     /// Whether the service is so new that hosts may not have reported on it yet.

@@ -94,7 +94,7 @@ fn occasion(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
         return None;
     }
     Some(match last.phase {
-        Phase::Adrift { since } => {
+        Phase::Orphaned { since } => {
             format!(
                 "replaces the instance on {}, lost {}; ",
                 context.name(last.node),
@@ -113,7 +113,7 @@ fn may_be_replaced(context: &PlanContext<'_>, slot: &SlotId, placement: &Placeme
         Phase::Active => false,
         // It is on its way out; without a session nothing of it will be heard before its node comes back.
         Phase::Revoking { .. } => placement.session.is_none() && !context.brake_is_on,
-        Phase::Adrift { since } => {
+        Phase::Orphaned { since } => {
             let patience = context.service(&slot.service).map(|s| s.spec.replace_after).unwrap_or_default();
             context.now >= since.plus(patience) && !context.brake_is_on
         }

@@ -26,7 +26,7 @@ use crate::state::node::{Lost, LostCause, Node};
 use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{Placement, Slot};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// Losses that are younger than this count together for the brake; after that, time has spoken.
 pub const BRAKE_HOLDS: Duration = Duration::from_secs(600);
@@ -36,7 +36,7 @@ pub(super) struct PlanContext<'a> {
     /// What is planned on. Steps change no nodes and no sessions: they are as given here.
     given: &'a State,
     pub(super) state: State,
-    pub(super) now: Stamp,
+    pub(super) now: Timestamp,
     pub(super) occupancy: Occupancy,
     /// All nodes, as the occupancy has them: with their open sessions, and whether they take new instances.
     nodes: Vec<(&'a Node, Option<&'a Session>, bool)>,
@@ -59,7 +59,7 @@ pub(super) struct PlanContext<'a> {
 }
 
 impl<'a> PlanContext<'a> {
-    pub(super) fn new(given: &'a State, now: Stamp) -> Self {
+    pub(super) fn new(given: &'a State, now: Timestamp) -> Self {
         let occupancy = Occupancy::of(given, given.nodes.values(), |_| true);
         let mut context = Self::with(given, now, occupancy, WorkQueue::default());
         context.work_queue = WorkQueue::of(&context);
@@ -67,7 +67,12 @@ impl<'a> PlanContext<'a> {
     }
 
     /// One for which this has been gathered.
-    pub(super) fn with(given: &'a State, now: Stamp, occupancy: Occupancy, work_queue: WorkQueue) -> Self {
+    pub(super) fn with(
+        given: &'a State,
+        now: Timestamp,
+        occupancy: Occupancy,
+        work_queue: WorkQueue,
+    ) -> Self {
         // Placements of the desk are younger than everything in the state, as those of the plan's apply will be.
         let state = State { revision: Revision(given.revision.0 + 1), ..given.clone() };
         let node = |node: &'a Node| {
@@ -93,7 +98,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// One on which nothing is planned: it tells what speaks for and against nodes.
-    pub(super) fn to_look_at(state: &'a State, now: Stamp) -> Self {
+    pub(super) fn to_look_at(state: &'a State, now: Timestamp) -> Self {
         let mut context = Self::new(state, now);
         preempt::reserve_capacity(&mut context);
         context
@@ -314,14 +319,14 @@ fn is_open(node: &Node, session: Option<&Session>) -> bool {
 }
 
 /// Also asked by `apply`: a change to it needs a new feature level.
-pub(crate) fn is_brake_on(state: &State, now: Stamp) -> bool {
+pub(crate) fn is_brake_on(state: &State, now: Timestamp) -> bool {
     let known = state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
     let lost = brake_losses(state, now).count();
     lost >= 2 && 2 * lost > known.count()
 }
 
 /// When each of the losses that count for the brake happened.
-pub(super) fn brake_losses(state: &State, now: Stamp) -> impl Iterator<Item = Stamp> {
+pub(super) fn brake_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
     let losses = state.nodes.values().filter_map(|n| n.lost);
     let counts = move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < BRAKE_HOLDS;
     losses.filter(counts).map(|lost| lost.since)

@@ -9,11 +9,11 @@ use crate::plan::Plan;
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::slot::Placement;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// The moves that make the cluster clearly more even: more points than one instance on a node counts.
 #[must_use]
-pub fn rebalance(state: &State, now: Stamp, budget: &Budget<'_>) -> Plan {
+pub fn rebalance(state: &State, now: Timestamp, budget: &Budget<'_>) -> Plan {
     let mut context = PlanContext::new(state, now);
     for service in context.services_in_order() {
         if service.spec.mode == Mode::Everywhere {

@@ -22,7 +22,7 @@ pub enum Refused {
         gone: Duration,
     },
     /// Its agent is there, but can't follow the log: it would not hear of the instance.
-    Deaf {
+    NotReplicating {
         /// For how long.
         time: Duration,
     },
@@ -127,7 +127,7 @@ impl Refused {
         match self {
             Self::NoSession { .. } => "no-session",
             Self::NoAgent { .. } => "no-agent",
-            Self::Deaf { .. } => "deaf",
+            Self::NotReplicating { .. } => "deaf",
             Self::Witness => "witness",
             Self::Maintenance => "maintenance",
             Self::Draining => "draining",
@@ -165,7 +165,7 @@ impl fmt::Display for Refused {
                 write!(f, "closed its session cleanly {}", ago(*time))
             }
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
-            Self::Deaf { time } => write!(f, "has not replicated the log for {}", span(*time)),
+            Self::NotReplicating { time } => write!(f, "has not replicated the log for {}", span(*time)),
             Self::NotChecked => {
                 write!(f, "has not yet reported whether it meets the service's host requirements")
             }

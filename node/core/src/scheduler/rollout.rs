@@ -10,7 +10,7 @@ use crate::spec::Mode;
 use crate::state::State;
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 pub(super) fn roll_out(context: &mut PlanContext<'_>) {
     let work_queue = context.work_queue.by_importance(context, false);
@@ -106,7 +106,7 @@ fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
 }
 
 /// From when on an instance counts as started.
-fn healthy_since(service: &Service, placement: &Placement) -> Option<Stamp> {
+fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
     // What ran before this rollout has shown long ago that it can.
     let patience =
         if placement.on_trial { service.spec.update.min_healthy } else { std::time::Duration::ZERO };
@@ -116,7 +116,7 @@ fn healthy_since(service: &Service, placement: &Placement) -> Option<Stamp> {
 }
 
 /// When instances that were started anew have been healthy for long enough, for each service that has more to start.
-pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Stamp> {
+pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Timestamp> {
     let trials = state.slots.iter().filter(|(_, slot)| slot.current().is_some_and(|p| p.on_trial));
     let mut tried: Vec<_> = trials.map(|(id, _)| &id.service).collect();
     tried.dedup();

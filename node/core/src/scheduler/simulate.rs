@@ -5,21 +5,21 @@ use std::time::Duration;
 use super::budget::Budget;
 use super::item::{Item, ItemAction, difference, items_of_plan};
 use super::{plan, rebalance};
-use crate::command::{Command, DrainWish, NodeChange, Observation, Proposal, StopCause, Stopped};
+use crate::command::{Command, DrainOptions, NodeChange, Observation, Proposal, StopCause, Stopped};
 use crate::id::{NodeId, RequestId, Revision, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::{OnQuorumLoss, ServiceSpec};
 use crate::state::State;
 use crate::state::apply::Outcome;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How often plans are made and carried out before a simulation is cut short.
 pub(super) const MAX_ROUNDS: usize = 200;
 
 /// What would have changed when these nodes are lost, all waits are over and everything is running again.
 #[must_use]
-pub fn simulate(state: &State, lost: &[NodeId], now: Stamp, budget: &Budget<'_>) -> Vec<Item> {
+pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     if !keeps_quorum(state, lost) {
         return without_quorum(state, lost);
     }
@@ -82,7 +82,7 @@ pub(super) fn without_quorum(state: &State, lost: &[NodeId]) -> Vec<Item> {
 pub fn plan_for_services(
     state: &State,
     specs: &[ServiceSpec],
-    now: Stamp,
+    now: Timestamp,
     budget: &Budget<'_>,
 ) -> Result<Vec<Item>, Refusal> {
     let mut after = state.clone();
@@ -130,12 +130,12 @@ pub fn plan_for_services(
 pub fn drain_preview(
     state: &State,
     node: NodeId,
-    now: Stamp,
+    now: Timestamp,
     budget: &Budget<'_>,
 ) -> Result<Vec<Item>, Refusal> {
     let mut after = state.clone();
-    let wish = DrainWish { deadline: None, max_parallel: 0 };
-    run(&mut after, Command::ChangeNode { node, change: NodeChange::Drain(wish) }, now).reply?;
+    let options = DrainOptions { deadline: None, max_parallel: 0 };
+    run(&mut after, Command::ChangeNode { node, change: NodeChange::Drain(options) }, now).reply?;
     let settled = settle(after, now, budget);
     let mut items = difference(state, &settled, now, budget);
     for item in &mut items {
@@ -165,12 +165,12 @@ pub fn drain_preview(
 
 /// What `rebalance` would do, as lines.
 #[must_use]
-pub fn rebalance_items(state: &State, now: Stamp, budget: &Budget<'_>) -> Vec<Item> {
+pub fn rebalance_items(state: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     items_of_plan(state, &rebalance(state, now, budget), now, budget)
 }
 
 /// Plans and carries out until nothing is left to do.
-pub(super) fn settle(mut state: State, now: Stamp, budget: &Budget<'_>) -> State {
+pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> State {
     for _ in 0..MAX_ROUNDS {
         if !budget.lasts() {
             break;
@@ -190,7 +190,7 @@ pub(super) fn settle(mut state: State, now: Stamp, budget: &Budget<'_>) -> State
 }
 
 /// Every host stops what it is told to stop and runs what it is told to run.
-fn obey(state: &mut State, now: Stamp) {
+fn obey(state: &mut State, now: Timestamp) {
     for report in reports(state) {
         state.suppose(&report, now);
     }
@@ -225,13 +225,13 @@ pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Comm
                     restarted_for,
                 }))
             }
-            Phase::Active | Phase::Adrift { .. } => None,
+            Phase::Active | Phase::Orphaned { .. } => None,
         }
     };
     entry.placements.iter().filter(|p| p.session.is_some()).filter_map(report).collect()
 }
 
-fn run(state: &mut State, command: Command, now: Stamp) -> Outcome {
+fn run(state: &mut State, command: Command, now: Timestamp) -> Outcome {
     let at = Revision(state.revision.0 + 1);
     let actor = "simulation".into();
     state.apply(at, &Proposal { stamp: now, request: RequestId::default(), actor, command })

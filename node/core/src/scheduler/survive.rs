@@ -17,7 +17,7 @@ use super::{place, run_agenda};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
 use crate::state::slot::Phase;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How many combinations of lost nodes are tried at most; of single nodes each is.
 pub const MAX_COMBINATIONS: usize = 500;
@@ -42,7 +42,7 @@ type Damage = (u64, usize);
 
 /// The loss of `count` nodes that leaves the most important work without a place.
 #[must_use]
-pub fn survive(state: &State, count: usize, now: Stamp, budget: &Budget<'_>) -> Survival {
+pub fn survive(state: &State, count: usize, now: Timestamp, budget: &Budget<'_>) -> Survival {
     let mut alive: Vec<NodeId> = state.nodes.values().filter(|n| n.session.is_some()).map(|n| n.id).collect();
     let search = budget.first_half();
     let rest = Rest::of(state, now, &search);
@@ -94,7 +94,7 @@ fn weight(state: &State, service: &ServiceName) -> u64 {
 struct Rest {
     state: State,
     /// When the wait for each lost host is over.
-    then: Stamp,
+    then: Timestamp,
     occupancy: Occupancy,
     /// Of what waits in vain only what goes by other services, which may move: fewer hosts have no more room.
     work_queue: WorkQueue,
@@ -103,7 +103,7 @@ struct Rest {
 }
 
 impl Rest {
-    fn of(state: &State, now: Stamp, budget: &Budget<'_>) -> Self {
+    fn of(state: &State, now: Timestamp, budget: &Budget<'_>) -> Self {
         let settled_at = now.plus(longest_replace_after(state));
         let state = settle(state.clone(), settled_at, budget);
         let mut held: BTreeMap<NodeId, Vec<SlotId>> = BTreeMap::new();

@@ -54,12 +54,12 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
             continue;
         }
         match placement.phase {
-            Phase::Adrift { .. } if context.node(placement.node).is_none() => {
+            Phase::Orphaned { .. } if context.node(placement.node).is_none() => {
                 let generation = placement.generation;
                 context.step(id, ActionKind::Abandon { generation }, "its node left the cluster".to_owned());
             }
             // It is recorded until its node comes back, so that it is stopped then.
-            Phase::Adrift { .. } | Phase::Revoking { target: None, .. } => {}
+            Phase::Orphaned { .. } | Phase::Revoking { target: None, .. } => {}
             Phase::Revoking { target: Some(_), .. } => {
                 context.revoke(id, placement.generation, "another instance has replaced it");
             }

@@ -7,10 +7,10 @@ use super::{pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;
 use crate::state::slot::{Phase, Slot};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// The earliest of the times that lie ahead.
-pub(super) fn next(state: &State, now: Stamp) -> Option<Stamp> {
+pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
     let drains = state.nodes.values().filter_map(deadline);
     let brake = brake_losses(state, now).map(|since| since.plus(BRAKE_HOLDS));
     let slots = state.slots_with_services().filter_map(|(service, _, slot)| {
@@ -21,15 +21,15 @@ pub(super) fn next(state: &State, now: Stamp) -> Option<Stamp> {
     drains.chain(brake).chain(slots).chain(steps).filter(|at| *at > now).min()
 }
 
-fn of_slot(slot: &Slot, spec: &ServiceSpec, now: Stamp) -> Option<Stamp> {
+fn of_slot(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Option<Timestamp> {
     let failures = slot.failures.iter().map(|f| refused_until(f, spec));
     let retry = retry_at(slot, spec, now);
     // From then on others make room there again.
     let is_lost = slot.placements.iter().all(|p| p.session.is_none());
     let forgotten = slot.failures.iter().map(|f| f.at.plus(REMEMBERED)).filter(|_| is_lost);
-    let adrift = slot.placements.iter().filter_map(|p| match p.phase {
-        Phase::Adrift { since } => Some(since.plus(spec.replace_after)),
+    let orphaned = slot.placements.iter().filter_map(|p| match p.phase {
+        Phase::Orphaned { since } => Some(since.plus(spec.replace_after)),
         Phase::Active | Phase::Revoking { .. } => None,
     });
-    failures.chain(retry).chain(forgotten).chain(adrift).filter(|at| *at > now).min()
+    failures.chain(retry).chain(forgotten).chain(orphaned).filter(|at| *at > now).min()
 }

@@ -109,10 +109,10 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
 }
 
 /// Warnings about tasks that [`check`] accepts, but whose work is not known to stop with the lease.
-pub(super) fn doubts(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+pub(super) fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     spec.tasks.iter().filter(|_| applies_to(spec)).filter_map(|task| {
         let at = table_of(task);
-        task.driver.doubt_own_work(&at).or_else(|| sockets::doubt(task.driver.as_container()?, &at))
+        task.driver.own_work_warning(&at).or_else(|| sockets::warning(task.driver.as_container()?, &at))
     })
 }
 

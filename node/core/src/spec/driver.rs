@@ -86,16 +86,16 @@ pub trait DriverTable {
         Ok(())
     }
 
-    /// Whether it is well formed and can never work ([`futile`](super::futile)).
+    /// Whether it is well formed and can never work ([`lint`](super::lint)).
     ///
     /// # Errors
     /// The first thing that never can.
-    fn check_futile(&self, _at: &str) -> Result<(), SpecError> {
+    fn lint_errors(&self, _at: &str) -> Result<(), SpecError> {
         Ok(())
     }
 
     /// What is probably a mistake.
-    fn doubt(&self, _at: &str) -> Option<String> {
+    fn warning(&self, _at: &str) -> Option<String> {
         None
     }
 
@@ -108,7 +108,7 @@ pub trait DriverTable {
     }
 
     /// A warning if [`Self::check_own_work`] accepts it, but its work is not known to stop with the task.
-    fn doubt_own_work(&self, _at: &str) -> Option<String> {
+    fn own_work_warning(&self, _at: &str) -> Option<String> {
         None
     }
 

@@ -84,15 +84,15 @@ impl TaskSpec {
     #[must_use]
     pub fn features(&self) -> u32 {
         if self.lends_mounts() {
-            return self.driver.features().max(features::CONTAINER_MOUNTS);
+            return self.driver.features().max(features::LEVEL_7_CONTAINER_MOUNTS);
         }
         if !self.mounts.is_empty() || self.on_failure != OnTaskFailure::Restart {
-            return self.driver.features().max(features::DRIVERS);
+            return self.driver.features().max(features::LEVEL_6_DRIVERS);
         }
         let is_plain = self.needs.is_empty()
             && self.restart == Restart::Always
             && self.health.as_ref().is_none_or(|h| h.start_timeout.is_none() && h.check != Check::Notify);
-        self.driver.features().max(if is_plain { features::LOWEST } else { features::PROGRAMS })
+        self.driver.features().max(if is_plain { features::LOWEST } else { features::LEVEL_4_TASK_OPTIONS })
     }
 }
 

@@ -197,7 +197,9 @@ impl State {
             Command::CloseSession(close) => self.close_by_promises(close, events),
             Command::Fenced { session, plan } => self.close_by_fenced(*session, plan, events),
             Command::Reopen { session, to } => self.reopen(*session, *to, events),
-            Command::NoteAgent { session, gone, deaf } => self.note_agent(*session, *gone, *deaf, events),
+            Command::NoteAgent { session, gone, not_replicating } => {
+                self.note_agent(*session, *gone, *not_replicating, events)
+            }
             Command::NotePaths { node, session, missing, looked } => {
                 self.note_paths(*node, *session, missing, *looked, events)
             }
@@ -216,7 +218,7 @@ impl State {
             Command::RestartService { service } => self.restart_service(service, events),
             Command::ScaleService { service, count } => self.scale_service(service, *count, events),
             Command::RollbackService { service } => self.rollback_service(service, events),
-            Command::DecideRollout { service, wish } => self.decide_rollout(service, *wish, events),
+            Command::DecideRollout { service, decision } => self.decide_rollout(service, *decision, events),
             Command::RollbackTo { service, made } => self.rollback_to(service, *made, events),
             Command::AnnotateService { service, key, value } => {
                 self.annotate_service(service, key, value.as_deref())
@@ -274,7 +276,7 @@ impl State {
     }
 
     /// Takes in what a host would report, on a copy that is only thought about: nothing is noted for late plans or retries.
-    pub(crate) fn suppose(&mut self, report: &Command, now: crate::time::Stamp) {
+    pub(crate) fn suppose(&mut self, report: &Command, now: crate::time::Timestamp) {
         (self.revision, self.now) = (Revision(self.revision.0 + 1), self.now.max(now));
         // One that came too late changes nothing, here as in the log.
         let _refused = self.dispatch(report, &mut Vec::new());

@@ -8,12 +8,12 @@
 //! |---|---|
 //! | 1 | |
 //! | 2 | agents know [`Command::NoteAgent`] |
-//! | 3 | agents know [`Command::RaiseFeatures`]; the rules that name [`EDGES`] |
-//! | 4 | what declarations say of programs, updates and ports: [`PROGRAMS`] |
-//! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LOOKS`] |
-//! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`DRIVERS`] |
-//! | 7 | containers may have mounts: [`CONTAINER_MOUNTS`] |
-//! | 8 | [`VIP_CHECKS`], [`SAFE_ROLLOUTS`], [`NODE_PROBLEMS`], [`CLOCK_CORRECTION`], [`KEEP_SERVICES`] |
+//! | 3 | agents know [`Command::RaiseFeatures`]; the rules that name [`LEVEL_3_STRICT_APPLY`] |
+//! | 4 | what declarations say of programs, updates and ports: [`LEVEL_4_TASK_OPTIONS`] |
+//! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LEVEL_5_HOST_PROBES`] |
+//! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`LEVEL_6_DRIVERS`] |
+//! | 7 | containers may have mounts: [`LEVEL_7_CONTAINER_MOUNTS`] |
+//! | 8 | [`LEVEL_8_VIP_CHECKS`], [`LEVEL_8_SAFE_ROLLOUTS`], [`LEVEL_8_NODE_PROBLEMS`], [`LEVEL_8_CLOCK_CORRECTION`], [`LEVEL_8_KEEP_SERVICES`] |
 
 use super::State;
 #[cfg(doc)]
@@ -24,30 +24,30 @@ pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
 pub const HIGHEST: u32 = 8;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
-pub const NOTES: u32 = 2;
+pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
 /// node; a node that may still run something is removed only when its host is said to be off.
-pub const EDGES: u32 = 3;
+pub const LEVEL_3_STRICT_APPLY: u32 = 3;
 /// Agents know the keys of declarations that say how programs start, stop and are updated, and which ports they take.
-pub const PROGRAMS: u32 = 4;
+pub const LEVEL_4_TASK_OPTIONS: u32 = 4;
 /// Agents say which declarations they have looked for, who follows them, and what led to a restart, and `apply` goes by it. What
 /// runs a new declaration already is not started anew for it, and a service is also removed when its last instance is lost.
-pub const LOOKS: u32 = 5;
+pub const LEVEL_5_HOST_PROBES: u32 = 5;
 /// Agents know the drivers `ocf`, `unit` and `vip`; one that does not would stop at a declaration with them. A plan that comes late is
 /// carried out as far as nothing has changed by which it goes.
-pub const DRIVERS: u32 = 6;
+pub const LEVEL_6_DRIVERS: u32 = 6;
 /// Agents hand the mounts of a container to its engine; one that does not would refuse the declaration.
-pub const CONTAINER_MOUNTS: u32 = 7;
+pub const LEVEL_7_CONTAINER_MOUNTS: u32 = 7;
 /// Agents report virtual IPs that their host cannot serve, and know the `vip` keys for a prefix length and a gateway.
-pub const VIP_CHECKS: u32 = 8;
+pub const LEVEL_8_VIP_CHECKS: u32 = 8;
 /// A waiting or paused rollout does not spread to other instances, and image digests are pinned per revision.
-pub const SAFE_ROLLOUTS: u32 = 8;
+pub const LEVEL_8_SAFE_ROLLOUTS: u32 = 8;
 /// Agents report problems of their host, such as a hung disk, through the log.
-pub const NODE_PROBLEMS: u32 = 8;
+pub const LEVEL_8_NODE_PROBLEMS: u32 = 8;
 /// The leader may set the cluster time back after a wall clock was ahead.
-pub const CLOCK_CORRECTION: u32 = 8;
+pub const LEVEL_8_CLOCK_CORRECTION: u32 = 8;
 /// Agents know [`Command::KeepServices`].
-pub const KEEP_SERVICES: u32 = 8;
+pub const LEVEL_8_KEEP_SERVICES: u32 = 8;
 
 impl State {
     /// Whether the rules of this level hold.
@@ -62,10 +62,11 @@ impl State {
         self.nodes.values().map(|node| node.description.features.1).min().unwrap_or(LOWEST)
     }
 
-    /// The level that can be put in force now, if there is a new one. Agents that don't speak [`EDGES`] would stop at the
+    /// The level that can be put in force now, if there is a new one. Agents that don't speak [`LEVEL_3_STRICT_APPLY`] would stop at the
     /// command.
     #[must_use]
     pub fn features_to_raise(&self) -> Option<u32> {
-        Some(self.spoken_features().min(HIGHEST)).filter(|level| *level >= EDGES && *level > self.features)
+        Some(self.spoken_features().min(HIGHEST))
+            .filter(|level| *level >= LEVEL_3_STRICT_APPLY && *level > self.features)
     }
 }

@@ -118,7 +118,7 @@ impl State {
     /// Once an unpinned revision runs, only a node that runs it does: another host's copy of the tag may be any other version.
     #[must_use]
     pub fn accepts_pin(&self, node: &Node, service: &Service, container: &ContainerSpec) -> bool {
-        self.has_features(features::SAFE_ROLLOUTS)
+        self.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
             && is_pinnable(container)
             && !service.pins.contains_key(&container.image)
             && labels::suits(node, &node.all_labels(), self.guards_secrets(&service.spec), &service.spec)

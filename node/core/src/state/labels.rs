@@ -41,7 +41,9 @@ impl State {
     /// Whether labels of workers need an operator's word for this service: it names secrets, or one that does goes where it is.
     #[must_use]
     pub fn guards_secrets(&self, spec: &ServiceSpec) -> bool {
-        if !self.has_features(features::EDGES) || spec.placement.require.is_empty() || self.secrets.is_empty()
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY)
+            || spec.placement.require.is_empty()
+            || self.secrets.is_empty()
         {
             return false;
         }
@@ -79,8 +81,8 @@ impl State {
 #[must_use]
 pub fn satisfies(node: &Node, all: &Labels, is_guarded: bool, required: &Requirement) -> bool {
     let name = node.name.as_str();
-    let is_doubted = is_guarded && node.role == Role::Worker;
-    required.holds(name, all) && (!is_doubted || is_confirmed(node, required))
+    let is_warned = is_guarded && node.role == Role::Worker;
+    required.holds(name, all) && (!is_warned || is_confirmed(node, required))
 }
 
 /// Whether a node's role and labels suit what a service declares.

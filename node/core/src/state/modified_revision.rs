@@ -17,7 +17,7 @@ use super::{State, features};
 use crate::id::{NodeId, Revision, ServiceName, SessionId, SlotId};
 use crate::scheduler::carriers;
 
-/// Kept since [`features::DRIVERS`]. Only revisions that count for [`State::topology`] do.
+/// Kept since [`features::LEVEL_6_DRIVERS`]. Only revisions that count for [`State::topology`] do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModifiedRevisions {
     /// The last one that may have touched everything. What is not named below has not been touched since.
@@ -51,7 +51,7 @@ impl State {
 
     /// None while nothing is kept of what is touched.
     pub(super) fn tables(&self) -> Option<Tables> {
-        self.has_features(features::DRIVERS).then(|| Tables {
+        self.has_features(features::LEVEL_6_DRIVERS).then(|| Tables {
             nodes: self.nodes.clone(),
             sessions: self.sessions.clone(),
             services: self.services.clone(),
@@ -101,7 +101,7 @@ impl State {
 
     /// The present entry changed something else: who votes, or the rules.
     pub(super) fn mark_all_modified(&mut self) {
-        if self.has_features(features::DRIVERS) {
+        if self.has_features(features::LEVEL_6_DRIVERS) {
             self.modified_revision = ModifiedRevisions { all: self.revision, ..ModifiedRevisions::default() };
         }
     }

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::command::{DrainWish, NodeDescription, Role};
+use crate::command::{DrainOptions, NodeDescription, Role};
 use crate::id::{BootId, NodeId, NodeName, SessionId};
 use crate::lease::message::MAX_ADDRESSES;
 use crate::problem::HostReport;
 use crate::spec::{Labels, Resources};
 use crate::state::trust::Certificates;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// A host with an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Node {
     /// Its newest `VoterUp`.
     pub boot: Option<BootId>,
     /// When it joined.
-    pub joined: Stamp,
+    pub joined: Timestamp,
     /// With which it shows that it is this node.
     pub certificates: Certificates,
     /// Its agent's last report.
@@ -48,16 +48,16 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
     /// Since when.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// As asked for.
-    pub wish: DrainWish,
+    pub options: DrainOptions,
 }
 
 /// Why a node has no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
     /// Since when.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// Why.
     pub cause: LostCause,
 }

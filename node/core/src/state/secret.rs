@@ -8,7 +8,7 @@ use crate::id::{Generation, NodeId, Revision, SecretKeyId, SecretName, ServiceNa
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
 use crate::state::State;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// A secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,9 +16,9 @@ pub struct Secret {
     /// The entry that gave it its value. Another key does not change it.
     pub revision: Revision,
     /// When it was made.
-    pub created: Stamp,
+    pub created: Timestamp,
     /// When it got its value.
-    pub changed: Stamp,
+    pub changed: Timestamp,
     /// Which key it is encrypted with.
     pub key: SecretKeyId,
     /// The value; empty outside Raft.
@@ -31,7 +31,7 @@ pub struct SecretKey {
     /// Its fingerprint.
     pub id: SecretKeyId,
     /// When it was offered.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// Who has it on disk.
     pub holders: OrdSet<NodeId>,
     /// A majority of the voters has it, so that no loss that the cluster survives loses it.

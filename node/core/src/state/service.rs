@@ -8,7 +8,7 @@ use super::image::{Pins, Version};
 use super::slot::Placement;
 use crate::id::Revision;
 use crate::spec::ServiceSpec;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How many former declarations are kept for `rollback`.
 pub const KEPT_DECLARATIONS: usize = 5;
@@ -42,7 +42,7 @@ pub struct Service {
     /// Operators' notes and scripts' marks.
     pub annotations: OrdMap<String, Arc<str>>,
     /// When it was first declared.
-    pub created: Stamp,
+    pub created: Timestamp,
 }
 
 /// What is remembered of a rollout: instances that are started anew, one after the other.

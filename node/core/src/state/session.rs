@@ -10,7 +10,7 @@ use crate::spec::{Enforcement, HostPath, ServiceSpec};
 use crate::state::image::{Version, is_about};
 use crate::state::service::Service;
 use crate::state::{State, features};
-use crate::time::{Stamp, Timing, closing_age_ms};
+use crate::time::{Timestamp, Timing, closing_age_ms};
 
 /// One uninterrupted tenure of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub struct Session {
     /// gen: promises of a lower one are void (R9).
     pub reopens: Reopens,
     /// When it was opened.
-    pub opened: Stamp,
+    pub opened: Timestamp,
     /// Since when its host is known to have no agent: what runs goes on, but nothing new can start there.
-    pub agent_gone: Option<Stamp>,
+    pub agent_gone: Option<Timestamp>,
     /// That agent is there, but can't follow the log, and would not hear of it.
-    pub agent_deaf: bool,
+    pub agent_not_replicating: bool,
     /// What of that which tasks need its agent did not find on the host.
     pub missing: BTreeSet<HostPath>,
     /// The newest declaration ([`Service::declared`]) whose needs it had looked for by then.
@@ -83,10 +83,10 @@ impl Session {
 }
 
 impl State {
-    /// Whether agents report if their host can run this service. For virtual IPs they do from [`features::VIP_CHECKS`] on.
+    /// Whether agents report if their host can run this service. For virtual IPs they do from [`features::LEVEL_8_VIP_CHECKS`] on.
     #[must_use]
     pub fn checks_hosts_for(&self, spec: &ServiceSpec) -> bool {
-        if self.has_features(features::VIP_CHECKS) {
+        if self.has_features(features::LEVEL_8_VIP_CHECKS) {
             spec.depends_on_host()
         } else {
             spec.needs().next().is_some()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::plan::Target;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// One slot of a service. It holds at most one placement if the service is exclusive; otherwise the newest one
 /// counts and older ones are superseded.
@@ -17,7 +17,7 @@ pub struct Slot {
     /// Where an operator wishes it next; used up by the next placement, so that no constraint stays behind.
     pub requested_node: Option<NodeId>,
     /// Since when it has no placement although it should have one.
-    pub vacant_since: Option<Stamp>,
+    pub vacant_since: Option<Timestamp>,
 }
 
 /// How many failures a slot remembers.
@@ -39,7 +39,7 @@ pub struct Placement {
     /// Why it is here.
     pub reason: String,
     /// When it was placed.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// It took the place of an instance that was started anew, and has not been healthy for long enough since.
     pub on_trial: bool,
     /// The revision that made the declaration which it runs ([`Service::made`](super::service::Service::made)). 0: placed by
@@ -57,12 +57,12 @@ pub enum Phase {
         /// Where next.
         target: Option<Target>,
         /// Since when.
-        since: Stamp,
+        since: Timestamp,
     },
     /// Its node's session was closed; a non-exclusive instance may still run there (R13).
-    Adrift {
+    Orphaned {
         /// Since when.
-        since: Stamp,
+        since: Timestamp,
     },
 }
 
@@ -72,7 +72,7 @@ pub struct Observed {
     /// Its state.
     pub state: InstanceState,
     /// Since when.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// Restarts on this node under this placement.
     pub restarts: u32,
     /// In words.
@@ -123,7 +123,7 @@ pub struct Failure {
     /// Where.
     pub node: NodeId,
     /// When.
-    pub at: Stamp,
+    pub at: Timestamp,
     /// In words.
     pub message: String,
 }
@@ -160,7 +160,7 @@ impl Placement {
 
     /// Whether it has been running for so long.
     #[must_use]
-    pub fn has_run_for(&self, time: Duration, now: Stamp) -> bool {
+    pub fn has_run_for(&self, time: Duration, now: Timestamp) -> bool {
         self.is_running() && now >= self.observed.since.plus(time)
     }
 
@@ -172,7 +172,7 @@ impl Placement {
 
     /// Whether its node's session was closed under it.
     #[must_use]
-    pub fn is_adrift(&self) -> bool {
-        matches!(self.phase, Phase::Adrift { .. })
+    pub fn is_orphaned(&self) -> bool {
+        matches!(self.phase, Phase::Orphaned { .. })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::command::{AuthorityKey, UserRole};
 use crate::id::{CertificateId, UserName};
 use crate::state::State;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// A CA of the cluster. While it is being replaced there are two, and the younger one signs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct Authority {
     /// The entry that added it: what was signed before is another one's.
     pub id: CertificateId,
     /// When it was added.
-    pub since: Stamp,
+    pub since: Timestamp,
     /// Its certificate (DER).
     pub certificate: Arc<[u8]>,
     /// The same key, vouched for by the CA before it (DER): who trusts only that one accepts this one too.
@@ -31,7 +31,7 @@ pub struct User {
     /// What it may do.
     pub role: UserRole,
     /// When it was made.
-    pub created: Stamp,
+    pub created: Timestamp,
     /// Its certificates.
     pub certificates: Certificates,
 }
@@ -44,13 +44,13 @@ pub struct Certificates {
     /// The one that was issued last.
     pub newest: CertificateId,
     /// Until when the newest one holds.
-    pub ends: Stamp,
+    pub ends: Timestamp,
 }
 
 impl Certificates {
     /// The first one, which holds until then.
     #[must_use]
-    pub fn first(id: CertificateId, ends: Stamp) -> Self {
+    pub fn first(id: CertificateId, ends: Timestamp) -> Self {
         Self { oldest: id, newest: id, ends }
     }
 

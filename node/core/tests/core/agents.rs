@@ -9,7 +9,7 @@ use muster_core::spec::HostPath;
 use crate::world::World;
 
 fn note(world: &mut World, session: SessionId, gone: bool) -> Vec<EventKind> {
-    let outcome = world.apply(Command::NoteAgent { session, gone, deaf: false });
+    let outcome = world.apply(Command::NoteAgent { session, gone, not_replicating: false });
     outcome.reply.unwrap();
     outcome.events.into_iter().map(|event| event.kind).collect()
 }
@@ -40,7 +40,7 @@ fn nothing_is_noted_of_a_session_that_is_over() {
     let session = world.state.nodes[&node].session.unwrap();
     note(&mut world, session, true);
     world.close(session);
-    let refused = world.apply(Command::NoteAgent { session, gone: false, deaf: false }).reply;
+    let refused = world.apply(Command::NoteAgent { session, gone: false, not_replicating: false }).reply;
     assert_eq!(refused.unwrap_err(), Refusal::NoSuchSession(session));
     world.open(node, Vec::new());
     let session = world.state.nodes[&node].session.unwrap();

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, DrainWish, NodeChange, Observation, RolloutWish, StopCause, Stopped};
+use muster_core::command::{
+    Command, DrainOptions, NodeChange, Observation, RolloutDecision, StopCause, Stopped,
+};
 use muster_core::id::{Generation, NodeId, Revision, ServiceName, SessionId, SlotId};
 use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::spec::selector::{Requirement, Test};
@@ -37,7 +39,7 @@ enum Op {
     Restart(usize),
     Scale(usize, u32),
     Rollback(usize),
-    Rollout(usize, RolloutWish),
+    Rollout(usize, RolloutDecision),
     Move(usize, Option<usize>),
     ClearFailures(usize),
     Change(usize, Change),
@@ -108,8 +110,8 @@ fn ops() -> impl Strategy<Value = Op> {
         2 => n.clone().prop_map(Op::Restart),
         1 => (n.clone(), 0..6_u32).prop_map(|(s, c)| Op::Scale(s, c)),
         1 => n.clone().prop_map(Op::Rollback),
-        1 => n.clone().prop_map(|s| Op::Rollout(s, RolloutWish::Resume)),
-        1 => n.clone().prop_map(|s| Op::Rollout(s, RolloutWish::Revert)),
+        1 => n.clone().prop_map(|s| Op::Rollout(s, RolloutDecision::Resume)),
+        1 => n.clone().prop_map(|s| Op::Rollout(s, RolloutDecision::Revert)),
         2 => (n.clone(), proptest::option::of(n.clone())).prop_map(|(s, to)| Op::Move(s, to)),
         1 => n.clone().prop_map(Op::ClearFailures),
         4 => (n.clone(), changes()).prop_map(|(node, change)| Op::Change(node, change)),
@@ -208,7 +210,7 @@ fn run(world: &mut World, op: &Op) {
         Op::Return { node: pick, keeps } => give_back(world, pick, keeps),
         Op::Agent { node: pick, gone } => {
             if let Some(session) = world.state.nodes[&node(world, pick)].session {
-                world.must(Command::NoteAgent { session, gone, deaf: false });
+                world.must(Command::NoteAgent { session, gone, not_replicating: false });
             }
         }
         Op::Observe { placement: pick, state } => observe(world, pick, state),
@@ -258,7 +260,7 @@ fn operate(world: &mut World, op: &Op) {
         Op::Restart(s) => Command::RestartService { service: service(s) },
         Op::Scale(s, count) => Command::ScaleService { service: service(s), count },
         Op::Rollback(s) => Command::RollbackService { service: service(s) },
-        Op::Rollout(s, wish) => Command::DecideRollout { service: service(s), wish },
+        Op::Rollout(s, decision) => Command::DecideRollout { service: service(s), decision },
         Op::Move(s, to) => {
             let slot = slot(SERVICES[s % SERVICES.len()], 0);
             Command::MoveInstance { slot, to: to.map(|n| node(world, n)) }
@@ -270,7 +272,7 @@ fn operate(world: &mut World, op: &Op) {
                 Change::Maintenance(on) => NodeChange::Maintenance(on),
                 Change::Drain(deadline, max_parallel) => {
                     let deadline = deadline.map(Duration::from_secs);
-                    NodeChange::Drain(DrainWish { deadline, max_parallel })
+                    NodeChange::Drain(DrainOptions { deadline, max_parallel })
                 }
                 Change::Undrain => NodeChange::Undrain,
                 Change::Zone(zone) => NodeChange::Label {
@@ -331,7 +333,7 @@ fn comes_to_rest(world: &mut World) {
             world.open(id, Vec::new());
         }
         if let Some(session) = world.state.nodes[&id].session {
-            world.must(Command::NoteAgent { session, gone: false, deaf: false });
+            world.must(Command::NoteAgent { session, gone: false, not_replicating: false });
         }
     }
     for _ in 0..200 {

@@ -9,7 +9,7 @@ use muster_core::id::{NodeId, RequestId, Revision, ServiceName};
 use muster_core::spec::Mode;
 use muster_core::state::State;
 use muster_core::state::apply::Outcome;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use crate::world::World;
 
@@ -43,7 +43,7 @@ fn told(state: &State) -> Vec<String> {
 
 fn call(verb: &str, at: u64) -> RecordedCall {
     RecordedCall {
-        time: Stamp(at),
+        time: Timestamp(at),
         before: Revision(3),
         actor: Actor { via: "somebody else".to_owned(), ..alice() },
         verb: verb.to_owned(),
@@ -142,7 +142,8 @@ fn both_rings_are_bounded_and_refusals_push_no_change_out() {
 #[test]
 fn what_an_agent_hands_in_is_bounded_and_bears_its_name() {
     let mut world = World::new(1, 1);
-    let long = RecordedCall { target: "ä".repeat(10_000), time: Stamp(u64::MAX), ..call("token create", 5) };
+    let long =
+        RecordedCall { target: "ä".repeat(10_000), time: Timestamp(u64::MAX), ..call("token create", 5) };
     let mut calls = vec![call("drain", 5), long];
     calls.extend((0..MAX_CALLS).map(|_| call("drain", 6)));
     let told = Command::RecordCalls(RecordedCalls { node: NodeId(1), calls: calls.clone() });
@@ -151,7 +152,7 @@ fn what_an_agent_hands_in_is_bounded_and_bears_its_name() {
     assert_eq!(records.len(), MAX_CALLS);
     assert!(records.iter().enumerate().all(|(at, record)| record.sequence as usize == at));
     assert!(records.iter().all(|record| record.actor.via == "n1" && record.actor.name == "user alice"));
-    assert_eq!((records[0].time, records[0].before, records[0].count), (Stamp(5), Revision(3), 5));
+    assert_eq!((records[0].time, records[0].before, records[0].count), (Timestamp(5), Revision(3), 5));
     assert_eq!(records[1].time, world.now, "no clock puts a call into the future");
     assert!(records[1].target.len() <= MAX_TEXT_BYTES);
     // What was done without a command is a change.

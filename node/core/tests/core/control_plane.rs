@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_core::command::{Command, DrainWish, NodeChange};
+use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::control_plane::{Facts, MembershipChange, next_change, removal_step};
 use muster_core::id::{BootId, NodeId, Revision};
 use muster_core::lease::membership::majority_of;
@@ -245,8 +245,8 @@ proptest! {
                 0 | 1 => { world.open(id, Vec::new()); }
                 2 => world.wait(Duration::from_secs(31)),
                 3 => {
-                    let wish = DrainWish { deadline: None, max_parallel: 0 };
-                    world.must(Command::ChangeNode { node: id, change: NodeChange::Drain(wish) });
+                    let options = DrainOptions { deadline: None, max_parallel: 0 };
+                    world.must(Command::ChangeNode { node: id, change: NodeChange::Drain(options) });
                 }
                 _ => { world.must(Command::ChangeNode { node: id, change: NodeChange::Undrain }); }
             }

@@ -20,7 +20,7 @@ fn describe(world: &mut World, node: NodeId, level: u32) -> Result<(), Refusal> 
 
 #[test]
 fn a_level_is_put_in_force_when_the_last_agent_speaks_it() {
-    let mut world = World::with_features(3, 3, features::NOTES);
+    let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
     assert_eq!((world.state.features, world.state.features_to_raise()), (0, None));
     let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
     for node in &nodes {
@@ -32,14 +32,14 @@ fn a_level_is_put_in_force_when_the_last_agent_speaks_it() {
     assert_eq!(world.state.features_to_raise(), Some(features::HIGHEST));
     world.must(Command::RaiseFeatures { to: features::HIGHEST });
     assert_eq!((world.state.features, world.state.features_to_raise()), (features::HIGHEST, None));
-    let back = describe(&mut world, nodes[0], features::NOTES);
+    let back = describe(&mut world, nodes[0], features::LEVEL_2_AGENT_NOTES);
     assert!(matches!(back, Err(Refusal::AgentTooOld { .. })), "{back:?}");
 }
 
 /// What an older version accepted is accepted again when its log is read.
 #[test]
 fn a_log_of_an_older_version_means_what_it_meant() {
-    let mut world = World::with_features(3, 3, features::NOTES);
+    let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
     world.put(spec("db", Mode::Exclusive)).reply.unwrap();
     world.schedule();
     let held = world.state.slots[&slot("db", 0)].placements[0].clone();
@@ -80,7 +80,7 @@ struct Released(World);
 
 impl Released {
     fn new() -> Self {
-        Self(World::with_features(3, 3, features::PROGRAMS))
+        Self(World::with_features(3, 3, features::LEVEL_4_TASK_OPTIONS))
     }
 
     fn raise(&mut self) {
@@ -150,7 +150,7 @@ fn released_agents_read_the_same_in_what_newer_ones_say() {
     let log = Released::half_updated();
     let new = log.current(0);
     let (node, session) = (new.node, log.session(new.node));
-    let note = |gone, deaf| Command::NoteAgent { session, gone, deaf };
+    let note = |gone, not_replicating| Command::NoteAgent { session, gone, not_replicating };
     assert!(log.means(note(true, true), note(true, false)));
     let missing = |paths: &[&str], looked| {
         let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect::<BTreeSet<_>>();

@@ -82,7 +82,7 @@ fn a_plan_of_which_nothing_holds_is_refused() {
 /// An old log means what it meant.
 #[test]
 fn older_rules_refuse_a_late_plan_as_a_whole() {
-    for (level, is_taken) in [(features::LOOKS, false), (features::DRIVERS, true)] {
+    for (level, is_taken) in [(features::LEVEL_5_HOST_PROBES, false), (features::LEVEL_6_DRIVERS, true)] {
         let mut world = World::with_features(2, 1, level);
         world.put(spec("a", Mode::Exclusive)).reply.unwrap();
         let late = plan(&world);
@@ -146,7 +146,7 @@ fn who_would_follow_stays_with_who_does_not_go() {
     assert_eq!(home(&world, &app), Some(from));
     world.must(Command::ChangeNode {
         node: from,
-        change: NodeChange::Drain(muster_core::command::DrainWish { deadline: None, max_parallel: 0 }),
+        change: NodeChange::Drain(muster_core::command::DrainOptions { deadline: None, max_parallel: 0 }),
     });
     let late = plan(&world);
     let moved: Vec<&ServiceName> = late.actions.iter().map(|action| &action.slot.service).collect();

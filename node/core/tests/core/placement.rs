@@ -66,11 +66,11 @@ fn every_promise_is_kept() {
     }
 }
 
-/// Under the rules before [`features::EDGES`] apply took what two plans from the same state brought together. A simulation
+/// Under the rules before [`features::LEVEL_3_STRICT_APPLY`] apply took what two plans from the same state brought together. A simulation
 /// that does not see that sees nothing.
 #[test]
 fn promises_that_older_rules_broke_are_missed() {
-    let begin = |nodes| Scene::new(World::with_features(nodes, 1, features::NOTES));
+    let begin = |nodes| Scene::new(World::with_features(nodes, 1, features::LEVEL_2_AGENT_NOTES));
     let found = search(begin, Config { max_shrink_iters: 0, ..Config::default() });
     assert!(found.is_err(), "the simulation is blind");
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::command::{Command, Observation, RolloutWish};
+use muster_core::command::{Command, Observation, RolloutDecision};
 use muster_core::event::EventKind;
 use muster_core::id::Revision;
 use muster_core::plan::ActionKind;
@@ -68,13 +68,15 @@ pub fn observe(world: &mut World, index: u64, state: InstanceState) -> Outcome {
     }))
 }
 
-fn decide(world: &mut World, wish: RolloutWish) -> bool {
-    world.apply(Command::DecideRollout { service: name("web"), wish }).reply.unwrap().changed
+fn decide(world: &mut World, decision: RolloutDecision) -> bool {
+    world.apply(Command::DecideRollout { service: name("web"), decision }).reply.unwrap().changed
 }
 
 #[test]
 fn a_waiting_canary_holds_back_new_instances_from_its_feature_level_on() {
-    for (level, is_held_back) in [(features::SAFE_ROLLOUTS - 1, false), (features::SAFE_ROLLOUTS, true)] {
+    for (level, is_held_back) in
+        [(features::LEVEL_8_SAFE_ROLLOUTS - 1, false), (features::LEVEL_8_SAFE_ROLLOUTS, true)]
+    {
         let mut world = world_after([]);
         world.state.features = level;
         let mut new = version(2);
@@ -122,7 +124,7 @@ fn only_a_rollout_that_waits_is_resumed() {
         let mut next = version(2);
         next.update.canary = canary;
         let mut world = world_after([next]);
-        assert_eq!([RolloutWish::Resume; 2].map(|wish| decide(&mut world, wish)), resumed);
+        assert_eq!([RolloutDecision::Resume; 2].map(|decision| decide(&mut world, decision)), resumed);
     }
 }
 
@@ -131,7 +133,7 @@ fn a_revert_goes_to_what_still_runs_and_keeps_the_count() {
     let mode = Mode::Replicated { count: 3 };
     let mut world = world_after([version(2), ServiceSpec { mode, ..version(3) }]);
     let made = web(&world).former[0].made;
-    decide(&mut world, RolloutWish::Revert);
+    decide(&mut world, RolloutDecision::Revert);
     assert_eq!((&*web(&world).spec, web(&world).made), (&ServiceSpec { mode, ..version(1) }, made));
     assert_eq!(outdated(&world), [false, false]);
 }
@@ -154,7 +156,7 @@ fn nothing_is_known_to_run_what_older_agents_declared() {
     for newest in [2, 3] {
         let mut world = world_after((2..=newest).map(version));
         made_by_older_agents(&mut world);
-        decide(&mut world, RolloutWish::Revert);
+        decide(&mut world, RolloutDecision::Revert);
         assert!(*web(&world).spec == version(newest - 1) && web(&world).made > Revision(0));
     }
     let mut world = world_after((2..=6).map(version));

@@ -17,7 +17,7 @@ use muster_core::scheduler;
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, Resources, ServiceSpec, TaskSpec};
 use muster_core::state::apply::Outcome;
 use muster_core::state::{State, features};
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 
 const TOKEN: [u8; 32] = [7; 32];
 /// The boot of every guard.
@@ -26,7 +26,7 @@ pub const GUARD: BootId = BootId(1);
 #[derive(Clone)]
 pub struct World {
     pub state: State,
-    pub now: Stamp,
+    pub now: Timestamp,
 }
 
 impl World {
@@ -37,7 +37,7 @@ impl World {
 
     /// The same, made by agents that speak this feature level.
     pub fn with_features(nodes: u64, voters: usize, level: u32) -> Self {
-        let mut world = Self { state: State::default(), now: Stamp(1_000_000) };
+        let mut world = Self { state: State::default(), now: Timestamp(1_000_000) };
         world.must(Command::Bootstrap(Bootstrap {
             cluster: ClusterId(1),
             name: "test".to_owned(),
@@ -50,7 +50,7 @@ impl World {
             id: "t".to_owned(),
             hash: TOKEN,
             role: Role::Auto,
-            expires: Stamp(u64::MAX),
+            expires: Timestamp(u64::MAX),
             uses: u32::MAX,
         }));
         for _ in 1..nodes {

@@ -9,7 +9,7 @@ const ADDRESS: &str =
 fn an_address_is_read_and_printed() {
     for (address, interface) in [("10.0.0.50", ""), ("fd00::50", "interface = 'eth0'\n")] {
         let specs = read(&(ADDRESS.replace("10.0.0.50", address) + interface)).unwrap();
-        assert_eq!(specs[0].features(), features::DRIVERS);
+        assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(printed.contains(&format!("[service.task.vip]\naddress = \"{address}\"\n")), "{printed}");
         assert_eq!(read(&printed), Ok(specs));
@@ -22,7 +22,7 @@ fn the_network_keys_of_a_vip_are_printed_and_need_their_feature_level() {
         // A task key of a lower level must not hide the driver's.
         let file = ADDRESS.replace("name = 't'", "name = 't'\non_failure = 'move'") + keys;
         let specs = read(&file).unwrap();
-        assert_eq!(specs[0].features(), features::VIP_CHECKS, "{keys}");
+        assert_eq!(specs[0].features(), features::LEVEL_8_VIP_CHECKS, "{keys}");
         assert_eq!(specs[0].needs().count(), 0, "rules of older levels depend on the needs");
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(printed.contains(&keys.replace('\'', "\"")), "{printed}");
@@ -88,7 +88,7 @@ fn units_and_agents_are_read_and_printed() {
         ("ocf]\nagent = 'ocf::shop:web'", "agent = \"shop:web\"", "has no /usr/lib/ocf/resource.d/shop/web"),
     ] {
         let specs = read(&with_table(table)).unwrap();
-        assert_eq!(specs[0].features(), features::DRIVERS);
+        assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
         assert_eq!(specs[0].needs().next().map(|need| need.to_string()).as_deref(), Some(needs));
         let text = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(text.contains(printed), "{text}");
@@ -119,7 +119,7 @@ fn units_and_agents_that_there_can_not_be_are_named() {
 fn agents_that_are_not_for_muster_are_refused_by_name() {
     let judged = |agent: &str| {
         let spec = read(&with_table(&format!("ocf]\nagent = '{agent}'"))).unwrap().remove(0);
-        let judged = futile::check(&spec).and_then(|()| delegate::check(&spec));
+        let judged = lint::errors(&spec).and_then(|()| delegate::check(&spec));
         judged.err().map(|error| format!("{}; {}", error.problem, error.remedy)).unwrap_or_default()
     };
     for (agent, message) in [
@@ -176,7 +176,7 @@ timeout = "5s"
 #[test]
 fn a_container_is_read_and_printed() {
     let specs = read(CONTAINER).unwrap();
-    assert_eq!(specs[0].features(), features::DRIVERS);
+    assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
     assert_eq!(specs[0].secrets().count(), 1);
     assert_eq!(toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap().trim(), CONTAINER.trim());
     let plain = CONTAINER.replace("interval = \"5s\"\ntimeout = \"5s\"\n", "");

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use muster_core::lease::Tenure;
+use muster_core::lease::SessionIdentity;
 use muster_core::time::HostInstant;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ struct Boot {
 /// A `Fenced` that can be sent without the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealedFenced {
-    pub(crate) tenure: Tenure,
+    pub(crate) tenure: SessionIdentity,
     pub(crate) heartbeat_ms: u32,
     pub(crate) datagram: Vec<u8>,
     pub(crate) voters: Vec<SocketAddr>,
@@ -220,7 +220,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     fn end_of_a_session() -> SealedFenced {
-        let tenure = Tenure {
+        let tenure = SessionIdentity {
             cluster: ClusterId(1),
             incarnation: Incarnation(1),
             node: NodeId(7),

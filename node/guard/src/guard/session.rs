@@ -190,7 +190,7 @@ mod saved_lease {
 #[cfg(test)]
 pub(super) mod tests {
     use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, Revision};
-    use muster_core::lease::{Ack, Grant, Membership, Tenure, VoterList};
+    use muster_core::lease::{Ack, Grant, Membership, SessionIdentity, VoterList};
 
     use super::*;
 
@@ -200,7 +200,7 @@ pub(super) mod tests {
 
     /// A session of one voter whose first heartbeat, sent at 0, was acknowledged at 10 ms.
     pub(in crate::guard) fn leased() -> Session {
-        let tenure = Tenure {
+        let tenure = SessionIdentity {
             cluster: ClusterId::default(),
             incarnation: Incarnation::default(),
             node: NodeId(9),
@@ -244,8 +244,14 @@ pub(super) mod tests {
             (own[..length].to_vec(), Rejection::Direction),
             (turned, Rejection::Mac),
             (sealed(&closed(tenure), [8; 32]), Rejection::Mac),
-            (sealed(&closed(Tenure { cluster: ClusterId(5), ..tenure }), [7; 32]), Rejection::Cluster),
-            (sealed(&closed(Tenure { session: SessionId(8), ..tenure }), [7; 32]), Rejection::Session),
+            (
+                sealed(&closed(SessionIdentity { cluster: ClusterId(5), ..tenure }), [7; 32]),
+                Rejection::Cluster,
+            ),
+            (
+                sealed(&closed(SessionIdentity { session: SessionId(8), ..tenure }), [7; 32]),
+                Rejection::Session,
+            ),
         ] {
             let seen = session.rejections.of(rejection);
             assert_eq!(session.receive(&bytes), HostEffect::default(), "{rejection:?}");

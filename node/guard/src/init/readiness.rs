@@ -99,20 +99,20 @@ mod tests {
     #[test]
     fn nobody_outside_of_a_task_speaks_for_it() {
         as_root(|| {
-            let (name, ear) = (new_name().unwrap(), crate::within::Ear::open().unwrap());
+            let (name, notify_socket) = (new_name().unwrap(), crate::within::NotifySocket::open().unwrap());
             let mut readiness = Readiness::at(open(&name).unwrap());
             assert!(is_closed_by_exec(crate::kernel::borrowed(&readiness.fd())));
             let say = || {
-                for name in [&name, &ear.name] {
+                for name in [&name, &notify_socket.name] {
                     let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
                     UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &address).unwrap();
                 }
             };
             say();
             as_init(|| {
-                assert_eq!((readiness.hear(), ear.hear()), (false, None));
+                assert_eq!((readiness.hear(), notify_socket.hear()), (false, None));
                 say();
-                assert_eq!((readiness.hear(), ear.hear().unwrap().as_str()), (true, "READY=1"));
+                assert_eq!((readiness.hear(), notify_socket.hear().unwrap().as_str()), (true, "READY=1"));
             });
         });
     }

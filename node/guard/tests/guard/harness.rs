@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use libtest_mimic::{Failed, Trial};
 use muster_core::id::{ClusterId, Generation, Incarnation, NodeId};
 use muster_core::id::{ServiceName, SessionId, SlotId, TaskName};
-use muster_core::lease::{Grant, Tenure};
+use muster_core::lease::{Grant, SessionIdentity};
 use muster_guard::client::{Client, ClientError};
 use muster_guard::key::SessionKey;
 use muster_guard::protocol::{
@@ -321,7 +321,7 @@ impl Host {
         let prepared = self.prepare()?;
         let key = SessionKey::from_hex(&prepared.key).expect("a key");
         self.voter.keys.lock().expect("not poisoned").insert(session, key);
-        let tenure = Tenure {
+        let tenure = SessionIdentity {
             cluster: ClusterId(u128::MAX - 5),
             incarnation: Incarnation(1),
             node: NodeId(7),

@@ -109,7 +109,7 @@ pub(super) fn wishes(state: &State, node: NodeId) -> Wishes {
         }
     }
     // An older leader would not recognise a name with an engine.
-    if state.has_features(features::SAFE_ROLLOUTS) {
+    if state.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
         let mut engines = BTreeMap::<String, usize>::new();
         all.values().for_each(|wish| *engines.entry(wish.image.clone()).or_default() += 1);
         all.values_mut().for_each(|wish| wish.names_engine = engines.get(&wish.image) > Some(&1));

@@ -207,9 +207,9 @@ impl Wanted {
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
         let (images, vips) = (images::wishes(state, node), vips::declared(state));
         // Older agents don't note what was looked for.
-        let declared = services().filter(|_| state.has_features(features::LOOKS));
+        let declared = services().filter(|_| state.has_features(features::LEVEL_5_HOST_PROBES));
         let declared = declared.map(|service| service.declared).max().unwrap_or_default();
-        let session = state.session_of(node).filter(|_| state.has_features(features::PROGRAMS));
+        let session = state.session_of(node).filter(|_| state.has_features(features::LEVEL_4_TASK_OPTIONS));
         let needs_nothing = needs.is_empty() && images.is_empty() && vips.is_empty();
         let session = session.filter(|session| !(needs_nothing && session.missing.is_empty()));
         self.missing = session.map(|session| session.missing.clone()).unwrap_or_default();
@@ -264,7 +264,7 @@ impl ReportThrottle {
 mod tests {
     use muster_core::spec::Driver;
     use muster_core::spec::driver::container::ContainerSpec;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -301,7 +301,7 @@ mod tests {
             Driver::Container(ContainerSpec { image: "db".into(), ..Default::default() }.into());
         let looked = muster_fixtures::write(
             &mut state,
-            Stamp(0),
+            Timestamp(0),
             Command::PutServices { services: vec![db], if_revision: None },
         );
         let is_news = |state: &State, forget: fn(&mut Wanted)| {
@@ -314,7 +314,7 @@ mod tests {
         assert!(is_news(&state, |_| ()), "the cluster still waits for the answer");
         muster_fixtures::write(
             &mut state,
-            Stamp(0),
+            Timestamp(0),
             Command::NotePaths { node, session, missing: [].into(), looked },
         );
         assert!(!is_news(&state, |_| ()));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use muster_core::command::{Command, OpenSession, SessionKey};
 use muster_core::id::{BootId, NodeId, Revision, SessionId};
-use muster_core::lease::{Grant, Tenure};
+use muster_core::lease::{Grant, SessionIdentity};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::session::Session;
@@ -81,7 +81,7 @@ fn with_grant(view: GuardView, granted: Option<(BootId, SessionId)>) -> GuardVie
 /// What the guard needs to hold the session; `None` while there is no membership that could grant leases.
 fn grant_of(state: &State, session: &Session) -> Option<Grant> {
     let cluster = state.cluster.as_ref()?;
-    let tenure = Tenure {
+    let tenure = SessionIdentity {
         cluster: cluster.id,
         incarnation: cluster.incarnation,
         node: session.node,

@@ -82,7 +82,7 @@ mod tests {
     use muster_core::command::{Command, NodeDescription};
     use muster_core::id::{ServiceName, TaskName};
     use muster_core::spec::{CleanUp, Driver, ExecSpec, Mode, ServiceSpec, TaskSpec};
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -96,10 +96,10 @@ mod tests {
             let name = ServiceName::new("db").unwrap();
             let services = vec![ServiceSpec::with_defaults(name, Mode::Exclusive, vec![task])];
             let node = NodeDescription { features: (0, u32::MAX), ..NodeDescription::default() };
-            let mut state = muster_fixtures::founded(Stamp(0), node);
+            let mut state = muster_fixtures::founded(Timestamp(0), node);
             muster_fixtures::write(
                 &mut state,
-                Stamp(0),
+                Timestamp(0),
                 Command::PutServices { services, if_revision: None },
             );
             assert_eq!(names_clean_up(&state), names_it);

@@ -130,7 +130,7 @@ impl NetworkMode {
 /// The containers of a service that share a network.
 fn sociable(service: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &ContainerSpec)> + Clone {
     let containers = service.tasks.iter().filter_map(|task| Some((task, task.driver.as_container()?)));
-    containers.filter(|(_, container)| container.is_sociable())
+    containers.filter(|(_, container)| container.shares_network())
 }
 
 /// What the engine is told.

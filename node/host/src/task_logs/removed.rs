@@ -69,7 +69,7 @@ fn look_at(directory: &Path, is_declared: bool, now_ms: u64) -> io::Result<()> {
 mod tests {
     use futures::FutureExt;
     use muster_core::command::NodeDescription;
-    use muster_core::time::Stamp;
+    use muster_core::time::Timestamp;
 
     use super::*;
 
@@ -105,7 +105,7 @@ mod tests {
         let web = directory.path().join("logs/web");
         std::fs::create_dir_all(&web).unwrap();
         std::fs::write(web.join(MARK), "0").unwrap();
-        let founded = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+        let founded = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
         let (states, state) = watch::channel(Arc::new(State::default()));
         assert!(tidy(directory.path().to_owned(), state.clone()).now_or_never().is_none());
         assert!(web.exists(), "its cluster may have that service");

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use muster_guard::protocol::ExitHow;
-use muster_guard::within::{self, Ear};
+use muster_guard::within::{self, NotifySocket};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
@@ -49,7 +49,7 @@ pub(crate) enum News {
 /// All that this process started.
 pub(crate) struct Children {
     signals: SignalFd,
-    pub ear: Ear,
+    pub notify_socket: NotifySocket,
     pub relay: Relay,
 }
 
@@ -66,7 +66,7 @@ impl Children {
         HEARD.into_iter().for_each(|signal| mask.add(signal));
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { signals, ear: Ear::open()?, relay: Relay::open()? })
+        Ok(Self { signals, notify_socket: NotifySocket::open()?, relay: Relay::open()? })
     }
 
     /// Waits for the next thing to happen; `until` when at most.
@@ -94,7 +94,7 @@ impl Children {
             // What was said before an end comes before it, so it is heard after the look.
             let has_ended = one_has_ended();
             self.relay.copy();
-            if let Some(said) = self.ear.hear() {
+            if let Some(said) = self.notify_socket.hear() {
                 return Ok(News::Said(said));
             }
             if has_ended && let Some((pid, how)) = within::ended_child()? {
@@ -111,7 +111,7 @@ impl Children {
             if left.is_some_and(|left| left.is_zero()) {
                 return Ok(News::Nothing);
             }
-            let ends = [self.signals.as_fd(), self.ear.as_fd(), self.relay.as_fd()];
+            let ends = [self.signals.as_fd(), self.notify_socket.as_fd(), self.relay.as_fd()];
             let ends = socket.into_iter().chain(ends);
             let mut ends: Vec<_> = ends.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             match poll(&mut ends, left.map_or(PollTimeout::NONE, timeout)) {
@@ -177,8 +177,10 @@ mod tests {
     #[test]
     fn the_last_words_of_a_child_come_before_its_end() {
         let children = Children::listen().unwrap();
-        let ear = SocketAddr::from_abstract_name(children.ear.name.trim_start_matches('@')).unwrap();
-        let says_and_ends = || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &ear).is_ok();
+        let notify_socket =
+            SocketAddr::from_abstract_name(children.notify_socket.name.trim_start_matches('@')).unwrap();
+        let says_and_ends =
+            || UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &notify_socket).is_ok();
         let news = children.next_by(Some(clock::monotonic()), None, says_and_ends);
         assert_eq!(news.unwrap(), News::Said("READY=1".to_owned()));
     }

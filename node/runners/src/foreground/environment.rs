@@ -7,8 +7,8 @@ use std::path::Path;
 
 use muster_guard::protocol::{EnvText, Refusal, TaskSpec};
 use muster_guard::within::{self, Step};
-use muster_unit_ocf::unit::Work;
-use muster_unit_ocf::unit::work::{Limit, Line};
+use muster_unit_ocf::unit::RunPlan;
+use muster_unit_ocf::unit::run_plan::{Limit, Line};
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
@@ -31,7 +31,7 @@ pub(crate) struct ProcessEnvironment {
 impl ProcessEnvironment {
     /// Makes what has to be there before the first command: directories, and the limits, which all inherit from this process.
     /// `socket`: where they say how they are.
-    pub fn make(work: &Work, socket: &str) -> Result<Self, String> {
+    pub fn make(work: &RunPlan, socket: &str) -> Result<Self, String> {
         let is_handed_on =
             |(name, _): &(String, String)| HANDED_ON.contains(&name.as_str()) || name.starts_with(MUSTERS);
         let mut env: BTreeMap<String, EnvText> =
@@ -63,7 +63,7 @@ impl ProcessEnvironment {
     }
 
     /// A directory may be missing that has `-` before it; `~` is the user's own.
-    fn directory(&self, work: &Work) -> Result<Option<String>, Refusal> {
+    fn directory(&self, work: &RunPlan) -> Result<Option<String>, Refusal> {
         let Some(path) = &work.directory else { return Ok(None) };
         let (path, may_be_missing) =
             path.strip_prefix('-').map_or((path.as_str(), false), |path| (path, true));
@@ -94,7 +94,7 @@ impl ProcessEnvironment {
 }
 
 /// The variables of the directories that it makes.
-fn directories(work: &Work, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, Refusal> {
+fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, Refusal> {
     let mut all: BTreeMap<&str, String> = BTreeMap::new();
     work.directories
         .iter()

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use muster_guard::protocol::ExitHow;
 use muster_guard::within;
-use muster_unit_ocf::unit::Work;
-use muster_unit_ocf::unit::work::{KillMode, Line};
+use muster_unit_ocf::unit::RunPlan;
+use muster_unit_ocf::unit::run_plan::{KillMode, Line};
 use nix::sys::signal::{Signal, kill};
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ impl Life {
     /// Runs the commands of a stop. What fails is told: the rest is done all the same.
     pub(super) fn run_all(
         &mut self,
-        lines: fn(&Work) -> &Vec<Line>,
+        lines: fn(&RunPlan) -> &Vec<Line>,
         time: Option<Duration>,
     ) -> io::Result<()> {
         for line in lines(&self.work).clone() {

@@ -27,7 +27,7 @@ impl Submit for Clerk {
 /// How often a node that sees an old state for ever says what it has to say, in ten minutes.
 async fn said_in_ten_minutes(is_there: bool) -> usize {
     let me = NodeId(1);
-    let state = muster_fixtures::founded(Stamp(0), NodeDescription::default());
+    let state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
     let (_keep, states) = watch::channel(Arc::new(state));
     let clerk = Clerk { asked: Arc::default(), is_there };
     let moved = NodeDescription { addresses: vec!["10.0.0.9:1".into()], ..NodeDescription::default() };

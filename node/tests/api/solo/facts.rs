@@ -54,7 +54,7 @@ impl Solo {
 
     pub(super) async fn node_at(&self, name: &str, role: Role, address: &str) -> (NodeId, Credentials) {
         let hash = *blake3::hash(name.as_bytes()).as_bytes();
-        let (id, expires) = (name.to_owned(), muster_core::time::Stamp(u64::MAX));
+        let (id, expires) = (name.to_owned(), muster_core::time::Timestamp(u64::MAX));
         self.write(Command::CreateToken(TokenGrant { id, hash, role, expires, uses: 1 })).await;
         let description =
             NodeDescription { addresses: vec![address.to_owned()], ..NodeDescription::default() };

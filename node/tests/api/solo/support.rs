@@ -24,7 +24,7 @@ pub async fn found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
 pub fn credentials(authority: &Authority, subject: Subject, certificate: u64) -> Credentials {
     let now = clock::wall_now();
     let day = Duration::from_secs(24 * 3600);
-    between(authority, subject, certificate, muster_core::time::Stamp(now.0 - 86_400_000), now.plus(day))
+    between(authority, subject, certificate, muster_core::time::Timestamp(now.0 - 86_400_000), now.plus(day))
 }
 
 /// Credentials that hold between two times.
@@ -32,8 +32,8 @@ pub fn between(
     authority: &Authority,
     subject: Subject,
     certificate: u64,
-    begins: muster_core::time::Stamp,
-    ends: muster_core::time::Stamp,
+    begins: muster_core::time::Timestamp,
+    ends: muster_core::time::Timestamp,
 ) -> Credentials {
     let certificate = muster_core::id::CertificateId(certificate);
     let identity = muster_tls::Identity { cluster: CLUSTER, subject, certificate, begins, ends };

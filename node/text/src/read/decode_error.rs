@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 
 use serde::de;
 
-use crate::{Syntax, Wrong, quoted};
+use crate::{ParseError, Syntax, quoted};
 
 /// A value that does not fit its type, with its position if known.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl DecodeError {
         }
     }
 
-    pub(super) fn told(self, syntax: Syntax) -> Wrong {
+    pub(super) fn told(self, syntax: Syntax) -> ParseError {
         let keys = self.path.iter().rev().filter_map(|step| match step {
             Step::Key(key) => Some(key.as_str()),
             Step::Item(_) => None,
@@ -93,7 +93,7 @@ impl DecodeError {
         let name = |step| match step {
             Step::Key(name) | Step::Item(name) => name,
         };
-        Wrong { line: self.line, path: self.path.into_iter().rev().map(name).collect(), problem }
+        ParseError { line: self.line, path: self.path.into_iter().rev().map(name).collect(), problem }
     }
 }
 

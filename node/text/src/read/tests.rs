@@ -26,7 +26,7 @@ enum OneOf {
     This,
 }
 
-fn wrong(text: &str, syntax: Syntax) -> Wrong {
+fn wrong(text: &str, syntax: Syntax) -> ParseError {
     parse(text, syntax).unwrap()[0].read::<All>().unwrap_err()
 }
 

@@ -1,8 +1,8 @@
 //! Who is refused, and why.
 
 use muster_core::id::{ClusterId, NodeId};
-use muster_core::time::Stamp;
-use muster_tls::{CertificateError, Credentials, Expected, Live, Refused};
+use muster_core::time::Timestamp;
+use muster_tls::{CertificateError, Credentials, Expected, Refused, ReloadableCredentials};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::scene::{DAY, Scene, Server, node, now};
@@ -13,7 +13,7 @@ async fn server(scene: &Scene) -> Server {
 
 /// Connects with these credentials; why the server refused them.
 async fn refusal(server: &Server, credentials: Credentials) -> CertificateError {
-    let client = Live::new(credentials).unwrap();
+    let client = ReloadableCredentials::new(credentials).unwrap();
     server.connect(client, Expected::AnyNode).await.expect_err("it should be refused");
     match server.next().await {
         Err(Refused::Certificate(why)) => why,
@@ -25,10 +25,10 @@ async fn refusal(server: &Server, credentials: Credentials) -> CertificateError 
 async fn a_certificate_out_of_its_time() {
     let scene = Scene::new();
     let server = server(&scene).await;
-    let yesterday = Stamp(now().0 - 86_400_000);
+    let yesterday = Timestamp(now().0 - 86_400_000);
     // It holds from a day before it begins.
     let after_tomorrow = now().plus(2 * DAY);
-    let old = scene.credentials_between(node(2), 2, Stamp(0), yesterday);
+    let old = scene.credentials_between(node(2), 2, Timestamp(0), yesterday);
     assert_eq!(refusal(&server, old).await, CertificateError::Expired);
     let future = |subject| scene.credentials_between(subject, 2, after_tomorrow, after_tomorrow.plus(DAY));
     let name = muster_core::id::UserName::new("alice").unwrap();

@@ -1,7 +1,9 @@
 //! New certificates and new CAs, while connections stand.
 
 use muster_core::id::NodeId;
-use muster_tls::{Authority, Certificate, Credentials, Expected, Identity, KeyPair, Live, Subject, Trust};
+use muster_tls::{
+    Authority, Certificate, Credentials, Expected, Identity, KeyPair, ReloadableCredentials, Subject, Trust,
+};
 
 use crate::scene::{Scene, Server, node, now};
 
@@ -46,14 +48,14 @@ fn signed(
     subject: Subject,
     shown: &[&Certificate],
     trusted: &[&Certificate],
-) -> Live {
+) -> ReloadableCredentials {
     let template = scene.credentials(subject, 70);
     let identity: &Identity = template.identity();
     let key = KeyPair::generate().unwrap();
     let leaf = by.sign(&key.request().unwrap(), identity).unwrap();
     let chain = std::iter::once(leaf).chain(shown.iter().copied().cloned()).collect();
     let trust = Trust::new(scene.cluster, trusted.iter().copied().cloned().collect());
-    Live::new(Credentials::new(key, chain, trust).unwrap()).unwrap()
+    ReloadableCredentials::new(Credentials::new(key, chain, trust).unwrap()).unwrap()
 }
 
 #[tokio::test]

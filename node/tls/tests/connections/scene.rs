@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_core::id::{CertificateId, ClusterId, NodeId};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_tls::{
-    Acceptor, Authority, ConnectError, Credentials, Expected, Identity, KeyPair, Live, Refused,
-    SecureConnector, Subject, Trust,
+    Acceptor, Authority, ConnectError, Credentials, Expected, Identity, KeyPair, Refused,
+    ReloadableCredentials, SecureConnector, Subject, Trust,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,9 +19,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub const HANDSHAKE: Duration = Duration::from_millis(300);
 
 #[expect(clippy::disallowed_methods, reason = "certificates are judged by the real clock")]
-pub fn now() -> Stamp {
+pub fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    Stamp(u64::try_from(since.as_millis()).unwrap())
+    Timestamp(u64::try_from(since.as_millis()).unwrap())
 }
 
 pub fn node(id: u64) -> Subject {
@@ -49,15 +49,15 @@ impl Scene {
 
     /// Credentials that hold from yesterday until tomorrow.
     pub fn credentials(&self, subject: Subject, serial: u64) -> Credentials {
-        self.credentials_between(subject, serial, Stamp(now().0 - 86_400_000), now().plus(DAY))
+        self.credentials_between(subject, serial, Timestamp(now().0 - 86_400_000), now().plus(DAY))
     }
 
     pub fn credentials_between(
         &self,
         subject: Subject,
         serial: u64,
-        begins: Stamp,
-        ends: Stamp,
+        begins: Timestamp,
+        ends: Timestamp,
     ) -> Credentials {
         let certificate = CertificateId(serial);
         let identity = Identity { cluster: self.cluster, subject, certificate, begins, ends };
@@ -66,13 +66,13 @@ impl Scene {
         Credentials::new(key, vec![signed, self.authority.certificate().clone()], self.trust()).unwrap()
     }
 
-    pub fn live(&self, subject: Subject, serial: u64) -> Live {
-        Live::new(self.credentials(subject, serial)).unwrap()
+    pub fn live(&self, subject: Subject, serial: u64) -> ReloadableCredentials {
+        ReloadableCredentials::new(self.credentials(subject, serial)).unwrap()
     }
 
     pub async fn serve(&self, credentials: &Credentials) -> Server {
         let again = Credentials::from_pem(&credentials.to_pem(), &credentials.trust().to_pem()).unwrap();
-        Server::start(Live::new(again).unwrap()).await
+        Server::start(ReloadableCredentials::new(again).unwrap()).await
     }
 }
 
@@ -81,7 +81,7 @@ type Told = Result<Option<Identity>, Refused>;
 /// Lets everybody in who may come in, and echoes what they say.
 pub struct Server {
     pub address: String,
-    pub live: Live,
+    pub live: ReloadableCredentials,
     told: Mutex<mpsc::Receiver<Told>>,
     task: tokio::task::JoinHandle<()>,
 }
@@ -93,7 +93,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    pub async fn start(live: Live) -> Self {
+    pub async fn start(live: ReloadableCredentials) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let acceptor = Acceptor::new(live.clone()).within(HANDSHAKE);
@@ -125,7 +125,11 @@ impl Server {
     }
 
     /// Connects and hears its own word again: with TLS 1.3 a refused client only finds out when it reads.
-    pub async fn connect(&self, client: Live, expected: Expected) -> Result<Connection, ConnectError> {
+    pub async fn connect(
+        &self,
+        client: ReloadableCredentials,
+        expected: Expected,
+    ) -> Result<Connection, ConnectError> {
         let stream = SecureConnector::new(client, &self.address, expected).connect().await?;
         let mut connection = Connection(stream);
         connection.echo().await.map_err(ConnectError::Network)?;

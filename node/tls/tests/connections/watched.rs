@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use muster_core::time::Stamp;
-use muster_tls::{ConnectError, Credentials, Disconnect, DisconnectWatch, Expected, Live, SecureConnector};
+use muster_core::time::Timestamp;
+use muster_tls::{
+    ConnectError, Credentials, Disconnect, DisconnectWatch, Expected, ReloadableCredentials, SecureConnector,
+};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -17,7 +19,8 @@ use crate::scene::{Scene, node, now};
 /// Connects and reads until the server ends the connection.
 async fn cause(address: &str, credentials: Credentials) -> Option<Disconnect> {
     let watch = DisconnectWatch::default();
-    let connector = SecureConnector::new(Live::new(credentials).unwrap(), address, Expected::AnyNode);
+    let connector =
+        SecureConnector::new(ReloadableCredentials::new(credentials).unwrap(), address, Expected::AnyNode);
     if let Ok(mut stream) = watch.connector(connector).connect().await {
         // The second read sees the close that follows an alert.
         for _ in 0..2 {
@@ -31,7 +34,7 @@ async fn cause(address: &str, credentials: Credentials) -> Option<Disconnect> {
 async fn certificates_that_an_agent_rejects() {
     let (scene, other) = (Scene::new(), Scene::new());
     let server = scene.serve(&scene.credentials(node(1), 1)).await;
-    let expired = scene.credentials_between(node(2), 2, Stamp(0), Stamp(now().0 - 86_400_000));
+    let expired = scene.credentials_between(node(2), 2, Timestamp(0), Timestamp(now().0 - 86_400_000));
     assert_eq!(cause(&server.address, expired).await, Some(Disconnect::CertificateExpired));
     let foreign = other.credentials(node(2), 2).trusting(scene.trust()).unwrap();
     assert_eq!(cause(&server.address, foreign).await, Some(Disconnect::CertificateUntrusted));

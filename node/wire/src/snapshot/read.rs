@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_core::id::{Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::membership::Membership;
 use muster_core::state::{Cluster, State};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1::{self, StateRecord, state_record::Record};
 
 use super::record::{
@@ -132,7 +132,7 @@ impl StateReader {
         state.modified_revision.all = Revision(header.touched);
         state.addresses = Revision(header.addresses);
         state.features = header.features;
-        state.now = Stamp(header.now_ms);
+        state.now = Timestamp(header.now_ms);
         state.clock_corrected = Revision(header.clock_corrected);
         state.membership = Membership {
             id: MembershipId(header.membership),
@@ -145,7 +145,7 @@ impl StateReader {
         state.audit.restore_totals(header.audit_changes, header.audit_refusals);
         state.standbys = header.standbys.iter().copied().map(NodeId).collect();
         if header.has_cluster {
-            let created = Stamp(header.created_ms);
+            let created = Timestamp(header.created_ms);
             state.cluster = Some(cluster(header.cluster, created).map_err(SnapshotError::Record)?);
         }
         Ok(())
@@ -216,7 +216,7 @@ impl StateReader {
     }
 }
 
-fn cluster(cluster: Option<v1::Bootstrap>, created: Stamp) -> Result<Cluster, DecodeError> {
+fn cluster(cluster: Option<v1::Bootstrap>, created: Timestamp) -> Result<Cluster, DecodeError> {
     let cluster = required(cluster, "header.cluster")?;
     Ok(Cluster {
         id: cluster_id_from_bytes(&cluster.cluster_id)?,

@@ -9,13 +9,13 @@ use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::Session;
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use super::SessionKeys;
 use crate::error::{DecodeError, known, node_name, required};
 use crate::node::{
-    description_from_proto, description_to_proto, drain_wish_from_proto, drain_wish_to_proto,
+    description_from_proto, description_to_proto, drain_options_from_proto, drain_options_to_proto,
     role_from_proto, role_to_proto, timing_from_proto, timing_to_proto,
 };
 use crate::plan::{target_from_proto, target_to_proto};
@@ -37,7 +37,7 @@ pub(super) fn node_to_proto(node: &Node, modified: Option<&Revision>) -> v1::Sto
         maintenance: node.maintenance,
         drain: node.drain.map(|drain| v1::StoredDrain {
             since_ms: drain.since.0,
-            wish: Some(drain_wish_to_proto(drain.wish)),
+            wish: Some(drain_options_to_proto(drain.options)),
         }),
         session: node.session.map(|id| id.0),
         lost: node.lost.map(lost_to_proto),
@@ -51,8 +51,8 @@ pub(super) fn node_to_proto(node: &Node, modified: Option<&Revision>) -> v1::Sto
 
 pub(super) fn node_from_proto(node: v1::StoredNode) -> Result<Node, DecodeError> {
     let drain = |drain: v1::StoredDrain| {
-        let wish = drain_wish_from_proto(required(drain.wish, "node.drain.wish")?);
-        Ok(Drain { since: Stamp(drain.since_ms), wish })
+        let options = drain_options_from_proto(required(drain.wish, "node.drain.wish")?);
+        Ok(Drain { since: Timestamp(drain.since_ms), options })
     };
     Ok(Node {
         id: NodeId(node.id),
@@ -66,7 +66,7 @@ pub(super) fn node_from_proto(node: v1::StoredNode) -> Result<Node, DecodeError>
         session: node.session.map(SessionId),
         lost: node.lost.map(lost_from_proto).transpose()?,
         boot: node.boot.map(BootId),
-        joined: Stamp(node.joined_ms),
+        joined: Timestamp(node.joined_ms),
         report: crate::host_report::from_proto(node.report)?,
         certificates: certificates_from_proto(node.certificates),
     })
@@ -89,7 +89,7 @@ fn lost_from_proto(lost: v1::StoredLost) -> Result<Lost, DecodeError> {
         Cause::Silent => LostCause::Silent,
         Cause::Fenced => LostCause::Fenced,
     };
-    Ok(Lost { since: Stamp(lost.since_ms), cause })
+    Ok(Lost { since: Timestamp(lost.since_ms), cause })
 }
 
 pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::StoredSession {
@@ -112,7 +112,7 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         missing_units: missing.units,
         systemd_units: missing.free_units,
         looked: session.looked.0,
-        agent_deaf: session.agent_deaf,
+        agent_deaf: session.agent_not_replicating,
         missing_images: missing.images,
         unusable_vips: missing.vips,
     }
@@ -127,8 +127,8 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         timing: timing_from_proto(&required(session.timing, "session.timing")?),
         enforcement: enforcement_from_proto(session.enforcement)?,
         reopens: Reopens(session.reopens),
-        opened: Stamp(session.opened_ms),
-        agent_gone: session.agent_gone_since_ms.map(Stamp),
+        opened: Timestamp(session.opened_ms),
+        agent_gone: session.agent_gone_since_ms.map(Timestamp),
         missing: Paths {
             exist: session.missing_paths,
             mounted: session.missing_mounts,
@@ -139,7 +139,7 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         }
         .into(),
         looked: Revision(session.looked),
-        agent_deaf: session.agent_deaf,
+        agent_not_replicating: session.agent_deaf,
     })
 }
 
@@ -216,7 +216,7 @@ pub(super) fn service_from_proto(service: v1::StoredService) -> Result<Service, 
         made: Revision(service.made),
         former: service.former.into_iter().map(&mut former).collect::<Result<_, DecodeError>>()?,
         annotations: service.annotations.into_iter().map(|(k, v)| (k, Arc::from(v))).collect(),
-        created: Stamp(service.created_ms),
+        created: Timestamp(service.created_ms),
     })
 }
 
@@ -235,12 +235,12 @@ pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
 pub(super) fn slot_record_from_proto(slot: v1::StoredSlot) -> Result<(SlotId, Slot), DecodeError> {
     let id = slot_from_proto(slot.slot, "slot.slot")?;
     let failure =
-        |f: v1::StoredFailure| Failure { node: NodeId(f.node), at: Stamp(f.at_ms), message: f.message };
+        |f: v1::StoredFailure| Failure { node: NodeId(f.node), at: Timestamp(f.at_ms), message: f.message };
     let slot = Slot {
         placements: slot.placements.into_iter().map(placement_from_proto).collect::<Result<_, _>>()?,
         failures: slot.failures.into_iter().map(failure).collect(),
         requested_node: slot.wish.map(NodeId),
-        vacant_since: slot.vacant_since_ms.map(Stamp),
+        vacant_since: slot.vacant_since_ms.map(Timestamp),
     };
     Ok((id, slot))
 }
@@ -252,7 +252,7 @@ fn placement_to_proto(placement: &Placement) -> v1::StoredPlacement {
         Phase::Revoking { target, since } => {
             Wire::Revoking(v1::Revoking { target: target.map(target_to_proto), since_ms: since.0 })
         }
-        Phase::Adrift { since } => Wire::AdriftSinceMs(since.0),
+        Phase::Orphaned { since } => Wire::AdriftSinceMs(since.0),
     };
     v1::StoredPlacement {
         node: placement.node.0,
@@ -276,9 +276,9 @@ fn placement_from_proto(placement: v1::StoredPlacement) -> Result<Placement, Dec
         Wire::Active(v1::Active {}) => Phase::Active,
         Wire::Revoking(revoking) => Phase::Revoking {
             target: revoking.target.map(target_from_proto),
-            since: Stamp(revoking.since_ms),
+            since: Timestamp(revoking.since_ms),
         },
-        Wire::AdriftSinceMs(since) => Phase::Adrift { since: Stamp(since) },
+        Wire::AdriftSinceMs(since) => Phase::Orphaned { since: Timestamp(since) },
     };
     Ok(Placement {
         node: NodeId(placement.node),
@@ -287,12 +287,12 @@ fn placement_from_proto(placement: v1::StoredPlacement) -> Result<Placement, Dec
         phase,
         observed: Observed {
             state: instance_state_from_proto(placement.state)?,
-            since: Stamp(placement.state_since_ms),
+            since: Timestamp(placement.state_since_ms),
             restarts: placement.restarts,
             message: placement.message,
         },
         reason: placement.reason,
-        since: Stamp(placement.since_ms),
+        since: Timestamp(placement.since_ms),
         on_trial: placement.on_trial,
         made: Revision(placement.made),
     })

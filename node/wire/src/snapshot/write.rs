@@ -48,11 +48,11 @@ fn header(state: &State) -> v1::StateHeader {
     let (audit_changes, audit_refusals) = state.audit.totals();
     v1::StateHeader {
         version: match state.features {
-            features::SAFE_ROLLOUTS.. => STATE_VERSION,
-            features::CONTAINER_MOUNTS.. => 5,
-            features::DRIVERS.. => 4,
-            features::LOOKS.. => 3,
-            features::EDGES.. => 2,
+            features::LEVEL_8_SAFE_ROLLOUTS.. => STATE_VERSION,
+            features::LEVEL_7_CONTAINER_MOUNTS.. => 5,
+            features::LEVEL_6_DRIVERS.. => 4,
+            features::LEVEL_5_HOST_PROBES.. => 3,
+            features::LEVEL_3_STRICT_APPLY.. => 2,
             _ => 1,
         },
         revision: state.revision.0,

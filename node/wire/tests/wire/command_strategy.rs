@@ -2,9 +2,9 @@
 
 use muster_core::audit::{Actor, ActorRole, AuditOutcome, AuditRecord, RecordedCall, RecordedCalls};
 use muster_core::command::{
-    AddNode, AuthorityKey, Bootstrap, CertificateHolder, CloseSession, Command, DrainWish, NewAuthority,
+    AddNode, AuthorityKey, Bootstrap, CertificateHolder, CloseSession, Command, DrainOptions, NewAuthority,
     NewCertificate, NodeChange, NodeDescription, Observation, OpenSession, Proposal, PutSecret, Role,
-    RolloutWish, SealedValue, SecretWrite, SessionKey, StopCause, Stopped, TokenGrant, UserRole,
+    RolloutDecision, SealedValue, SecretWrite, SessionKey, StopCause, Stopped, TokenGrant, UserRole,
 };
 use muster_core::id::{
     BootId, ClusterId, Generation, Incarnation, MembershipId, NodeId, NodeName, Reopens, RequestId, Revision,
@@ -13,7 +13,7 @@ use muster_core::id::{
 use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::state::features;
 use muster_core::state::slot::InstanceState;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -34,8 +34,8 @@ pub fn generation() -> impl Strategy<Value = Generation> {
     number().prop_map(Generation)
 }
 
-pub fn stamp() -> impl Strategy<Value = Stamp> + Clone {
-    number().prop_map(Stamp)
+pub fn stamp() -> impl Strategy<Value = Timestamp> + Clone {
+    number().prop_map(Timestamp)
 }
 
 pub fn node_name() -> impl Strategy<Value = NodeName> {
@@ -75,9 +75,9 @@ pub fn description() -> impl Strategy<Value = NodeDescription> {
     )
 }
 
-pub fn drain_wish() -> impl Strategy<Value = DrainWish> {
+pub fn drain_options() -> impl Strategy<Value = DrainOptions> {
     (option::of(time()), any::<u32>())
-        .prop_map(|(deadline, max_parallel)| DrainWish { deadline, max_parallel })
+        .prop_map(|(deadline, max_parallel)| DrainOptions { deadline, max_parallel })
 }
 
 pub fn instance_state() -> impl Strategy<Value = InstanceState> {
@@ -133,7 +133,7 @@ fn node_change() -> impl Strategy<Value = NodeChange> {
     prop_oneof![
         any::<bool>().prop_map(NodeChange::Cordon),
         any::<bool>().prop_map(NodeChange::Maintenance),
-        drain_wish().prop_map(NodeChange::Drain),
+        drain_options().prop_map(NodeChange::Drain),
         Just(NodeChange::Undrain),
         (text(), option::of(text())).prop_map(|(key, value)| NodeChange::Label { key, value }),
     ]
@@ -192,7 +192,7 @@ fn session_command() -> impl Strategy<Value = Command> {
         1 => (session_id(), any::<u64>())
             .prop_map(|(session, to)| Command::Reopen { session, to: Reopens(to) }),
         1 => (session_id(), any::<bool>(), any::<bool>())
-            .prop_map(|(session, gone, deaf)| Command::NoteAgent { session, gone, deaf }),
+            .prop_map(|(session, gone, not_replicating)| Command::NoteAgent { session, gone, not_replicating }),
         1 => (0..=features::HIGHEST).prop_map(|to| Command::RaiseFeatures { to }),
         3 => plan().prop_map(Command::ApplyPlan),
     ]
@@ -254,8 +254,8 @@ fn service_command() -> BoxedStrategy<Command> {
         service_name().prop_map(|service| Command::RestartService { service }),
         (service_name(), any::<u32>()).prop_map(|(service, count)| Command::ScaleService { service, count }),
         service_name().prop_map(|service| Command::RollbackService { service }),
-        (service_name(), select(vec![RolloutWish::Resume, RolloutWish::Revert]))
-            .prop_map(|(service, wish)| Command::DecideRollout { service, wish }),
+        (service_name(), select(vec![RolloutDecision::Resume, RolloutDecision::Revert]))
+            .prop_map(|(service, decision)| Command::DecideRollout { service, decision }),
         (service_name(), number())
             .prop_map(|(service, made)| Command::RollbackTo { service, made: Revision(made) }),
         annotate(),
@@ -352,7 +352,7 @@ fn secret_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         (node_id(), proptest::collection::vec(text(), 0..3))
             .prop_map(|(node, texts)| Command::ReportHost { node, report: host_report(texts) }),
-        number().prop_map(|to| Command::CorrectClock { to: muster_core::time::Stamp(to) }),
+        number().prop_map(|to| Command::CorrectClock { to: muster_core::time::Timestamp(to) }),
         proptest::collection::vec(service_name(), 0..3)
             .prop_map(|services| Command::KeepServices { services }),
         secret_key().prop_map(|key| Command::OfferSecretKey { key }),

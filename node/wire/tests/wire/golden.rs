@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use muster_core::audit::{Actor, ActorRole, RecordedCall, RecordedCalls};
 use muster_core::command::{
-    AddNode, AuthorityKey, Bootstrap, CertificateHolder, CloseSession, Command, DrainWish, NewAuthority,
+    AddNode, AuthorityKey, Bootstrap, CertificateHolder, CloseSession, Command, DrainOptions, NewAuthority,
     NewCertificate, NodeChange, NodeDescription, Observation, OpenSession, Proposal, PutSecret, Role,
-    RolloutWish, SealedValue, SecretWrite, SessionKey, StopCause, Stopped, TokenGrant, UserRole,
+    RolloutDecision, SealedValue, SecretWrite, SessionKey, StopCause, Stopped, TokenGrant, UserRole,
 };
 use muster_core::id::{
     BootId, ClusterId, Generation, Incarnation, MembershipId, NodeId, NodeName, Reopens, RequestId, Revision,
@@ -23,7 +23,7 @@ use muster_core::spec::{
     OnTaskFailure, PlacementSpec, Preference, Resources, ServiceSpec, TaskSpec, UnitSpec, VipSpec,
 };
 use muster_core::state::slot::InstanceState;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use muster_wire::encode_proposal;
 
 const GOLDEN: &str = include_str!("golden.txt");
@@ -42,7 +42,7 @@ fn node_name(name: &str) -> NodeName {
 
 fn proposed(command: Command) -> Proposal {
     let request = RequestId { client: 0x0102_0304_0506_0708, seq: 3 };
-    Proposal { stamp: Stamp(1_700_000_000_000), request, actor: "admin".into(), command }
+    Proposal { stamp: Timestamp(1_700_000_000_000), request, actor: "admin".into(), command }
 }
 
 /// Who, with all that is known of it.
@@ -57,7 +57,7 @@ fn actor() -> Actor {
 
 fn record_calls() -> Command {
     let call = RecordedCall {
-        time: Stamp(1_700_000_000_001),
+        time: Timestamp(1_700_000_000_001),
         before: Revision(4),
         actor: actor(),
         verb: "service apply".to_owned(),
@@ -242,7 +242,7 @@ fn token() -> Command {
         id: "t1".to_owned(),
         hash: [7; 32],
         role: Role::Worker,
-        expires: Stamp(1_700_000_100_000),
+        expires: Timestamp(1_700_000_100_000),
         uses: 2,
     })
 }
@@ -278,7 +278,10 @@ fn commands() -> Vec<Command> {
         Command::DescribeNode { node, description: description() },
         Command::ChangeNode {
             node,
-            change: NodeChange::Drain(DrainWish { deadline: Some(Duration::from_secs(60)), max_parallel: 2 }),
+            change: NodeChange::Drain(DrainOptions {
+                deadline: Some(Duration::from_secs(60)),
+                max_parallel: 2,
+            }),
         },
         Command::VoterUp { voter: node, boot: BootId(8), replaces: Some(BootId(7)) },
         open(),
@@ -291,7 +294,7 @@ fn commands() -> Vec<Command> {
         }),
         Command::Fenced { session: SessionId(2), plan: plan() },
         Command::Reopen { session: SessionId(2), to: Reopens(1) },
-        Command::NoteAgent { session: SessionId(2), gone: true, deaf: false },
+        Command::NoteAgent { session: SessionId(2), gone: true, not_replicating: false },
         Command::RaiseFeatures { to: 3 },
         Command::ApplyPlan(plan()),
         Command::Stopped(Stopped {
@@ -317,7 +320,7 @@ fn commands() -> Vec<Command> {
         Command::RestartService { service: service() },
         Command::ScaleService { service: service(), count: 3 },
         Command::RollbackService { service: service() },
-        Command::DecideRollout { service: service(), wish: RolloutWish::Revert },
+        Command::DecideRollout { service: service(), decision: RolloutDecision::Revert },
         Command::RollbackTo { service: service(), made: Revision(4) },
         Command::AnnotateService { service: service(), key: "k".to_owned(), value: Some(String::new()) },
         Command::MoveInstance { slot, to: Some(node) },
@@ -430,7 +433,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
             node: NodeId(1),
             report: crate::command_strategy::host_report(vec!["a".into(), "b".into()]),
         },
-        Command::CorrectClock { to: Stamp(9) },
+        Command::CorrectClock { to: Timestamp(9) },
     ]) {
         write!(actual, "{} ", kind(&command)).unwrap();
         for byte in encode_proposal(&proposed(command)) {

@@ -5,7 +5,7 @@ use muster_core::command::{
 };
 use muster_core::id::RequestId;
 use muster_core::state::features;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_wire::{
     DecodeError, MAX_SEALED_BYTES, carries_secret, decode_proposal, encode_proposal, proposal_to_proto,
@@ -18,7 +18,7 @@ use crate::command_strategy::{frequent_proposal, new_authority, open_session, pr
 
 fn opening(open: OpenSession) -> Proposal {
     let command = Command::OpenSession(open);
-    Proposal { stamp: Stamp(1), request: RequestId { client: 7, seq: 1 }, actor: "n1".into(), command }
+    Proposal { stamp: Timestamp(1), request: RequestId { client: 7, seq: 1 }, actor: "n1".into(), command }
 }
 
 proptest! {
@@ -51,7 +51,7 @@ proptest! {
     #[test]
     fn redaction_takes_the_key_of_a_ca_too(new in new_authority()) {
         let mut proposal = Proposal {
-            stamp: Stamp(1),
+            stamp: Timestamp(1),
             request: RequestId { client: 7, seq: 1 },
             actor: "n1".into(),
             command: Command::AddAuthority(new.clone()),
@@ -68,7 +68,7 @@ proptest! {
     fn redaction_takes_the_value_of_a_secret_too(put in put_secret()) {
         let command = Command::PutSecret(put.clone());
         let request = RequestId { client: 7, seq: 1 };
-        let mut proposal = Proposal { stamp: Stamp(1), request, actor: "n1".into(), command };
+        let mut proposal = Proposal { stamp: Timestamp(1), request, actor: "n1".into(), command };
         let bytes = encode_proposal(&proposal);
         prop_assert!(carries_secret(&bytes));
         proposal.command = Command::PutSecret(PutSecret { sealed: SealedValue::default(), ..put });

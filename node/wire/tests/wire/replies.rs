@@ -4,7 +4,7 @@ use muster_core::event::{Event, EventKind};
 use muster_core::id::{NodeId, NodeName, Revision, ServiceName, SessionId, SlotId};
 use muster_core::refusal::{Refusal, RefusalClass};
 use muster_core::state::apply::{Declared, Reply, ReplyValue};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_wire::{event_to_proto, reply_from_proto, reply_to_proto};
 
@@ -51,7 +51,7 @@ fn an_event_keeps_its_names() {
     let service = ServiceName::new("db").unwrap();
     let event = Event {
         revision: Revision(5),
-        time: Stamp(7),
+        time: Timestamp(7),
         kind: EventKind::InstanceLost,
         node: Some(NodeName::new("n1").unwrap()),
         service: Some(service.clone()),

@@ -113,11 +113,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
     };
     let versions = [
         0,
-        features::EDGES,
-        features::PROGRAMS,
-        features::LOOKS,
-        features::DRIVERS,
-        features::CONTAINER_MOUNTS,
+        features::LEVEL_3_STRICT_APPLY,
+        features::LEVEL_4_TASK_OPTIONS,
+        features::LEVEL_5_HOST_PROBES,
+        features::LEVEL_6_DRIVERS,
+        features::LEVEL_7_CONTAINER_MOUNTS,
     ]
     .map(version);
     assert_eq!(versions, [1, 2, 2, 3, 4, 5]);

@@ -25,7 +25,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use crate::command_strategy::{
-    audit_record, description, drain_wish, generation, instance_state, new_authority, node_id, node_name,
+    audit_record, description, drain_options, generation, instance_state, new_authority, node_id, node_name,
     role, sealed, secret_key, stamp, target, timing, token, user_name, user_role,
 };
 use crate::spec_strategy::{
@@ -84,7 +84,7 @@ fn secret() -> impl Strategy<Value = Secret> {
 fn node() -> impl Strategy<Value = Node> {
     let lost = (stamp(), select(vec![LostCause::Joining, LostCause::Silent, LostCause::Fenced]))
         .prop_map(|(since, cause)| Lost { since, cause });
-    let drain = (stamp(), drain_wish()).prop_map(|(since, wish)| Drain { since, wish });
+    let drain = (stamp(), drain_options()).prop_map(|(since, options)| Drain { since, options });
     let flags = any::<(bool, bool)>();
     let fate =
         (option::of(drain), option::of(lost), option::of(number().prop_map(BootId)), stamp(), certificates());
@@ -112,7 +112,16 @@ fn session() -> impl Strategy<Value = Session> {
     let agent = (prop::option::of(stamp()), any::<bool>());
     let paths = (host_paths(), number());
     (number(), any::<[u8; 32]>(), timing(), enforcement(), number(), stamp(), agent, paths).prop_map(
-        |(boot, key, timing, enforcement, reopens, opened, (agent_gone, agent_deaf), (missing, looked))| {
+        |(
+            boot,
+            key,
+            timing,
+            enforcement,
+            reopens,
+            opened,
+            (agent_gone, agent_not_replicating),
+            (missing, looked),
+        )| {
             Session {
                 id: SessionId(0),
                 node: NodeId(0),
@@ -123,7 +132,7 @@ fn session() -> impl Strategy<Value = Session> {
                 reopens: Reopens(reopens),
                 opened,
                 agent_gone,
-                agent_deaf,
+                agent_not_replicating,
                 missing,
                 looked: Revision(looked),
             }
@@ -174,7 +183,7 @@ fn placement() -> impl Strategy<Value = Placement> {
     let phase = prop_oneof![
         Just(Phase::Active),
         (option::of(target()), stamp()).prop_map(|(target, since)| Phase::Revoking { target, since }),
-        stamp().prop_map(|since| Phase::Adrift { since }),
+        stamp().prop_map(|since| Phase::Orphaned { since }),
     ];
     let observed = (instance_state(), stamp(), any::<u32>(), option::of(text()))
         .prop_map(|(state, since, restarts, message)| Observed { state, since, restarts, message });

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use muster_auth::dial::Dial;
 use muster_auth::principal::{Caller, ListenerKind, Principal};
 use muster_core::id::{CertificateId, NodeId};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_tls::Expected;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -200,7 +200,7 @@ pub struct SimDial {
 /// A node's principal.
 #[must_use]
 pub fn node(id: u64) -> Principal {
-    Principal::Node { id: NodeId(id), certificate: CertificateId(id), ends: Stamp(u64::MAX) }
+    Principal::Node { id: NodeId(id), certificate: CertificateId(id), ends: Timestamp(u64::MAX) }
 }
 
 impl Dial for SimDial {

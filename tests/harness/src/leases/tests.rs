@@ -1,15 +1,19 @@
 use std::path::PathBuf;
 
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, SessionId};
-use muster_core::lease::{Ack as VotersAck, Answer, Fenced, Heartbeat, ListVersion, Tenure};
+use muster_core::lease::{Ack as VotersAck, Answer, Fenced, Heartbeat, ListVersion, SessionIdentity};
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::SessionKey;
 
 use super::*;
 
 const MS: u64 = 1_000_000;
-const TENURE: Tenure =
-    Tenure { cluster: ClusterId(1), incarnation: Incarnation(2), node: NodeId(3), session: SessionId(4) };
+const SESSION_IDENTITY: SessionIdentity = SessionIdentity {
+    cluster: ClusterId(1),
+    incarnation: Incarnation(2),
+    node: NodeId(3),
+    session: SessionId(4),
+};
 
 fn at(ms: u64) -> Moment {
     Moment(ms * MS)
@@ -31,12 +35,13 @@ fn packet(datagram: &[u8]) -> Vec<u8> {
 #[test]
 fn datagrams_are_read_as_they_are_written() {
     let (key, mut buffer) = (SessionKey([7; 32]), [0; DATAGRAM_BYTES_MAX]);
-    let heartbeat = Heartbeat { tenure: TENURE, seq: 17, list: ListVersion::default(), agent_present: true };
+    let heartbeat =
+        Heartbeat { tenure: SESSION_IDENTITY, seq: 17, list: ListVersion::default(), agent_present: true };
     let length = datagram::encode_from_guard(&FromGuard::Heartbeat(heartbeat), &key, &mut buffer);
     let expected = Datagram::Heartbeat { session: 4, seq: 17 };
     assert_eq!(read(&packet(&buffer[..length])), Some(expected));
     let ack = VotersAck {
-        tenure: TENURE,
+        tenure: SESSION_IDENTITY,
         voter: NodeId(5),
         boot: BootId(6),
         seq: 17,
@@ -47,7 +52,7 @@ fn datagrams_are_read_as_they_are_written() {
     let length = datagram::encode_answer(&Answer::Ack(ack), &key, &mut buffer);
     let expected = Datagram::Ack { session: 4, voter: 5, seq: 17 };
     assert_eq!(read(&packet(&buffer[..length])), Some(expected));
-    let fenced = FromGuard::Fenced(Fenced { tenure: TENURE });
+    let fenced = FromGuard::Fenced(Fenced { tenure: SESSION_IDENTITY });
     let length = datagram::encode_from_guard(&fenced, &key, &mut buffer);
     assert_eq!(read(&packet(&buffer[..length])), Some(Datagram::Fenced { session: 4 }));
     assert_eq!(read(b"something else"), None);

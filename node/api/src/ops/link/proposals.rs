@@ -122,9 +122,9 @@ mod tests {
     fn only_what_the_state_does_not_say_yet_is_news() {
         use muster_core::command::NodeDescription;
         use muster_core::id::BootId;
-        use muster_core::time::Stamp;
+        use muster_core::time::Timestamp;
         let here = NodeDescription { addresses: vec!["10.0.0.1:1".into()], ..NodeDescription::default() };
-        let mut state = muster_fixtures::founded(Stamp(0), here.clone());
+        let mut state = muster_fixtures::founded(Timestamp(0), here.clone());
         let (node, boot) = (NodeId(1), BootId(7));
         let describe = |node, description| Command::DescribeNode { node, description };
         assert!(is_redundant(&state, &describe(node, here.clone())));
@@ -132,7 +132,7 @@ mod tests {
         assert!(!is_redundant(&state, &describe(node, NodeDescription::default())));
         let up = Command::VoterUp { voter: node, boot, replaces: None };
         assert!(!is_redundant(&state, &up));
-        muster_fixtures::write(&mut state, Stamp(0), up.clone());
+        muster_fixtures::write(&mut state, Timestamp(0), up.clone());
         assert!(is_redundant(&state, &up));
     }
 
@@ -142,19 +142,19 @@ mod tests {
         use muster_core::id::{BootId, Revision};
         use muster_core::spec::{Enforcement, HostPath};
         use muster_core::state::features;
-        use muster_core::time::Stamp;
+        use muster_core::time::Timestamp;
         let here = NodeDescription { features: (1, features::HIGHEST), ..NodeDescription::default() };
-        let mut state = muster_fixtures::founded(Stamp(0), here);
+        let mut state = muster_fixtures::founded(Timestamp(0), here);
         let node = NodeId(1);
         let (guard_boot, key, enforcement) = (BootId(1), SessionKey([0; 32]), Enforcement::Kernel);
         let open = OpenSession { node, guard_boot, key, inventory: Vec::new(), enforcement };
-        let opened = muster_fixtures::write(&mut state, Stamp(0), Command::OpenSession(open));
+        let opened = muster_fixtures::write(&mut state, Timestamp(0), Command::OpenSession(open));
         let note = |paths: &[&str], looked| {
             let missing = paths.iter().map(|path| HostPath::Exists((*path).to_owned())).collect();
             Command::NotePaths { node, session: SessionId(opened.0), missing, looked: Revision(looked) }
         };
         assert!(!is_redundant(&state, &note(&["/data"], 5)));
-        muster_fixtures::write(&mut state, Stamp(0), note(&["/data"], 5));
+        muster_fixtures::write(&mut state, Timestamp(0), note(&["/data"], 5));
         assert!(is_redundant(&state, &note(&["/data"], 5)));
         assert!(is_redundant(&state, &note(&["/data"], 4)), "from a copy of the state that is old");
         assert!(!is_redundant(&state, &note(&["/data"], 6)));

@@ -6,7 +6,7 @@ use muster_core::id::{ServiceName, TaskName};
 use muster_core::spec::Driver;
 use muster_core::state::State;
 use muster_proto::v1;
-use muster_unit_ocf::unit::{Work, load, values};
+use muster_unit_ocf::unit::{RunPlan, load, values};
 
 use super::TaskSelector;
 use crate::ops::{CallContext, OpResult, Operations};
@@ -79,7 +79,7 @@ fn declared(state: &State, service: &ServiceName) -> BTreeMap<TaskName, Driver> 
 /// Whether this host's unit does not say how it is reloaded.
 fn lacks_reload_command(driver: &Driver) -> bool {
     let Driver::Unit(unit) = driver else { return false };
-    let work = load::find(unit.name()).map(|found| Work::read(&found, values::of_this_host()));
+    let work = load::find(unit.name()).map(|found| RunPlan::read(&found, values::of_this_host()));
     matches!(work, Ok(Ok(work)) if !work.reloads())
 }
 

@@ -82,7 +82,7 @@ impl View<'_> {
             .map(|(slot, reason)| v1::BlockedInstance { instance: slot.to_string(), reason });
         Some(v1::DrainStatus {
             since_ms: drain.since.0,
-            deadline_ms: drain.wish.deadline.map(|after| drain.since.plus(after).0),
+            deadline_ms: drain.options.deadline.map(|after| drain.since.plus(after).0),
             remaining: self.load.get(&node.id).map_or(0, |load| load.instances),
             blocked: blocked.collect(),
         })

@@ -42,12 +42,13 @@ impl View<'_> {
 
     /// Returns whether a voter that is up can also store log entries.
     pub(super) fn can_commit(&self, voter: NodeId) -> bool {
-        let is_deaf = self.state.session_of(voter).is_some_and(|session| session.agent_deaf);
+        let is_not_replicating =
+            self.state.session_of(voter).is_some_and(|session| session.agent_not_replicating);
         let is_broken = self.state.nodes.get(&voter).is_some_and(|node| {
             let mut problems = self.report_of(node).problems.iter();
             problems.any(|problem| problem.stops_the_log() || problem.kind == kind::DISK_FAILED)
         });
-        !(is_deaf || is_broken || self.live_status.stalled.contains(&voter))
+        !(is_not_replicating || is_broken || self.live_status.stalled.contains(&voter))
     }
 
     pub(super) fn report_of<'a>(&'a self, node: &'a Node) -> &'a HostReport {
@@ -74,7 +75,7 @@ impl View<'_> {
     /// Returns the leader's finding that a node does not follow the log, unless the node reports a cause itself.
     fn stalled_log(&self, node: &Node) -> Option<Problem> {
         let session = self.state.session_of(node.id).filter(|_| !self.report_of(node).stops_the_log())?;
-        let message = if session.agent_deaf {
+        let message = if session.agent_not_replicating {
             format!(
                 "{} has not followed the log for {}: no new instances are placed on it; check its addresses, firewall and disk",
                 node.name,

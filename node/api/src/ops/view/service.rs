@@ -8,7 +8,7 @@ use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_core::state::service::{Halt, Service};
 use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use super::{View, count};
@@ -103,7 +103,7 @@ impl View<'_> {
             superseded: newest != Some(p.generation),
             outdated: service.is_outdated(p),
             // Nothing takes the place of an instance of `everywhere` on a host that is gone.
-            unwanted: !wants || (is_everywhere(self.state, id) && p.is_adrift()),
+            unwanted: !wants || (is_everywhere(self.state, id) && p.is_orphaned()),
             settling: p.is_running() && self.is_settling(service, p),
         };
         if !slot.placements.is_empty() {
@@ -188,7 +188,7 @@ impl Tally {
     }
 }
 
-fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Stamp) -> v1::RolloutStatus {
+fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1::RolloutStatus {
     let current = slots.iter().filter_map(|(_, slot)| slot.current()).filter(|p| p.session.is_some());
     let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
     let is_on_trial = |p: &&Placement| {
@@ -220,7 +220,7 @@ fn is_everywhere(state: &State, slot: &SlotId) -> bool {
 /// Whether it runs, healthy or not; one that is about to be moved still does.
 fn runs(placement: &Placement) -> bool {
     matches!(placement.observed.state, InstanceState::Running | InstanceState::Unhealthy)
-        && !matches!(placement.phase, Phase::Adrift { .. })
+        && !matches!(placement.phase, Phase::Orphaned { .. })
 }
 
 /// Whether all its tasks have ended in order and are not started again.
@@ -240,7 +240,7 @@ fn is_in_trouble(placement: &Placement) -> bool {
 /// What its agent said last, unless an operator or the plan has said something since.
 fn shown_state(placement: &Placement) -> InstanceState {
     match (placement.phase, placement.observed.state) {
-        (Phase::Adrift { .. }, _) => InstanceState::Lost,
+        (Phase::Orphaned { .. }, _) => InstanceState::Lost,
         (Phase::Revoking { .. }, InstanceState::Failed) => InstanceState::Failed,
         (Phase::Revoking { .. }, _) => InstanceState::Stopping,
         (Phase::Active, state) => state,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::command::{
-    AddNode, Bootstrap, Command, DrainWish, NodeChange, NodeDescription, Observation, OpenSession, Proposal,
-    Role, SessionKey, StopCause, Stopped, TokenGrant,
+    AddNode, Bootstrap, Command, DrainOptions, NodeChange, NodeDescription, Observation, OpenSession,
+    Proposal, Role, SessionKey, StopCause, Stopped, TokenGrant,
 };
 use muster_core::detector::SessionHealth;
 use muster_core::id::{
@@ -21,7 +21,7 @@ use muster_core::state::node::Node;
 use muster_core::state::service::Service;
 use muster_core::state::slot::InstanceState;
 use muster_core::state::{State, features};
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use muster_proto::v1;
 
 use super::{LiveStatus, Page, View};
@@ -51,7 +51,7 @@ impl Log {
             id: "t".into(),
             hash: [1; 32],
             role: Role::Auto,
-            expires: Stamp(u64::MAX),
+            expires: Timestamp(u64::MAX),
             uses: 10,
         };
         log.write(Command::CreateToken(token));
@@ -82,7 +82,7 @@ impl Log {
     fn write(&mut self, command: Command) {
         let at = Revision(self.state.revision.0 + 1);
         let proposal = Proposal {
-            stamp: Stamp(at.0 * 1000),
+            stamp: Timestamp(at.0 * 1000),
             request: RequestId::default(),
             actor: "test".into(),
             command,
@@ -273,8 +273,8 @@ fn a_node_that_does_not_follow_the_log_is_warned_of() {
     let mut log = Log::of_three();
     assert!(log.status().warnings.is_empty());
     let session = *log.state.sessions.keys().next().unwrap();
-    log.state.features = muster_core::state::features::LOOKS;
-    log.write(Command::NoteAgent { session, gone: true, deaf: true });
+    log.state.features = muster_core::state::features::LEVEL_5_HOST_PROBES;
+    log.write(Command::NoteAgent { session, gone: true, not_replicating: true });
     let status = log.status();
     assert_eq!(status.nodes[0].agent, "down");
     let [warning] = &status.warnings[..] else { panic!("{:?}", status.warnings) };
@@ -292,8 +292,8 @@ fn a_drain_counts_what_is_left_and_names_what_is_stuck() {
             log.write(Command::ChangeNode { node, change: NodeChange::Cordon(true) });
         }
     }
-    let wish = DrainWish { deadline: Some(Duration::from_secs(60)), max_parallel: 0 };
-    log.write(Command::ChangeNode { node: home, change: NodeChange::Drain(wish) });
+    let options = DrainOptions { deadline: Some(Duration::from_secs(60)), max_parallel: 0 };
+    log.write(Command::ChangeNode { node: home, change: NodeChange::Drain(options) });
     let status = log.status();
     let node = status.nodes.iter().find(|n| n.drain.is_some()).unwrap();
     let drain = node.drain.as_ref().unwrap();

@@ -12,8 +12,13 @@ fn at(ms: u64) -> HostInstant {
     HostInstant::both((START_MS + ms) * 1_000_000)
 }
 
-fn tenure() -> Tenure {
-    Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(9), session: SessionId(20) }
+fn tenure() -> SessionIdentity {
+    SessionIdentity {
+        cluster: ClusterId(1),
+        incarnation: Incarnation(1),
+        node: NodeId(9),
+        session: SessionId(20),
+    }
 }
 
 fn list(membership: Membership) -> VoterList {

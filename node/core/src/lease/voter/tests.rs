@@ -40,7 +40,8 @@ fn voter() -> VoterLease {
 }
 
 fn beat(session: SessionId, seq: u64) -> Heartbeat {
-    let tenure = Tenure { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(9), session };
+    let tenure =
+        SessionIdentity { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(9), session };
     Heartbeat { tenure, seq, list: ListVersion::default(), agent_present: true }
 }
 
@@ -253,7 +254,7 @@ fn a_copy_of_a_heartbeat_is_answered_shortly_and_changes_nothing() {
     voter.list_applied(at(0), list(33, &[1, 2, 4]));
     voter.set_release(SESSION, true);
     let absent = |seq| Heartbeat { agent_present: false, ..beat(SESSION, seq) };
-    let mut acked = |ms, heartbeat: &Heartbeat| match voter.judge_heartbeat(at(ms), heartbeat) {
+    let mut acked = |ms, heartbeat: &Heartbeat| match voter.validate_heartbeat(at(ms), heartbeat) {
         Ok(Answer::Ack(ack)) => Ok((ack.list.is_some(), ack.release)),
         Ok(other) => panic!("{other:?}"),
         Err(why) => Err(why),

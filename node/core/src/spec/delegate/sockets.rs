@@ -34,7 +34,7 @@ pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError
 }
 
 /// Warns about a volume that contains all of the host's sockets.
-pub(super) fn doubt(container: &ContainerSpec, at: &str) -> Option<String> {
+pub(super) fn warning(container: &ContainerSpec, at: &str) -> Option<String> {
     let source = container.folders().find(|source| matches!(components(source)[..], [] | ["run"]))?;
     Some(format!(
         "{at}.volumes: '{source}' contains the container engine's socket, and containers started through it keep running when \

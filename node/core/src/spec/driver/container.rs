@@ -109,7 +109,7 @@ impl ContainerSpec {
 
     /// Whether it shares a network with the other containers of its instance, in which they know each other by name.
     #[must_use]
-    pub fn is_sociable(&self) -> bool {
+    pub fn shares_network(&self) -> bool {
         self.network.is_none()
     }
 }
@@ -124,7 +124,7 @@ impl DriverTable for ContainerSpec {
     }
 
     fn features(&self) -> u32 {
-        features::DRIVERS
+        features::LEVEL_6_DRIVERS
     }
 
     fn print(&self, task: &mut TaskEntry) {
@@ -135,7 +135,7 @@ impl DriverTable for ContainerSpec {
         check::check(self, at)
     }
 
-    fn doubt(&self, at: &str) -> Option<String> {
+    fn warning(&self, at: &str) -> Option<String> {
         let is_local = |volume: &&String| !volume.starts_with('/');
         let volume = self.volumes.iter().find(is_local)?.split(':').next()?;
         Some(format!(

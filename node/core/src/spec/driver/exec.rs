@@ -2,7 +2,7 @@
 
 mod check;
 pub(in crate::spec) mod file;
-mod futile;
+mod lint;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -74,9 +74,9 @@ impl DriverTable for ExecSpec {
             && self.limits.cpu_max_percent.is_none()
             && self.reload.is_none();
         if !is_plain {
-            features::PROGRAMS
+            features::LEVEL_4_TASK_OPTIONS
         } else if self.clean_up.is_some() {
-            features::EDGES
+            features::LEVEL_3_STRICT_APPLY
         } else {
             features::LOWEST
         }
@@ -90,12 +90,12 @@ impl DriverTable for ExecSpec {
         check::check(self, at)
     }
 
-    fn check_futile(&self, at: &str) -> Result<(), SpecError> {
-        futile::check(self, at)
+    fn lint_errors(&self, at: &str) -> Result<(), SpecError> {
+        lint::errors(self, at)
     }
 
-    fn doubt(&self, at: &str) -> Option<String> {
-        futile::doubt(self, at)
+    fn warning(&self, at: &str) -> Option<String> {
+        lint::warning(self, at)
     }
 
     fn check_own_work(&self, at: &str) -> Result<(), SpecError> {

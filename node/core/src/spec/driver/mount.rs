@@ -106,7 +106,7 @@ impl DriverTable for HeldMount {
     }
 
     fn features(&self) -> u32 {
-        features::DRIVERS
+        features::LEVEL_6_DRIVERS
     }
 
     fn print(&self, _task: &mut TaskEntry) {}

@@ -105,7 +105,7 @@ impl DriverTable for OcfSpec {
     }
 
     fn features(&self) -> u32 {
-        features::DRIVERS
+        features::LEVEL_6_DRIVERS
     }
 
     fn print(&self, task: &mut TaskEntry) {
@@ -160,7 +160,7 @@ impl DriverTable for OcfSpec {
         Ok(())
     }
 
-    fn check_futile(&self, at: &str) -> Result<(), SpecError> {
+    fn lint_errors(&self, at: &str) -> Result<(), SpecError> {
         match unsuited::in_vain(self.kind()) {
             Some((problem, remedy)) => {
                 Err(wrong(format!("{at}.agent"), format!("{}: {problem}", self.agent), remedy))
@@ -178,7 +178,7 @@ impl DriverTable for OcfSpec {
         ))
     }
 
-    fn doubt_own_work(&self, at: &str) -> Option<String> {
+    fn own_work_warning(&self, at: &str) -> Option<String> {
         let is_known = unsuited::is_contained(&self.agent) || unsuited::delegate(self.kind()).is_some();
         (!is_known).then(|| {
             format!(

@@ -110,7 +110,7 @@ impl DriverTable for UnitSpec {
     }
 
     fn features(&self) -> u32 {
-        features::DRIVERS
+        features::LEVEL_6_DRIVERS
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -153,7 +153,7 @@ impl DriverTable for VipSpec {
 
     fn features(&self) -> u32 {
         let has_new_keys = self.prefix_length.is_some() || self.gateway.is_some() || !self.conflict_check;
-        if has_new_keys { features::VIP_CHECKS } else { features::DRIVERS }
+        if has_new_keys { features::LEVEL_8_VIP_CHECKS } else { features::LEVEL_6_DRIVERS }
     }
 
     fn print(&self, task: &mut TaskEntry) {

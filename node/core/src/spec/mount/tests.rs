@@ -1,6 +1,6 @@
 use super::*;
 use crate::spec::file::ServiceFile;
-use crate::spec::futile;
+use crate::spec::lint;
 use crate::state::features;
 
 const DATABASE: &str = "[[service]]\nname = 'db'\nenforcement = 'user'\n[[service.task]]\nname = 'prepare'\nonce = true\n\
@@ -28,7 +28,7 @@ fn a_file_system_is_held_before_the_first_task_that_names_it() {
         "/dev/sdb1 is in use on the host: it is already mounted, or is part of another device"
     );
     assert!(run.tasks[3].needs.is_empty());
-    assert_eq!((spec.features(), futile::check(&spec)), (features::DRIVERS, Ok(())));
+    assert_eq!((spec.features(), lint::errors(&spec)), (features::LEVEL_6_DRIVERS, Ok(())));
     let plain = Arc::new(ServiceSpec { tasks: spec.tasks[..1].to_vec(), ..ServiceSpec::clone(&spec) });
     assert!(Arc::ptr_eq(&with_holders(&plain), &plain));
 }
@@ -135,7 +135,7 @@ fn a_volume_on_a_mount_of_its_container_is_not_looked_for_on_the_host() {
     let container = "container]\nimage = 'redis:7'\nvolumes = ['/srv/db/main:/data', '/srv/dbx:/more']";
     let text = DATABASE.replace("exec]\ncommand = ['/bin/b']", container);
     let spec = read(&text).unwrap();
-    assert_eq!(spec.features(), features::CONTAINER_MOUNTS);
+    assert_eq!(spec.features(), features::LEVEL_7_CONTAINER_MOUNTS);
     assert_eq!(spec.tasks[1].all_needs(), [HostPath::Exists("/srv/dbx".to_owned())].into());
     assert!(read(&text.replace("'/srv/db'", "'/srv/d:b'")).unwrap_err().contains("treat the ':'"));
 }
@@ -155,6 +155,6 @@ fn a_volume_that_misses_a_mount_is_refused() {
     ] {
         let container = format!("container]\nimage = 'redis:7'\nvolumes = ['{volume}']");
         let spec = read(&DATABASE.replace(&format!("exec]\ncommand = ['/bin/{task}']"), &container)).unwrap();
-        assert_eq!(futile::check(&spec).err().map(|error| error.remedy), remedy, "{task}: {volume}");
+        assert_eq!(lint::errors(&spec).err().map(|error| error.remedy), remedy, "{task}: {volume}");
     }
 }

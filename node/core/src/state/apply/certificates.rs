@@ -10,7 +10,7 @@ use crate::id::{CertificateId, NodeId, UserName};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::state::trust::{Authority, Certificates, User};
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 /// How long the certificate of a node lives. It is renewed at half of that.
 pub const NODE_CERTIFICATE_LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -111,7 +111,7 @@ impl State {
         }
         let (here, ends) = (self.here(), self.end_of_node_certificate());
         // While all clocks are behind, a renewal must not produce a certificate that has expired when they return.
-        let never_shortens = self.has_features(crate::state::features::CLOCK_CORRECTION);
+        let never_shortens = self.has_features(crate::state::features::LEVEL_8_CLOCK_CORRECTION);
         self.edit_node(node, |node| {
             node.certificates.newest = here;
             node.certificates.ends = if never_shortens { ends.max(node.certificates.ends) } else { ends };
@@ -155,7 +155,7 @@ impl State {
         CertificateId(self.revision.0)
     }
 
-    pub(super) fn end_of_node_certificate(&self) -> Stamp {
+    pub(super) fn end_of_node_certificate(&self) -> Timestamp {
         self.now.plus(NODE_CERTIFICATE_LIFE)
     }
 }

@@ -6,10 +6,10 @@ use crate::event::{Event, EventKind};
 use crate::scheduler::span;
 use crate::state::State;
 use crate::state::slot::Phase;
-use crate::time::Stamp;
+use crate::time::Timestamp;
 
 impl State {
-    pub(super) fn correct_clock(&mut self, to: Stamp, events: &mut Vec<Event>) -> Effect {
+    pub(super) fn correct_clock(&mut self, to: Timestamp, events: &mut Vec<Event>) -> Effect {
         let wrong = self.now;
         if to >= wrong {
             return Effect::NONE;
@@ -32,7 +32,7 @@ impl State {
     /// A timer that started in the future would delay its action until then. Dates that are only displayed stay as recorded.
     fn restart_future_timers(&mut self) {
         let now = self.now;
-        let clamp = |since: &mut Stamp| *since = now.min(*since);
+        let clamp = |since: &mut Timestamp| *since = now.min(*since);
         update_all(&mut self.nodes, |node| {
             node.lost.iter_mut().for_each(|lost| clamp(&mut lost.since));
             node.drain.iter_mut().for_each(|drain| clamp(&mut drain.since));
@@ -47,7 +47,7 @@ impl State {
             for placement in &mut slot.placements {
                 clamp(&mut placement.since);
                 clamp(&mut placement.observed.since);
-                if let Phase::Revoking { since, .. } | Phase::Adrift { since } = &mut placement.phase {
+                if let Phase::Revoking { since, .. } | Phase::Orphaned { since } = &mut placement.phase {
                     clamp(since);
                 }
             }

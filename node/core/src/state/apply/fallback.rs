@@ -21,7 +21,8 @@ impl State {
 
     /// The revision that the rollout of `spec` falls back to. Call it before `spec` replaces the service's spec.
     pub(super) fn fallback_before(&self, spec: &ServiceSpec) -> Option<Revision> {
-        let service = self.services.get(&spec.name).filter(|_| self.has_features(features::SAFE_ROLLOUTS))?;
+        let service =
+            self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS))?;
         self.slots_of(&spec.name).find(|(_, slot)| !slot.placements.is_empty())?;
         // A version whose own rollout never finished is not one to fall back to.
         let made = self.unfinished_fallback(service).unwrap_or(service.made());
@@ -62,7 +63,8 @@ impl State {
     /// Forgets the failure that was just recorded if the slot runs another version next. It would keep that version off the host
     /// where it ran before, and could put it next to another instance that holds the same port.
     pub(super) fn forget_failure_of_other_version(&mut self, slot: &SlotId, failed: &Placement) {
-        let service = self.services.get(&slot.service).filter(|_| self.has_features(features::SAFE_ROLLOUTS));
+        let service =
+            self.services.get(&slot.service).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS));
         let Some(service) = service else { return };
         let next = self.fallback_for(service, slot).unwrap_or(service.current());
         if service.declaration_of(failed).needs_rollout(next.spec)

@@ -19,7 +19,9 @@ impl State {
         looked: Revision,
         events: &mut Vec<Event>,
     ) -> Option<BTreeSet<HostPath>> {
-        if !self.has_features(features::SAFE_ROLLOUTS) || report.iter().all(|e| resolution(e).is_none()) {
+        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
+            || report.iter().all(|e| resolution(e).is_none())
+        {
             return None;
         }
         let mut missing = BTreeSet::new();

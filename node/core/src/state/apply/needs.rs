@@ -28,7 +28,9 @@ impl State {
     /// it needs.
     pub(super) fn evaluate_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let service = self.services.get(name).filter(|s| s.wanted && !s.is_paused());
-        let Some(service) = service.filter(|_| self.has_features(features::LOOKS)) else { return };
+        let Some(service) = service.filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES)) else {
+            return;
+        };
         if !self.checks_hosts_for(&service.spec) {
             return;
         }

@@ -29,8 +29,9 @@ impl State {
             created: self.now,
         });
         // Lower levels were never in force: a state that began with one is like a state of a version that knew none.
-        self.features =
-            Some(bootstrap.node.features.1).filter(|level| *level >= features::EDGES).unwrap_or(0);
+        self.features = Some(bootstrap.node.features.1)
+            .filter(|level| *level >= features::LEVEL_3_STRICT_APPLY)
+            .unwrap_or(0);
         events.push(self.event(EventKind::ClusterCreated, format!("cluster {} was created", bootstrap.name)));
         self.insert_node(NodeId(1), bootstrap.node_name.clone(), Role::Auto, bootstrap.node.clone(), events);
         Ok(Effect::TOPOLOGY.with(ReplyValue::Node(NodeId(1))))
@@ -144,9 +145,9 @@ impl State {
                 node.maintenance = *on;
                 (EventKind::NodeChanged, format!("maintenance {}", if *on { "on" } else { "off" }))
             }
-            NodeChange::Drain(wish) => {
+            NodeChange::Drain(options) => {
                 let since = node.drain.map_or(self.now, |d| d.since);
-                node.drain = Some(Drain { since, wish: *wish });
+                node.drain = Some(Drain { since, options: *options });
                 (EventKind::DrainStarted, "is being drained".to_owned())
             }
             NodeChange::Undrain => {
@@ -158,7 +159,7 @@ impl State {
                     Some(value) => node.labels.insert(key.clone(), value.clone()),
                     None => node.labels.remove(key),
                 };
-                if value.is_some() && self.has_features(features::EDGES) {
+                if value.is_some() && self.has_features(features::LEVEL_3_STRICT_APPLY) {
                     check_labels(&node.labels)?;
                 }
                 (EventKind::NodeChanged, format!("label {key} = {}", value.as_deref().unwrap_or("(none)")))
@@ -180,7 +181,7 @@ impl State {
     /// [`Refusal::MayStillRun`] names them.
     pub fn check_left_behind(&self, node: &Node) -> Result<(), Refusal> {
         let left: Vec<String> = self.placements_on(node.id).map(|(slot, _)| slot.to_string()).collect();
-        if left.is_empty() || !self.has_features(features::EDGES) {
+        if left.is_empty() || !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Ok(());
         }
         Err(Refusal::MayStillRun { node: node.name.clone(), instances: left.join(", ") })
@@ -189,7 +190,7 @@ impl State {
     /// An agent that does not know the rules in force would come to another state by the same log.
     fn check_description(&self, node: &NodeName, description: &NodeDescription) -> Result<(), Refusal> {
         let spoken = description.features.1;
-        if self.has_features(features::EDGES) {
+        if self.has_features(features::LEVEL_3_STRICT_APPLY) {
             check_labels(&description.labels)?;
         }
         if spoken >= self.features {
@@ -215,7 +216,7 @@ impl State {
             return Ok(Effect::NONE);
         }
         self.check_spoken(to)?;
-        if !self.has_features(features::EDGES) {
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             // The rule is in force while it is looked who keeps to it.
             self.features = to;
             for (node, label, value) in self.vouch_for_labels() {

@@ -45,7 +45,7 @@ impl State {
 
     /// What the nodes carry that are targets of the plan: gathered once, however many they are.
     fn occupancy_of_targets(&self, plan: &Plan, target: fn(&ActionKind) -> Option<Target>) -> Occupancy {
-        if !self.has_features(features::EDGES) {
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Occupancy::default();
         }
         let judged = |action: &Action| Some((action.slot.service.clone(), target(&action.kind)?.node));
@@ -99,7 +99,7 @@ impl State {
     ) -> Judged {
         self.check_assignment(slot, target)?;
         // A restart in place brings nothing new to the node.
-        if target.node != from && self.has_features(features::EDGES) {
+        if target.node != from && self.has_features(features::LEVEL_3_STRICT_APPLY) {
             let occupancy =
                 Occupancy::of(self, self.nodes.get(&target.node), |service| *service == slot.service);
             self.check_fit(slot, target, Some(from), &occupancy)?;
@@ -117,7 +117,7 @@ impl State {
         left: Option<NodeId>,
         occupancy: &Occupancy,
     ) -> Judged {
-        if !self.has_features(features::EDGES) {
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Ok(());
         }
         let node = self.nodes.get(&target.node).ok_or("the node has left")?;
@@ -162,7 +162,8 @@ impl State {
 
     /// By which revision the declaration is called that an instance gets now.
     fn made_now(&self, service: &ServiceName) -> Revision {
-        let service = self.services.get(service).filter(|_| self.has_features(features::PROGRAMS));
+        let service =
+            self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
         service.map_or(Revision(0), |service| service.made())
     }
 
@@ -222,7 +223,7 @@ impl State {
                 return Ok(());
             }
             Phase::Revoking { since, .. } => since,
-            Phase::Active | Phase::Adrift { .. } => self.now,
+            Phase::Active | Phase::Orphaned { .. } => self.now,
         };
         self.edit_placement(slot, generation, |p| {
             p.phase = Phase::Revoking { target, since };

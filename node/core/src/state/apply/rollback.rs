@@ -14,7 +14,7 @@ impl State {
     /// Another number of instances of the same declaration.
     pub(super) fn declare_count(&mut self, spec: ServiceSpec) {
         let at = self.revision;
-        if !self.has_features(features::PROGRAMS) {
+        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             return self.declare(spec, None);
         }
         if let Some(service) = self.services.get_mut(&spec.name).map(Arc::make_mut) {
@@ -70,7 +70,7 @@ impl State {
         self.declare((*target.spec).clone(), runs_since);
         self.restore_pins(name, target.pins);
         let mut message = format!("service {name} was rolled back to its previous version");
-        if self.has_features(features::PROGRAMS) {
+        if self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             let service = self.existing_service_mut(name)?;
             // The way back needs no look first.
             service.progress.approved = true;

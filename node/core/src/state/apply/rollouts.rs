@@ -1,11 +1,11 @@
 //! What becomes of a rollout when a new instance fails, and when an operator decides.
 //!
-//! Agents of different versions must agree, so nothing here happens before [`features::PROGRAMS`] is in force.
+//! Agents of different versions must agree, so nothing here happens before [`features::LEVEL_4_TASK_OPTIONS`] is in force.
 
 use std::sync::Arc;
 
 use super::{Applied, Effect};
-use crate::command::RolloutWish;
+use crate::command::RolloutDecision;
 use crate::event::{Event, EventKind};
 use crate::id::{Revision, ServiceName, SlotId};
 use crate::refusal::Refusal;
@@ -18,7 +18,7 @@ impl State {
     /// Notes that the instances of a service are to be started anew: those that were placed before `from`, or all. `leaves`: it
     /// came with another declaration.
     pub(super) fn begin_rollout(&mut self, name: &ServiceName, from: Option<Revision>, leaves: bool) {
-        let (at, remembers) = (self.revision, self.has_features(features::PROGRAMS));
+        let (at, remembers) = (self.revision, self.has_features(features::LEVEL_4_TASK_OPTIONS));
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         let former = std::mem::replace(&mut service.rollout, from.unwrap_or(at));
         if remembers {
@@ -29,7 +29,8 @@ impl State {
     /// When the oldest instance was placed that runs already what `spec` declares: it need not be started anew. None also where
     /// that can't be told of a newer instance.
     pub(super) fn runs_since(&self, spec: &ServiceSpec) -> Option<Revision> {
-        let service = self.services.get(&spec.name).filter(|_| self.has_features(features::LOOKS))?;
+        let service =
+            self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))?;
         let current = self.slots_of(&spec.name).filter_map(|(_, slot)| slot.current());
         let (same, others): (Vec<_>, Vec<_>) = current
             .map(|p| (Revision(p.generation.0), service.kept(p.made)))
@@ -43,14 +44,16 @@ impl State {
     fn restart_of(&self, service: &Service, spec: &ServiceSpec) -> Revision {
         let left = service.former.iter().rfind(|former| former.spec.needs_rollout(&service.spec));
         let is_left = left.is_some_and(|left| !left.spec.needs_rollout(spec));
-        let leaves = service.progress.leaves.filter(|_| is_left && self.has_features(features::LOOKS));
+        let leaves =
+            service.progress.leaves.filter(|_| is_left && self.has_features(features::LEVEL_5_HOST_PROBES));
         leaves.unwrap_or_default()
     }
 
     /// An instance took the place of one of a former declaration: what it does now tells whether the rollout may go on.
     /// So does one that comes to a vacant slot meanwhile (`None`).
     pub(super) fn is_trial(&self, service: &ServiceName, replaced: Option<&Placement>) -> bool {
-        let declared = self.services.get(service).filter(|_| self.has_features(features::PROGRAMS));
+        let declared =
+            self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
         declared.is_some_and(|service| match replaced {
             Some(replaced) => service.is_outdated(replaced),
             None => self.has_outdated(service),
@@ -66,7 +69,7 @@ impl State {
         why: &str,
         events: &mut Vec<Event>,
     ) -> bool {
-        if !self.has_features(features::PROGRAMS) {
+        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             return false;
         }
         let name = &slot.service;
@@ -82,7 +85,7 @@ impl State {
         let why = format!("{slot} on {}: {why}", self.name_of(failed.node));
         if is_paused {
             // It may wait only because hosts lack something: a bad declaration is taken back all the same.
-            let takes_back = wants_back && self.has_features(features::LOOKS);
+            let takes_back = wants_back && self.has_features(features::LEVEL_5_HOST_PROBES);
             return takes_back && self.take_back(name, Some(&why), events).is_ok();
         }
         self.halt_rollout(name, why, true, events);
@@ -120,11 +123,11 @@ impl State {
     pub(super) fn decide_rollout(
         &mut self,
         name: &ServiceName,
-        wish: RolloutWish,
+        decision: RolloutDecision,
         events: &mut Vec<Event>,
     ) -> Applied {
         let service = self.existing_service(name)?;
-        if wish == RolloutWish::Revert {
+        if decision == RolloutDecision::Revert {
             return self.take_back(name, None, events);
         }
         let waits = service.is_paused() || (service.spec.update.canary > 0 && !service.progress.approved);

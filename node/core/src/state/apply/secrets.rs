@@ -87,7 +87,7 @@ impl State {
         Ok(Effect::CHANGED)
     }
 
-    fn new_value(&self, put: &PutSecret, created: crate::time::Stamp) -> Secret {
+    fn new_value(&self, put: &PutSecret, created: crate::time::Timestamp) -> Secret {
         let (key, sealed) = (put.key, put.sealed.clone());
         Secret { revision: self.revision, created, changed: self.now, key, sealed }
     }

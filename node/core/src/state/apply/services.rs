@@ -95,7 +95,9 @@ impl State {
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
         let (at, now) = (self.revision, self.now);
         // Agents that don't know who made a declaration keep the same state without it.
-        let keeps = |made: Revision| if self.has_features(features::PROGRAMS) { made } else { Revision(0) };
+        let keeps = |made: Revision| {
+            if self.has_features(features::LEVEL_4_TASK_OPTIONS) { made } else { Revision(0) }
+        };
         let (made, made_before) = (keeps(at), self.services.get(&spec.name).map(|s| keeps(s.made())));
         let name = spec.name.clone();
         let (pins, fallback) = (self.inherited_pins(&spec), self.fallback_before(&spec));
@@ -144,7 +146,7 @@ impl State {
     /// Keeps as many former declarations as there may be. What was left for an older one goes first, and what still runs last:
     /// it would pass for the present one. The rollout's `fallback` counts as running.
     fn forget_former(&mut self, name: &ServiceName, fallback: Option<Revision>) {
-        let spares = self.has_features(features::LOOKS);
+        let spares = self.has_features(features::LEVEL_5_HOST_PROBES);
         let placements = self.slots_of(name).filter(|_| spares).flat_map(|(_, slot)| &slot.placements);
         let running: BTreeSet<Revision> =
             placements.map(|p| p.made).filter(|made| made.0 > 0).chain(fallback).collect();
@@ -189,7 +191,7 @@ impl State {
 
     /// The same for all of them: the last instance may have gone with its node.
     pub(super) fn finish_removals(&mut self, events: &mut Vec<Event>) {
-        if !self.has_features(features::LOOKS) {
+        if !self.has_features(features::LEVEL_5_HOST_PROBES) {
             return;
         }
         let removing = self.services.iter().filter(|(_, service)| service.removing);

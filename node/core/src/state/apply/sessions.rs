@@ -6,7 +6,7 @@ use super::{Applied, Effect, ReplyValue};
 use crate::command::{CloseSession, OpenSession};
 use crate::event::{Event, EventKind};
 use crate::id::{BootId, Generation, NodeId, Reopens, Revision, SessionId, SlotId};
-use crate::lease::close::{judge_close, judge_reopen, judge_voter_up};
+use crate::lease::close::{validate_close, validate_reopen, validate_voter_up};
 use crate::lease::rules::Sound;
 use crate::refusal::Refusal;
 use crate::scheduler::plan::Plan;
@@ -25,7 +25,7 @@ impl State {
     /// R8.
     pub(super) fn voter_up(&mut self, voter: NodeId, boot: BootId, replaces: Option<BootId>) -> Applied {
         let current = self.existing_node(voter)?.boot.unwrap_or_default();
-        judge_voter_up::<Sound>(current, boot, replaces.unwrap_or_default())
+        validate_voter_up::<Sound>(current, boot, replaces.unwrap_or_default())
             .map_err(|why| Refusal::StaleVoterUp { voter, why })?;
         self.edit_node(voter, |node| node.boot = Some(boot));
         Ok(Effect::TOPOLOGY)
@@ -49,7 +49,7 @@ impl State {
             reopens: Reopens(0),
             opened: self.now,
             agent_gone: None,
-            agent_deaf: false,
+            agent_not_replicating: false,
             missing: BTreeSet::new(),
             looked: Revision(0),
         };
@@ -58,7 +58,7 @@ impl State {
             node.session = Some(id);
             node.lost = None;
         });
-        self.rebind_adrift(open.node, id, &open.inventory);
+        self.rebind_orphaned(open.node, id, &open.inventory);
         self.finish_removals(events);
         let message = format!("node {} is alive (session {id})", self.name_of(open.node));
         events.push(self.node_event(EventKind::NodeAlive, open.node, message));
@@ -67,14 +67,14 @@ impl State {
 
     /// R13: what the guard still runs at the recorded generation is bound to the new session without a restart;
     /// what it does not run any more is gone.
-    fn rebind_adrift(&mut self, node: NodeId, session: SessionId, inventory: &[(SlotId, Generation)]) {
+    fn rebind_orphaned(&mut self, node: NodeId, session: SessionId, inventory: &[(SlotId, Generation)]) {
         let here: Vec<_> = self.placements_on(node).map(|(slot, p)| (slot.clone(), p.generation)).collect();
         for (slot, generation) in here {
             if inventory.iter().any(|(s, g)| *s == slot && *g == generation) {
                 let now = self.now;
                 self.edit_placement(&slot, generation, |p| {
                     p.session = Some(session);
-                    if p.is_adrift() {
+                    if p.is_orphaned() {
                         p.phase = Phase::Active;
                         p.observed.state = InstanceState::Starting;
                         p.observed.since = now;
@@ -90,7 +90,7 @@ impl State {
     pub(super) fn close_by_promises(&mut self, close: &CloseSession, events: &mut Vec<Event>) -> Applied {
         let (session, proof) = (close.session, close.proof());
         let reopens = self.sessions.get(&session).map(|s| s.reopens);
-        judge_close::<Sound>(&proof, reopens, &self.membership, |voter| self.nodes.get(&voter)?.boot)
+        validate_close::<Sound>(&proof, reopens, &self.membership, |voter| self.nodes.get(&voter)?.boot)
             .map_err(|why| Refusal::CloseRefused { session, why })?;
         Ok(self.fail_over(session, LostCause::Silent, &close.plan, events))
     }
@@ -124,7 +124,7 @@ impl State {
     /// R9: voids all outstanding promises by raising gen.
     pub(super) fn reopen(&mut self, id: SessionId, to: Reopens, events: &mut Vec<Event>) -> Applied {
         let open = self.sessions.get(&id).map(|s| s.reopens);
-        judge_reopen(open, to).map_err(|why| Refusal::ReopenRefused { session: id, why })?;
+        validate_reopen(open, to).map_err(|why| Refusal::ReopenRefused { session: id, why })?;
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
         session.reopens = to;
         let node = session.node;
@@ -141,21 +141,21 @@ impl State {
         &mut self,
         id: SessionId,
         gone: bool,
-        deaf: bool,
+        not_replicating: bool,
         events: &mut Vec<Event>,
     ) -> Applied {
         // Agents that know one reason only keep the same state.
-        let deaf = gone && deaf && self.has_features(features::LOOKS);
+        let not_replicating = gone && not_replicating && self.has_features(features::LEVEL_5_HOST_PROBES);
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
-        if (session.agent_gone.is_some(), session.agent_deaf) == (gone, deaf) {
+        if (session.agent_gone.is_some(), session.agent_not_replicating) == (gone, not_replicating) {
             return Ok(Effect::NONE);
         }
         session.agent_gone = gone.then_some(self.now);
-        session.agent_deaf = deaf;
+        session.agent_not_replicating = not_replicating;
         let node = session.node;
         let name = self.name_of(node);
         events.push(if gone {
-            let how = if deaf { "is not replicating the log" } else { "is gone" };
+            let how = if not_replicating { "is not replicating the log" } else { "is gone" };
             let message =
                 format!("the agent of {name} {how}: its tasks keep running, and nothing new is placed there");
             self.node_event(EventKind::AgentGone, node, message)
@@ -175,7 +175,7 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         // Older agents don't read it.
-        let looked = if self.has_features(features::LOOKS) { looked } else { Revision(0) };
+        let looked = if self.has_features(features::LEVEL_5_HOST_PROBES) { looked } else { Revision(0) };
         let session = self.sessions.get(&id).filter(|s| s.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
         let (lacked, known) = (session.missing.clone(), session.looked);
@@ -201,7 +201,7 @@ impl State {
             events.push(self.node_event(EventKind::NodeChanged, node, told.join("; ")));
         }
         // Where an image is needed nothing is placed before the host has looked for it.
-        let waits_for_hosts = self.has_features(features::SAFE_ROLLOUTS);
+        let waits_for_hosts = self.has_features(features::LEVEL_8_SAFE_ROLLOUTS);
         let opens_a_host = self.services.values().any(|service| {
             let is_first_word = known < service.declared && service.declared <= looked;
             // The first placement of a slot waits for the report, whatever the service needs.
@@ -253,7 +253,7 @@ impl State {
                     p.on_trial &= !p.has_run_for(min_healthy.unwrap_or_default(), now);
                     // A revoked instance stays revoked: its agent ends it when it comes back.
                     if !p.is_revoking() {
-                        p.phase = Phase::Adrift { since: now };
+                        p.phase = Phase::Orphaned { since: now };
                     }
                     p.session = None;
                     p.observed.state = InstanceState::Lost;

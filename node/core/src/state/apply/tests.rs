@@ -32,7 +32,7 @@ use crate::refusal::Refusal;
 use crate::spec::{Driver, Enforcement, ExecSpec, Mode, Resources, ServiceSpec, TaskSpec};
 use crate::state::slot::Placement;
 use crate::state::{State, features};
-use crate::time::{Stamp, Timing};
+use crate::time::{Timestamp, Timing};
 
 const TOKEN: [u8; 32] = [7; 32];
 /// The boot of every guard.
@@ -41,7 +41,7 @@ const GUARD: BootId = BootId(1);
 /// A cluster in memory: nodes n1, n2 and so on, all with sessions; up to three vote.
 struct Cluster {
     state: State,
-    now: Stamp,
+    now: Timestamp,
     nodes: Vec<NodeId>,
 }
 
@@ -52,7 +52,7 @@ impl Cluster {
 
     /// The same, made by agents that speak this feature level.
     fn speaking(nodes: usize, level: u32) -> Self {
-        let mut cluster = Self { state: State::default(), now: Stamp(1_000_000), nodes: Vec::new() };
+        let mut cluster = Self { state: State::default(), now: Timestamp(1_000_000), nodes: Vec::new() };
         let founded = cluster.must(Command::Bootstrap(Bootstrap {
             cluster: ClusterId(1),
             name: "test".to_owned(),
@@ -211,7 +211,7 @@ fn stopped(slot: &SlotId, placement: &Placement, why: StopCause) -> Stopped {
 }
 
 fn token(id: &str, hash: [u8; 32], role: Role) -> Command {
-    let (expires, uses) = (Stamp(u64::MAX), u32::MAX);
+    let (expires, uses) = (Timestamp(u64::MAX), u32::MAX);
     Command::CreateToken(TokenGrant { id: id.to_owned(), hash, role, expires, uses })
 }
 

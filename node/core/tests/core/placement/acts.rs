@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, DrainWish, NodeChange, NodeDescription, StopCause};
+use muster_core::command::{Command, DrainOptions, NodeChange, NodeDescription, StopCause};
 use muster_core::id::{NodeId, SlotId};
 use muster_core::scheduler;
 use muster_core::spec::selector::{Requirement, Test};
@@ -165,7 +165,7 @@ fn change(scene: &Scene, node: NodeId, change: &Change) -> Command {
     let change = match change {
         Change::Cordon(on) => NodeChange::Cordon(*on),
         Change::Maintenance(on) => NodeChange::Maintenance(*on),
-        Change::Drain(deadline, max_parallel) => NodeChange::Drain(DrainWish {
+        Change::Drain(deadline, max_parallel) => NodeChange::Drain(DrainOptions {
             deadline: deadline.map(Duration::from_secs),
             max_parallel: *max_parallel,
         }),
@@ -197,7 +197,7 @@ pub fn run(scene: &mut Scene, act: &Act) {
         Act::Return { node: n, keeps } => come_back(scene, node(*n), *keeps),
         Act::Agent { node: n, gone } => {
             if let Some(session) = scene.world.state.nodes[&node(*n)].session {
-                scene.apply(Command::NoteAgent { session, gone: *gone, deaf: false });
+                scene.apply(Command::NoteAgent { session, gone: *gone, not_replicating: false });
             }
         }
         Act::Plan => {

@@ -10,7 +10,7 @@ use muster_core::scheduler;
 use muster_core::spec::Failback;
 use muster_core::state::State;
 use muster_core::state::slot::{InstanceState, Phase, Placement};
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use super::promises::{AT_REST, New, WHEN_PLACED};
 use super::sight::Sight;
@@ -26,7 +26,7 @@ pub struct Scene {
     /// Closes with the plans that the leader made for them, on their way through the log.
     pub closes: VecDeque<(SessionId, Plan)>,
     /// A plan that the leader has made at that time, on its way as well.
-    pub thought: Option<(Stamp, Plan)>,
+    pub thought: Option<(Timestamp, Plan)>,
     /// The mutant: late plans pass for new ones.
     pub is_credulous: bool,
     /// What was promised and is not so.

@@ -17,7 +17,7 @@ pub fn home(placement: &Placement) -> Option<NodeId> {
     match placement.phase {
         Phase::Active => Some(placement.node),
         Phase::Revoking { target, .. } => target.map(|t| t.node),
-        Phase::Adrift { .. } => None,
+        Phase::Orphaned { .. } => None,
     }
 }
 

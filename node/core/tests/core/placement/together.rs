@@ -1,6 +1,6 @@
 //! Two hosts that are lost at once: the leader gives them up in one round, or one just before it knows of the other.
 
-use muster_core::command::{Command, DrainWish, NodeChange};
+use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::event::EventKind;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::scheduler::{self, Losses};
@@ -36,7 +36,7 @@ fn homes(world: &World) -> [Option<NodeId>; 2] {
 
 fn check(change: fn(&mut ServiceSpec)) {
     // An old log means what it meant: both went to the same node, and the next plan mends it.
-    let mut old = World::with_features(4, 1, features::NOTES);
+    let mut old = World::with_features(4, 1, features::LEVEL_2_AGENT_NOTES);
     let [a, b] = lose_both(&mut old, change);
     assert!(a.is_some() && a == b, "{a:?} {b:?}");
     assert_eq!(scheduler::misplaced(&old.state).len(), 2, "status tells it");
@@ -108,7 +108,7 @@ fn each_plan_places_what_its_own_host_held() {
     world.schedule();
     let nodes = homes(&world).map(Option::unwrap);
     let lost = nodes.map(|node| world.state.nodes[&node].session.unwrap());
-    let drain = NodeChange::Drain(DrainWish { deadline: None, max_parallel: 0 });
+    let drain = NodeChange::Drain(DrainOptions { deadline: None, max_parallel: 0 });
     world.must(Command::ChangeNode { node: nodes[1], change: drain });
     gets_two_new_hosts(&mut world, lost, [0, 1]);
 }

@@ -1,5 +1,5 @@
 use muster_core::id::{BootId, ClusterId, Generation, Incarnation, MembershipId, NodeId, Revision};
-use muster_core::lease::{Grant, Membership, Tenure, VoterAddresses, VoterList};
+use muster_core::lease::{Grant, Membership, SessionIdentity, VoterAddresses, VoterList};
 
 use super::super::tasks::tests::{slot, task, wired};
 use super::super::tests::{AGENT, guard};
@@ -11,7 +11,7 @@ fn asked(request: u64) -> Asked {
 }
 
 pub(in crate::guard) fn grant(session: u64) -> SessionGrant {
-    let tenure = Tenure {
+    let tenure = SessionIdentity {
         cluster: ClusterId(1),
         incarnation: Incarnation(1),
         node: NodeId(7),

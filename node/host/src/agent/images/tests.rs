@@ -10,7 +10,7 @@ use muster_core::spec::Driver;
 use muster_core::spec::driver::container::ContainerSpec;
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::state::image::repository_and_tag;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 
 use super::pull::{LOOK_TIME, WHY_CHARS_MAX, digests_of};
 use super::*;
@@ -138,7 +138,7 @@ fn declare(state: &mut State, name: &str, container: ContainerSpec) -> Revision 
     }
     muster_fixtures::write(
         state,
-        Stamp(0),
+        Timestamp(0),
         Command::PutServices { services: vec![service], if_revision: None },
     )
 }
@@ -163,7 +163,7 @@ fn a_tag_is_pulled_and_resolved_until_the_host_has_reported_it() {
     ];
     for (looked, missing, expected) in cases {
         let note = Command::NotePaths { node, session, missing: lacks(missing), looked };
-        muster_fixtures::write(&mut state, Stamp(0), note);
+        muster_fixtures::write(&mut state, Timestamp(0), note);
         let wishes = wishes(&state, node);
         let found: Vec<_> =
             wishes.values().map(|wish| (wish.image.as_str(), wish.pull, wish.resolves)).collect();

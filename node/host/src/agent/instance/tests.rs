@@ -13,7 +13,7 @@ use muster_core::spec::{
     VipSpec,
 };
 use muster_core::state::slot::Observed;
-use muster_core::time::Stamp;
+use muster_core::time::Timestamp;
 use muster_guard::protocol::{self as guard, Binding, Enforcement, ExitHow, LeasePhase};
 
 use super::*;
@@ -60,7 +60,8 @@ fn running() -> TaskReport {
 
 fn placed(spec: ServiceSpec) -> Wanted {
     let spec = std::sync::Arc::new(spec);
-    let recorded = Observed { state: InstanceState::Running, since: Stamp(1), restarts: 2, message: None };
+    let recorded =
+        Observed { state: InstanceState::Running, since: Timestamp(1), restarts: 2, message: None };
     let placed = Placed {
         generation: PLACED_AT,
         session: Some(SESSION),
@@ -136,9 +137,9 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
         for view in [&other, &waiting, &unheard] {
             assert!(!hangs.may_start(view, true), "{view:?}");
         }
-        let adrift = Placed { session: None, ..hangs.clone() };
+        let orphaned = Placed { session: None, ..hangs.clone() };
         let none = GuardView { session: None, ..leased() };
-        assert!(!adrift.may_start(&none, true) && !adrift.may_start(&leased(), true));
+        assert!(!orphaned.may_start(&none, true) && !orphaned.may_start(&leased(), true));
     }
     assert_eq!([&exclusive, &bound, &free].map(Placed::stops_on_quorum_loss), [false, true, false]);
     assert_eq!(
@@ -149,8 +150,10 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
     assert!(
         free.may_start(&waiting, false) && !free.may_start(&other, false) && free.may_start(&other, true)
     );
-    let adrift = Placed { session: None, ..free };
-    assert!(!adrift.may_start(&GuardView::default(), false) && adrift.may_start(&GuardView::default(), true));
+    let orphaned = Placed { session: None, ..free };
+    assert!(
+        !orphaned.may_start(&GuardView::default(), false) && orphaned.may_start(&GuardView::default(), true)
+    );
 }
 
 /// The cluster is told with the end what an orderly stop did not end in time.

@@ -49,7 +49,7 @@ impl VipChecks {
 /// The virtual IPs of all started services, and those that an instance still has from a previous revision.
 pub(super) fn declared(state: &State) -> Vec<VipSpec> {
     let mut all: Vec<VipSpec> = Vec::new();
-    if !state.has_features(features::VIP_CHECKS) {
+    if !state.has_features(features::LEVEL_8_VIP_CHECKS) {
         return all;
     }
     let services =
@@ -163,7 +163,7 @@ pub(super) async fn report_faults(
         let unusable = paths.unusable_vips(&vips).await;
         let current = Arc::clone(&state.borrow_and_update());
         if seen.replace(current.topology) != Some(current.topology) {
-            paths.vips.is_active.store(current.has_features(features::VIP_CHECKS), Ordering::Relaxed);
+            paths.vips.is_active.store(current.has_features(features::LEVEL_8_VIP_CHECKS), Ordering::Relaxed);
             reported = None;
             let now_declared = declared(&current);
             if now_declared != vips {

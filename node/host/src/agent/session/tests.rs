@@ -3,13 +3,13 @@
 use futures::future::BoxFuture;
 use muster_core::command::NodeDescription;
 use muster_core::spec::Enforcement;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 
 use super::*;
 
 const NODE: NodeId = NodeId(1);
 const BOOT: BootId = BootId(5);
-const NOW: Stamp = Stamp(1000);
+const NOW: Timestamp = Timestamp(1000);
 
 /// A cluster of this node, which votes; it has no session.
 fn founded() -> State {

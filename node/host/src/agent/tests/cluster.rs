@@ -18,7 +18,7 @@ use muster_core::state::State;
 use muster_core::state::apply::Reply;
 use muster_core::state::features;
 use muster_core::state::slot::Placement;
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 use tokio::sync::watch;
 
 use muster_base::submit::{Submit, SubmitError};
@@ -74,8 +74,12 @@ impl Cluster {
         self.state.send_modify(|state| {
             let state = Arc::make_mut(state);
             let at = Revision(state.revision.0 + 1);
-            let proposal =
-                Proposal { stamp: Stamp(at.0), request: RequestId::default(), actor: "test".into(), command };
+            let proposal = Proposal {
+                stamp: Timestamp(at.0),
+                request: RequestId::default(),
+                actor: "test".into(),
+                command,
+            };
             reply = Some(state.apply(at, &proposal).reply);
         });
         reply.unwrap().map_err(SubmitError::Refused)

@@ -12,7 +12,7 @@ use muster_core::scheduler;
 use muster_core::spec::{Enforcement, Resources, ServiceSpec};
 use muster_core::state::apply::Reply;
 use muster_core::state::{State, features};
-use muster_core::time::{Stamp, Timing};
+use muster_core::time::{Timestamp, Timing};
 
 const TOKEN: [u8; 32] = [7; 32];
 /// The boot of every guard.
@@ -25,14 +25,14 @@ const MOST_PLANS: usize = 1_000;
 #[derive(Clone)]
 pub struct Cluster {
     pub state: State,
-    pub now: Stamp,
+    pub now: Timestamp,
 }
 
 impl Cluster {
     /// One whose nodes have sessions.
     pub fn new(nodes: u64) -> Self {
         let state = State { features: features::HIGHEST, ..State::default() };
-        let mut cluster = Self { state, now: Stamp(1_700_000_000_000) };
+        let mut cluster = Self { state, now: Timestamp(1_700_000_000_000) };
         cluster.must(Command::Bootstrap(Bootstrap {
             cluster: ClusterId(1),
             name: "scale".to_owned(),
@@ -45,7 +45,7 @@ impl Cluster {
             id: "t".to_owned(),
             hash: TOKEN,
             role: Role::Auto,
-            expires: Stamp(u64::MAX),
+            expires: Timestamp(u64::MAX),
             uses: u32::MAX,
         }));
         for number in 1..nodes {

@@ -15,7 +15,7 @@ use crate::state::{State, features};
 impl State {
     /// Carries out what still holds of a plan. The rest is not told: the next plan takes care of it. Whether anything was done.
     pub(super) fn run_late(&mut self, plan: &Plan, events: &mut Vec<Event>) -> bool {
-        if !self.has_features(features::DRIVERS)
+        if !self.has_features(features::LEVEL_6_DRIVERS)
             || plan.base < self.modified_revision.all
             || plan.base > self.topology
         {
@@ -41,7 +41,7 @@ impl State {
     /// What counts of the plan that comes with the loss of a host. Its assignments are judged one by one, so that a failover is
     /// one commit whatever else happens; room is made for them only in the state in which it was missing.
     pub(in crate::state::apply) fn plan_of_loss<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        if !self.has_features(features::DRIVERS) || plan.base == self.topology {
+        if !self.has_features(features::LEVEL_6_DRIVERS) || plan.base == self.topology {
             return Cow::Borrowed(plan);
         }
         let assignments = plan.actions.iter().filter(|action| assigned(&action.kind).is_some());

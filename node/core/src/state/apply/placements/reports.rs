@@ -57,7 +57,7 @@ impl State {
     /// R10: only the guard that holds the session can know that nothing of an exclusive slot runs. That of a clone, or one
     /// in another data directory, runs nothing of it and would free the slot.
     fn is_told_by_its_guard(&self, stopped: &Stopped) -> bool {
-        if !self.has_features(features::EDGES) || !self.is_exclusive(&stopped.slot.service) {
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_exclusive(&stopped.slot.service) {
             return true;
         }
         let holder = stopped.session.and_then(|id| self.sessions.get(&id)).map(|session| session.guard_boot);
@@ -90,7 +90,7 @@ impl State {
         }
         let old = placement.observed.clone();
         // What was started again has not run since before.
-        let is_restarted = self.has_features(features::PROGRAMS) && old.restarts != seen.restarts;
+        let is_restarted = self.has_features(features::LEVEL_4_TASK_OPTIONS) && old.restarts != seen.restarts;
         let since = if old.state == seen.state && !is_restarted { old.since } else { self.now };
         let observed =
             Observed { state: seen.state, since, restarts: seen.restarts, message: seen.message.clone() };
@@ -142,7 +142,7 @@ impl State {
 
     /// What led to the last restart. Older agents don't read it.
     fn restarted_for<'a>(&self, seen: &'a Observation) -> Option<&'a String> {
-        seen.restarted_for.as_ref().filter(|_| self.has_features(features::LOOKS))
+        seen.restarted_for.as_ref().filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))
     }
 
     fn observation_event(&self, seen: &Observation, restarts_before: u32) -> Event {

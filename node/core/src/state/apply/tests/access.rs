@@ -11,7 +11,7 @@ fn a_token_is_good_until_its_time_is_over_or_it_is_used_up() {
         id: id.to_owned(),
         hash: [hash; 32],
         role: Role::Auto,
-        expires: Stamp(1_000_000 + seconds * 1000),
+        expires: Timestamp(1_000_000 + seconds * 1000),
         uses,
     };
     cluster.must(Command::CreateToken(grant("short", 1, 10, 1)));

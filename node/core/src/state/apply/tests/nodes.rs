@@ -62,7 +62,7 @@ fn another_address_makes_another_list_of_voters_and_another_version_does_not() {
 /// A label that an older rule let in can still be removed, beside others of its kind.
 #[test]
 fn the_limit_of_labels_holds_from_its_level_on() {
-    let mut cluster = Cluster::speaking(1, features::NOTES);
+    let mut cluster = Cluster::speaking(1, features::LEVEL_2_AGENT_NOTES);
     let node = cluster.nodes[0];
     let long = "x".repeat(MAX_LABEL_BYTES);
     cluster.must(label(node, "a", Some(&long)));
@@ -78,7 +78,7 @@ fn the_limit_of_labels_holds_from_its_level_on() {
 /// From that level on a worker's own word brings it no secrets; what went by it until then stays where it is.
 #[test]
 fn what_a_worker_said_before_its_word_was_doubted_is_vouched_for() {
-    let mut cluster = Cluster::speaking(3, features::NOTES);
+    let mut cluster = Cluster::speaking(3, features::LEVEL_2_AGENT_NOTES);
     let (key, secret) = (SecretKeyId([1; 16]), SecretName::new("password").expect("a name"));
     cluster.must(Command::OfferSecretKey { key });
     for node in cluster.nodes.clone() {

@@ -102,7 +102,7 @@ fn a_scale_uses_no_declaration_up() {
 
 #[test]
 fn before_every_agent_knows_it_the_state_stays_that_of_older_agents() {
-    let mut cluster = Cluster::speaking(1, features::EDGES);
+    let mut cluster = Cluster::speaking(1, features::LEVEL_3_STRICT_APPLY);
     declare(&mut cluster, 1..=2);
     cluster.must(Command::ScaleService { service: name("web"), count: 3 });
     for priority in [2, 2] {
@@ -117,7 +117,7 @@ fn before_every_agent_knows_it_the_state_stays_that_of_older_agents() {
 
 #[test]
 fn what_was_declared_before_every_agent_knew_it_is_gone_back_to_without_its_revision() {
-    let mut cluster = Cluster::speaking(1, features::EDGES);
+    let mut cluster = Cluster::speaking(1, features::LEVEL_3_STRICT_APPLY);
     declare(&mut cluster, 1..=2);
     let (node, description) = (cluster.nodes[0], description(features::HIGHEST));
     cluster.must(Command::DescribeNode { node, description });

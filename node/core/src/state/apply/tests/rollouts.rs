@@ -1,7 +1,7 @@
 //! What a new declaration leaves alone, and what ends a rollout.
 
 use super::*;
-use crate::command::{Observation, RolloutWish};
+use crate::command::{Observation, RolloutDecision};
 use crate::scheduler;
 use crate::spec::{ContainerSpec, Driver, HostPath, OnUpdateFailure};
 use crate::state::service::Halt;
@@ -53,7 +53,7 @@ fn ways_back() -> [Command; 4] {
         Command::RollbackService { service: web() },
         Command::RollbackTo { service: web(), made },
         Command::PutServices { services: vec![two("/bin/one")], if_revision: None },
-        Command::DecideRollout { service: web(), wish: RolloutWish::Revert },
+        Command::DecideRollout { service: web(), decision: RolloutDecision::Revert },
     ]
 }
 
@@ -153,7 +153,7 @@ fn nothing_is_stopped_for_an_update_that_no_host_can_run() {
     let why = "web/0 was not touched: n1 has no /data, and no other host can take it";
     let paused = format!("RolloutPaused - web -: the rollout of service web is paused: {why}");
     assert_eq!(look(&mut cluster, other, &["/data"])[1..].join("; "), paused);
-    let resume = Command::DecideRollout { service: name("web"), wish: RolloutWish::Resume };
+    let resume = Command::DecideRollout { service: name("web"), decision: RolloutDecision::Resume };
     assert_eq!(cluster.tells(resume.clone())[1..], [paused], "it is as before");
     look(&mut cluster, one, &[]);
     assert_eq!(planned(&cluster), 0, "it waits for an operator");

@@ -65,7 +65,7 @@ fn a_replica_is_taken_over_only_by_its_slot_and_its_generation() {
         let placement = cluster.place(&id, node);
         let told = cluster.lose(node);
         assert_eq!(told[1], "InstanceLost n1 web web/0: instance web/0 was lost with node n1");
-        assert!(cluster.current(&id).is_adrift());
+        assert!(cluster.current(&id).is_orphaned());
         let runs = (slot("web", index), Generation(placement.generation.0 + later));
         let session = cluster.open(node, vec![runs]);
         assert_eq!(cluster.homes(&id).len(), usize::from(is_kept));

@@ -1,8 +1,8 @@
-//! Processes that are well formed and can never work: a command that names no program, or variables that nobody replaces.
+//! Lints for `exec` tasks: a command that names no program, or variables that nothing expands.
 
 use super::ExecSpec;
 use crate::spec::delegate::{SHELLS, base_name};
-use crate::spec::futile::check_program;
+use crate::spec::lint::check_program;
 use crate::spec::validate::{SpecError, wrong};
 
 /// What a task's environment has without being told.
@@ -12,7 +12,7 @@ const OWN: &str = "MUSTER_";
 /// Programs that replace variables themselves, beside the shells.
 const REPLACING: &[&str] = &["envsubst"];
 
-pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
+pub(super) fn errors(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     check_program(&exec.command, format!("{at}.command"))?;
     if let Some((word, name)) = unreplaced(exec).filter(|(word, name)| is_only(word, name)) {
         return Err(wrong(
@@ -43,7 +43,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 }
 
 /// Words in which a shell would replace a variable.
-pub(super) fn doubt(exec: &ExecSpec, at: &str) -> Option<String> {
+pub(super) fn warning(exec: &ExecSpec, at: &str) -> Option<String> {
     let (word, name) = unreplaced(exec)?;
     Some(format!(
         "{at}.command: ${name} in '{word}' is not expanded unless the program expands it; to expand it, use a shell: \

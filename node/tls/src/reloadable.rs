@@ -11,7 +11,7 @@ use crate::verifier::Servers;
 
 /// Credentials that may be replaced while they are in use. Cheap to clone; all clones share them.
 #[derive(Clone, Debug)]
-pub struct Live(Arc<RwLock<Current>>);
+pub struct ReloadableCredentials(Arc<RwLock<Current>>);
 
 #[derive(Clone, Debug)]
 struct Current {
@@ -29,7 +29,7 @@ impl Current {
     }
 }
 
-impl Live {
+impl ReloadableCredentials {
     /// The first ones.
     ///
     /// # Errors

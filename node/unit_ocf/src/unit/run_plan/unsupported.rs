@@ -1,4 +1,4 @@
-//! What stands against running a unit without systemd, and what is lost by it.
+//! Finds the settings of a unit that prevent running it without systemd, and those that are ignored.
 
 use crate::unit::reader::Reader;
 use crate::unit::settings::Settings;
@@ -7,14 +7,14 @@ use crate::unit::values::truth;
 /// Why Muster can't run a unit: the setting that says so, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
-pub struct Unfit {
+pub struct Unsupported {
     /// `KEY=VALUE`, or the place in a file.
     pub setting: String,
     /// The reason, with the remedy where there is one.
     pub why: String,
 }
 
-impl Unfit {
+impl Unsupported {
     pub(in crate::unit) fn new(key: &str, value: &str, why: &str) -> Self {
         Self { setting: format!("{key}={value}"), why: why.to_owned() }
     }
@@ -111,17 +111,17 @@ const SANDBOXING: [&str; 16] = [
 ];
 
 /// Whether the unit can be run at all.
-pub(super) fn check(reader: &mut Reader) -> Result<(), Unfit> {
+pub(super) fn check(reader: &mut Reader) -> Result<(), Unsupported> {
     for (key, why) in IMPOSSIBLE {
         if let Some(value) = reader.one(key)? {
-            return Err(Unfit::new(key, &value, why));
+            return Err(Unsupported::new(key, &value, why));
         }
     }
     if let Some(value) = reader.one("DynamicUser")?.filter(|value| truth(value)) {
-        return Err(Unfit::new("DynamicUser", &value, OWN_USER));
+        return Err(Unsupported::new("DynamicUser", &value, OWN_USER));
     }
     if let Some(value) = reader.one("StandardInput")?.filter(|value| value != "null") {
-        return Err(Unfit::new(
+        return Err(Unsupported::new(
             "StandardInput",
             &value,
             "a task has no standard input: remove this setting in a drop-in",
@@ -130,7 +130,7 @@ pub(super) fn check(reader: &mut Reader) -> Result<(), Unfit> {
     for key in ["Requires", "BindsTo", "Requisite"] {
         let values = reader.settings.all("Unit", key);
         if let Some(value) = values.iter().find(|value| value.split_whitespace().any(is_socket)) {
-            return Err(Unfit::new(key, value, SOCKET));
+            return Err(Unsupported::new(key, value, SOCKET));
         }
         // They are among what is left out.
         values.first().into_iter().for_each(|value| reader.settings.set_default("Unit", key, value));

@@ -1,7 +1,7 @@
-//! What it takes to run a unit without systemd.
+//! Translates a systemd unit into the commands and settings needed to run it without systemd.
 
 mod line;
-mod unfit;
+mod unsupported;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::settings::Settings;
 use super::syntax;
 use super::values::{self, Specifiers};
 pub use line::Line;
-pub use unfit::Unfit;
+pub use unsupported::Unsupported;
 
 /// systemd's own, where a unit says nothing.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -101,7 +101,7 @@ const DIRECTORIES: [(&str, &str, &str, &str); 5] = [
     missing_docs,
     reason = "systemd.service(5) and systemd.exec(5) say it of the settings of these names"
 )]
-pub struct Work {
+pub struct RunPlan {
     pub name: String,
     pub kind: Kind,
     /// `ExecCondition` and `ExecStartPre`.
@@ -136,16 +136,16 @@ pub struct Work {
     pub left_out: Vec<String>,
 }
 
-impl Work {
+impl RunPlan {
     /// Reads it. `host`: [`values::of_this_host`].
     ///
     /// # Errors
     /// The first setting with which Muster can't run it.
-    pub fn read(found: &Found, host: BTreeMap<char, String>) -> Result<Self, Unfit> {
+    pub fn read(found: &Found, host: BTreeMap<char, String>) -> Result<Self, Unsupported> {
         let name = found.name.clone();
-        let settings = Settings::read(&found.files).map_err(Unfit::of_file)?;
+        let settings = Settings::read(&found.files).map_err(Unsupported::of_file)?;
         let mut reader = Reader { settings, specifiers: Specifiers { name: name.clone(), host } };
-        unfit::check(&mut reader)?;
+        unsupported::check(&mut reader)?;
         if let Some(both) = reader.one("TimeoutSec")? {
             for key in ["TimeoutStartSec", "TimeoutStopSec"] {
                 reader.settings.set_default("Service", key, &both);
@@ -156,15 +156,19 @@ impl Work {
         before.extend(line::read(&mut reader, "ExecStartPre")?);
         let start = line::read(&mut reader, "ExecStart")?;
         if start.is_empty() {
-            return Err(Unfit::new("ExecStart", "", "it runs no program"));
+            return Err(Unsupported::new("ExecStart", "", "it runs no program"));
         }
         if start.len() > 1 && kind != Kind::Oneshot {
-            return Err(Unfit::new("ExecStart", "", "only a unit with Type=oneshot may have more than one"));
+            return Err(Unsupported::new(
+                "ExecStart",
+                "",
+                "only a unit with Type=oneshot may have more than one",
+            ));
         }
         if start.iter().all(|line| STAND_INS.contains(&line.program.as_str())) {
             let why =
                 "the unit only groups other units, such as postgresql@15-main.service: use one of those";
-            return Err(Unfit::new("ExecStart", "/bin/true", why));
+            return Err(Unsupported::new("ExecStart", "/bin/true", why));
         }
         let reload_signal = reader.one("ReloadSignal")?.unwrap_or_else(|| "SIGHUP".to_owned());
         let default_start = Some(DEFAULT_TIMEOUT).filter(|_| kind != Kind::Oneshot);
@@ -202,7 +206,7 @@ impl Work {
         if reader.is_true("PermissionsStartOnly")? {
             work.have_root_prepare();
         }
-        work.left_out = unfit::left_out(&mut reader.settings);
+        work.left_out = unsupported::left_out(&mut reader.settings);
         Ok(work)
     }
 
@@ -245,7 +249,7 @@ impl Work {
 }
 
 /// With whether it reloads at a signal.
-fn kind(reader: &mut Reader) -> Result<(Kind, bool), Unfit> {
+fn kind(reader: &mut Reader) -> Result<(Kind, bool), Unsupported> {
     const KEY: &str = "Type";
     let text = reader.one(KEY)?;
     let bus_name = reader.one("BusName")?;
@@ -259,25 +263,25 @@ fn kind(reader: &mut Reader) -> Result<(Kind, bool), Unfit> {
         None | Some("dbus") => {
             let why = "the unit is ready once it acquires its D-Bus name, which Muster does not monitor; set \
                 Type=simple in a drop-in, or Type=notify if the program supports it";
-            return Err(Unfit::new(KEY, "dbus", why));
+            return Err(Unsupported::new(KEY, "dbus", why));
         }
-        Some(other) => return Err(Unfit::new(KEY, other, "this type is not supported")),
+        Some(other) => return Err(Unsupported::new(KEY, other, "this type is not supported")),
     })
 }
 
-fn kill_mode(reader: &mut Reader) -> Result<KillMode, Unfit> {
+fn kill_mode(reader: &mut Reader) -> Result<KillMode, Unsupported> {
     Ok(match reader.one("KillMode")?.as_deref() {
         None | Some("control-group") => KillMode::All,
         Some("mixed" | "process") => KillMode::Main,
         Some("none") => KillMode::Nobody,
-        Some(other) => return Err(Unfit::new("KillMode", other, "this mode is not supported")),
+        Some(other) => return Err(Unsupported::new("KillMode", other, "this mode is not supported")),
     })
 }
 
-fn environment(reader: &mut Reader) -> Result<BTreeMap<String, String>, Unfit> {
+fn environment(reader: &mut Reader) -> Result<BTreeMap<String, String>, Unsupported> {
     let mut env = BTreeMap::new();
     for value in reader.settings.all("Service", "Environment") {
-        let words = syntax::words(&value).map_err(|why| Unfit::new("Environment", &value, &why))?;
+        let words = syntax::words(&value).map_err(|why| Unsupported::new("Environment", &value, &why))?;
         for word in words {
             let text = reader.expanded("Environment", &word.text)?;
             // systemd, too, passes over what has no '='.
@@ -287,7 +291,7 @@ fn environment(reader: &mut Reader) -> Result<BTreeMap<String, String>, Unfit> {
     Ok(env)
 }
 
-fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unfit> {
+fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unsupported> {
     let mut all = Vec::new();
     let is_preserved =
         reader.one("RuntimeDirectoryPreserve")?.is_some_and(|text| text == "restart" || values::truth(&text));
@@ -301,7 +305,7 @@ fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unfit> {
                 || bare.starts_with('/')
                 || bare.split('/').any(|part| matches!(part, "." | ".."))
             {
-                return Err(Unfit::new(key, &name, "not a valid directory name"));
+                return Err(Unsupported::new(key, &name, "not a valid directory name"));
             }
             all.push(Directory { variable, base, name: bare.to_owned(), mode, outlasts });
         }
@@ -309,12 +313,12 @@ fn directories(reader: &mut Reader) -> Result<Vec<Directory>, Unfit> {
     Ok(all)
 }
 
-fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unfit> {
+fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unsupported> {
     let mut all = Vec::new();
     for key in LIMITS {
         let Some(text) = reader.one(key)? else { continue };
         let number = |text: &str| match values::size(text) {
-            None if text != "infinity" => Err(Unfit::new(key, text, "not a number")),
+            None if text != "infinity" => Err(Unsupported::new(key, text, "not a number")),
             number => Ok(number),
         };
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
@@ -323,7 +327,7 @@ fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unfit> {
     Ok(all)
 }
 
-fn low_ports(reader: &mut Reader) -> Result<bool, Unfit> {
+fn low_ports(reader: &mut Reader) -> Result<bool, Unsupported> {
     let all = reader.list("AmbientCapabilities")?;
     if let Some(other) = all.iter().find(|name| *name != LOW_PORTS) {
         // It is among what is left out.

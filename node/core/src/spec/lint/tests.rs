@@ -23,7 +23,7 @@ fn service(command: &[&str], env: &[&str], check: Option<Check>) -> ServiceSpec 
 }
 
 fn refusal(spec: &ServiceSpec) -> Option<String> {
-    check(spec).err().map(|error| error.to_string())
+    errors(spec).err().map(|error| error.to_string())
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn command_lines_are_no_programs() {
 
 #[test]
 fn variables_that_nobody_replaces_are_refused_or_doubted() {
-    for (command, refused, doubted) in [
+    for (command, refused, warned) in [
         (&["/bin/sleep", "$A"][..], true, true),
         (&["/bin/sleep", "${A}"], true, true),
         (&["/bin/ls", "$HOME"], true, true),
@@ -77,7 +77,7 @@ fn variables_that_nobody_replaces_are_refused_or_doubted() {
         (&["/bin/sleep", "$B", "$", "${", "a$1"], false, false),
     ] {
         let spec = service(command, &["A"], None);
-        assert_eq!((refusal(&spec).is_some(), !doubts(&spec).is_empty()), (refused, doubted), "{command:?}");
+        assert_eq!((refusal(&spec).is_some(), !warnings(&spec).is_empty()), (refused, warned), "{command:?}");
     }
 }
 

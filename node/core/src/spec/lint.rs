@@ -1,5 +1,5 @@
-//! Declarations that are well formed and can never work: a health check that no answer satisfies, a command that names no
-//! program. They are refused when somebody declares them; what a cluster has already got stays as it is.
+//! Lints for service specs that are well formed. Errors are settings that can never work, such as a health check that no
+//! response satisfies; warnings are probable mistakes. Errors reject a new or changed spec; stored specs are not affected.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -10,20 +10,20 @@ use super::{Check, Mode, ServiceSpec, TaskSpec, delegate};
 ///
 /// # Errors
 /// The first thing that never can.
-pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+pub fn errors(spec: &ServiceSpec) -> Result<(), SpecError> {
     spec.tasks.iter().try_for_each(check_task)?;
     super::mount::check_volumes(spec)
 }
 
 /// Warnings about settings that are valid but probably mistakes.
 #[must_use]
-pub fn doubts(spec: &ServiceSpec) -> Vec<String> {
+pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     let of_drivers = spec
         .tasks
         .iter()
-        .filter_map(|task| task.driver.doubt(&format!("task.{}.{}", task.name, task.driver.name())));
-    let all = of_drivers.chain(delegate::doubts(spec)).chain(undeclared_port(spec));
-    all.map(|doubt| format!("service {}: {doubt}", spec.name)).collect()
+        .filter_map(|task| task.driver.warning(&format!("task.{}.{}", task.name, task.driver.name())));
+    let all = of_drivers.chain(delegate::warnings(spec)).chain(undeclared_port(spec));
+    all.map(|warning| format!("service {}: {warning}", spec.name)).collect()
 }
 
 /// Instances that listen on a fixed port cannot share a host, and the scheduler knows that only if it is declared.
@@ -57,7 +57,7 @@ fn local_port(task: &TaskSpec) -> Option<u16> {
 
 fn check_task(task: &TaskSpec) -> Result<(), SpecError> {
     let at = |key: &str| format!("task.{}.{key}", task.name);
-    task.driver.check_futile(&at(task.driver.name()))?;
+    task.driver.lint_errors(&at(task.driver.name()))?;
     match task.health.as_ref().map(|health| &health.check) {
         Some(Check::Tcp(address)) => check_tcp(address, at("health.tcp")),
         Some(Check::Http(url)) => check_http(url, at("health.http")),

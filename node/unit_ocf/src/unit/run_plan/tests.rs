@@ -4,9 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn read(name: &str, text: &str) -> Result<Work, Unfit> {
+fn read(name: &str, text: &str) -> Result<RunPlan, Unsupported> {
     let files = vec![(PathBuf::from(format!("/etc/systemd/system/{name}")), text.to_owned())];
-    Work::read(&Found { name: name.to_owned(), files }, BTreeMap::new())
+    RunPlan::read(&Found { name: name.to_owned(), files }, BTreeMap::new())
 }
 
 fn refusal(text: &str) -> String {
@@ -114,7 +114,7 @@ fn a_drop_in_takes_back_what_was_said() {
             "[Service]\nType=simple\nExecStart=\nExecStart=/bin/b\nEnvironment=\nEnvironment=B=2\n",
         ),
     ];
-    let work = Work::read(&Found { name: "a.service".to_owned(), files }, BTreeMap::new()).unwrap();
+    let work = RunPlan::read(&Found { name: "a.service".to_owned(), files }, BTreeMap::new()).unwrap();
     assert_eq!((work.kind, work.start.len(), work.start[0].program.as_str()), (Kind::Simple, 1, "/bin/b"));
     assert_eq!(work.env, env(&[("B", "2")]));
 }
@@ -170,7 +170,7 @@ proptest! {
                     prop_assert!(!line.program.is_empty() && !line.arguments(&known).is_empty());
                 }
             }
-            Err(unfit) => prop_assert!(!unfit.why.is_empty()),
+            Err(unsupported) => prop_assert!(!unsupported.why.is_empty()),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::unfit::Unfit;
+use super::unsupported::Unsupported;
 use crate::unit::command::{self, PREFIXES, plain, prefixes, skipped, split};
 use crate::unit::reader::Reader;
 use crate::unit::syntax::Word;
@@ -39,20 +39,24 @@ impl Line {
 }
 
 /// All commands of a setting.
-pub(super) fn read(reader: &mut Reader, key: &'static str) -> Result<Vec<Line>, Unfit> {
+pub(super) fn read(reader: &mut Reader, key: &'static str) -> Result<Vec<Line>, Unsupported> {
     let mut lines = Vec::new();
     for value in reader.settings.all("Service", key) {
-        for words in command::commands(&value).map_err(|why| Unfit::new(key, &value, &why))? {
+        for words in command::commands(&value).map_err(|why| Unsupported::new(key, &value, &why))? {
             lines.push(line(reader, key, &value, &words)?);
         }
     }
     Ok(lines)
 }
 
-fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Result<Line, Unfit> {
+fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Result<Line, Unsupported> {
     let prefixes = prefixes(words);
     if prefixes.contains('|') {
-        return Err(Unfit::new(key, value, "running a command in the user's shell ('|') is not supported"));
+        return Err(Unsupported::new(
+            key,
+            value,
+            "running a command in the user's shell ('|') is not supported",
+        ));
     }
     let expanded = |word: &Word| reader.expanded(key, &word.text);
     let typed = words.first().map(expanded).transpose()?.unwrap_or_default();
@@ -61,7 +65,7 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
     // With '@' the second word is what the program calls itself.
     let name = if skipped > 1 { words.get(1).map(expanded).transpose()? } else { Some(program.clone()) };
     let Some(name) = name.filter(|_| !program.is_empty()) else {
-        return Err(Unfit::new(key, value, "no program is given"));
+        return Err(Unsupported::new(key, value, "no program is given"));
     };
     let arguments = words.iter().skip(skipped).map(expanded).collect::<Result<Vec<_>, _>>()?;
     Ok(Line {

@@ -201,8 +201,8 @@ impl Solo {
         let directory = tempfile::tempdir().unwrap();
         let (http_listener, http_address) = listening().await;
         let Member { id, name, .. } = member;
-        let live =
-            ReloadableCredentials::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
+        let own = credentials(&member.authority, Subject::Node(id), id.0);
+        let live = ReloadableCredentials::new(own).unwrap();
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let history = History::open(&directory.path().join("history"));
         let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
@@ -249,14 +249,13 @@ impl Solo {
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();
         servers.spawn(keeper(id, &handles).run(stop.clone()));
-        let secured =
-            Acceptor::new(live, state, rejections.clone()).open(vec![(listener, ListenerKind::Any)], &stop);
+        let secured = Acceptor::new(live, state, rejections).open(vec![(listener, ListenerKind::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
         servers.spawn(muster_api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
         servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
         Self {
             authority: member.authority,
-            rejections,
+            rejections: handles.rejections.clone(),
             handles,
             address: member.address,
             http: http_address,

@@ -145,7 +145,7 @@ pub enum Command {
     },
     /// Write a timestamp to a file every millisecond (the example service of `dev`)
     #[command(hide = true)]
-    Timestamp {
+    Stamp {
         /// Output directory
         directory: PathBuf,
     },

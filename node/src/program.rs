@@ -94,7 +94,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         }
         Command::TakeBackMounts { folder } => container::bind_mount::take_back(&folder)
             .map_err(|source| CommandError::Io { what: folder.display().to_string(), source }),
-        Command::Timestamp { directory } => demo_service::run(&directory)
+        Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
     }
 }

@@ -24,6 +24,17 @@ fn the_binary_tells_its_version() {
     assert_eq!(printed.trim(), format!("muster {}{suffix}", env!("CARGO_PKG_VERSION")));
 }
 
+/// Stored service specs and running guards invoke the hidden subcommands by name.
+#[test]
+fn released_subcommands_keep_their_names() {
+    let names = "init join agent leave dev guard completion man hold-address run-resource-agent run-unit hold-container \
+                 in-container container-runtime hold-mount await-device take-back-mounts stamp";
+    for name in names.split_whitespace() {
+        let output = Command::new(env!("CARGO_BIN_EXE_muster")).args(["help", name]).output().unwrap();
+        assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
 fn files_in(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
     let paths = entries.flatten().map(|entry| entry.path());

@@ -255,7 +255,7 @@ async fn a_watch_is_told_of_what_it_asks_for_and_from_when() {
         act: Some(ServiceAct::Wanted(false)),
     };
     api.act_on_service(stop).await.unwrap();
-    assert_eq!(live.message().await.unwrap().unwrap().message, "service web is to be stopped");
+    assert_eq!(live.message().await.unwrap().unwrap().message, "service web is being stopped");
     solo.stop().await;
 }
 

@@ -85,6 +85,7 @@ pub(crate) struct Guard {
     #[serde(skip)]
     awaits_clean_up: bool,
     cgroups: Cgroups,
+    #[serde(rename = "succession")]
     crash_recovery: CrashRecovery,
     stopping: Option<Stopping>,
     reload: Option<Reload>,

@@ -27,16 +27,16 @@ pub fn comes_to_say(
             return Ok(Err(text));
         }
         finished.success()?;
-        let lower = text.to_lowercase();
-        let is_said = words.iter().all(|word| lower.contains(&word.to_lowercase()));
+        let normal = normalized(&text);
+        let is_said = words.iter().all(|word| normal.contains(&normalized(word)));
         Ok(if is_said { Ok(()) } else { Err(text) })
     })
 }
 
 /// The same for a program that ran on its own.
 pub fn said(command: &str, actual: i32, text: &str, status: i32, words: &[&str]) -> Played {
-    let lower = text.to_lowercase();
-    let missing: Vec<_> = words.iter().filter(|word| !lower.contains(&word.to_lowercase())).collect();
+    let normal = normalized(text);
+    let missing: Vec<_> = words.iter().filter(|word| !normal.contains(&normalized(word))).collect();
     if actual == status && missing.is_empty() {
         return Ok(());
     }
@@ -44,4 +44,12 @@ pub fn said(command: &str, actual: i32, text: &str, status: i32, words: &[&str])
         "{command}\n  ended with {actual} (expected {status}), and does not say {missing:?}:\n{}",
         text.trim()
     )))
+}
+
+/// Lower case, with each line break and the indentation after it replaced by a space: tables wrap their cells at positions that
+/// depend on names such as that of a loop device.
+fn normalized(text: &str) -> String {
+    let mut lines = text.split('\n');
+    let first = lines.next().unwrap_or_default().to_owned();
+    lines.fold(first, |all, line| all + " " + line.trim_start()).to_lowercase()
 }

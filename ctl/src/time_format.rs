@@ -69,7 +69,7 @@ pub fn limit(ms: u64) -> String {
 /// # Errors
 /// A sentence that says what is accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is not a duration; write for example 500ms, 30s, 15m, 1h30m or 2d");
+    let wrong = || format!("'{text}' is not a duration; use a unit, such as 500ms, 30s, 15m, 1h30m or 2d");
     let mut rest = text.trim();
     let mut total_ms: u64 = 0;
     if rest.is_empty() {

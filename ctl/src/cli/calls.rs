@@ -8,7 +8,7 @@ use crate::complete;
 /// The target instances and task.
 #[derive(Debug, Args)]
 pub struct TargetArgs {
-    /// SERVICE for all of its instances, or SERVICE/INSTANCE
+    /// SERVICE for all of its instances, or SERVICE/INDEX
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
     /// Select only this task
@@ -31,7 +31,7 @@ Examples:
   musterctl service exec -t web/2 -- bash             run an interactive program: a shell, an editor, top"
 )]
 pub struct ExecArgs {
-    /// SERVICE or SERVICE/INSTANCE
+    /// SERVICE or SERVICE/INDEX
     #[arg(add = ArgValueCandidates::new(complete::instances))]
     pub instance: String,
     /// Select the task, if the service has several besides virtual IPs and tasks that run once
@@ -69,7 +69,7 @@ pub struct ReloadArgs {
   musterctl service signal web/2 USR1 --task nginx
   musterctl service signal web api TERM --all")]
 pub struct SignalArgs {
-    /// One or more of SERVICE or SERVICE/INSTANCE, followed by the signal, such as HUP, SIGHUP or 1
+    /// One or more of SERVICE or SERVICE/INDEX, followed by the signal, such as HUP, SIGHUP or 1
     // One list: the last of two positionals is not found when an option stands before it.
     #[arg(required = true, value_name = "INSTANCE… SIGNAL", add = ArgValueCandidates::new(complete::instances))]
     pub names: Vec<String>,

@@ -83,7 +83,7 @@ pub struct Nodes {
 
 Examples:
   musterctl drain n1 --dry-run
-  musterctl drain n1 n2                           drain both; no instance moves between them
+  musterctl drain n1 n2                           drain both; neither is used as a target
   musterctl drain n1 --deadline 1h --max-parallel 2
   musterctl drain n1 --detach
   musterctl drain n1 --deadline 60s --while-moving      drain during a host shutdown"
@@ -104,7 +104,7 @@ pub struct DrainArgs {
     /// Do not wait until the node is empty
     #[arg(long)]
     pub detach: bool,
-    /// Stop waiting once no instance can be moved, because no node can take it or there is no quorum
+    /// Return early if the remaining instances cannot be moved (no eligible node, or no quorum)
     #[arg(long, conflicts_with = "detach")]
     pub while_moving: bool,
 }

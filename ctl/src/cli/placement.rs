@@ -11,7 +11,7 @@ use crate::complete;
   musterctl move orders-db web/2 --to n2
   musterctl move web/3 --to n1 --detach")]
 pub struct MoveArgs {
-    /// SERVICE or SERVICE/INSTANCE
+    /// SERVICE or SERVICE/INDEX
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
     /// Target node
@@ -30,7 +30,7 @@ Examples:
   musterctl failover orders-db
   musterctl failover web/3 --to n1")]
 pub struct FailoverArgs {
-    /// SERVICE or SERVICE/INSTANCE
+    /// SERVICE or SERVICE/INDEX
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
     pub instances: Vec<String>,
     /// Target node [default: the best node]

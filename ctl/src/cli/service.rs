@@ -156,7 +156,7 @@ Examples:
   musterctl service logs orders-db --since 15m
   musterctl service logs orders-db --all-hosts      include hosts where it ran before a failover")]
     Logs {
-        /// SERVICE or SERVICE/INSTANCE
+        /// SERVICE or SERVICE/INDEX
         #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
         instances: Vec<String>,
         /// Show only this task's logs
@@ -186,7 +186,7 @@ Examples:
         after_help = "Examples:\n  musterctl service explain orders-db\n  musterctl service explain web/2 web/3"
     )]
     Explain {
-        /// SERVICE or SERVICE/INSTANCE
+        /// SERVICE or SERVICE/INDEX
         #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
         instances: Vec<String>,
     },

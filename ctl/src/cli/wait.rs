@@ -13,7 +13,7 @@ use crate::complete;
   musterctl wait cluster --for quorum")]
 pub struct WaitArgs {
     /// Objects to wait for: service/NAME, node/NAME or cluster
-    #[arg(required = true, value_name = "WHAT", add = ArgValueCandidates::new(complete::awaited))]
+    #[arg(required = true, value_name = "OBJECT", add = ArgValueCandidates::new(complete::awaited))]
     pub what: Vec<String>,
     /// State to wait for
     #[arg(long = "for", value_enum, value_name = "STATE")]

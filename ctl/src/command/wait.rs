@@ -102,7 +102,8 @@ async fn wait_for(run: &mut Run, what: &str, state: WaitState) -> Result<&'stati
         }
         _ => {
             return Err(Failure::Usage(format!(
-                "cannot wait for '{}' with this --for value; use service/NAME --for running|healthy|stopped, \
+                "cannot wait for '{}': unknown kind of object, or a --for value that does not apply to it; \
+                 use service/NAME --for running|healthy|stopped, \
                  node/NAME --for alive|drained, or cluster --for quorum",
                 what
             )));

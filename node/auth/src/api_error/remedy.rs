@@ -103,7 +103,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU1065", "wait until 'musterctl secret list' shows one key, then retry the command"),
     ("MU1066", "no action needed: the node requests the secrets again when the instance is assigned to it"),
     ("MU2001", "try again in a second; 'musterctl raft status --stale' shows this agent's local view"),
-    ("MU2002", "bring the other voters back; with --stale, this agent responds from its local state"),
+    ("MU2002", "bring the other voters back; to read this agent's local state, use --stale"),
     ("MU2003", "check the names and values in the request"),
     (
         "MU2004",

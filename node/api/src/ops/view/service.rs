@@ -62,7 +62,7 @@ impl View<'_> {
         let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
         match service.spec.on_quorum_loss {
             _ if !self.lacks_quorum => None,
-            OnQuorumLoss::Stop => Some("it stops without a quorum"),
+            OnQuorumLoss::Stop => Some("stopped: no quorum"),
             OnQuorumLoss::Continue => (!answers).then_some("its host is not responding"),
         }
     }

@@ -323,7 +323,7 @@ fn without_a_quorum_nothing_dead_is_listed_as_running() {
     let status = View::new(&log.state, &live_status).cluster(&Page::default());
     assert_eq!(Vec::from_iter(status.nodes.iter().map(|node| &node.state)), ["alive", "suspect", "suspect"]);
     let db = service(&status, "db");
-    assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("it stops without a quorum", "lost"));
+    assert_eq!((db.reason.as_str(), db.instances[0].state.as_str()), ("stopped: no quorum", "lost"));
 }
 
 #[test]

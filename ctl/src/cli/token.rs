@@ -36,7 +36,7 @@ pub enum TokenVerb {
     },
 }
 
-/// What a host that joins with a token may become.
+/// The node role that a join token permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TokenRole {
     /// Any role that the control plane needs

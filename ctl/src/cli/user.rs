@@ -38,7 +38,7 @@ pub enum UserVerb {
     },
 }
 
-/// What a user may do.
+/// A user's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
     /// Read everything that is not secret

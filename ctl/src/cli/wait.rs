@@ -20,7 +20,7 @@ pub struct WaitArgs {
     pub state: WaitState,
 }
 
-/// What can be waited for.
+/// The states that `wait --for` accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WaitState {
     /// Service: all instances are running

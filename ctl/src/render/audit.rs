@@ -6,7 +6,7 @@ use crate::output::plain::one_line;
 use crate::output::table::wrap;
 use crate::output::{COLUMNS, Paint, Screen, View};
 
-/// Who did what, as one sentence.
+/// Formats the actor and the operation as one sentence.
 fn sentence(record: &Record, wide: bool) -> String {
     let mut text = record.actor.clone();
     let mut add = |word: &str, part: &Option<String>| {

@@ -6,7 +6,7 @@ use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 use crate::time_format;
 
-/// What is special about it, for people.
+/// Formats the node's status flags.
 fn flags(node: &Node) -> String {
     let mut flags = Vec::new();
     if let Some(drain) = &node.drain {

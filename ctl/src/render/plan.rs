@@ -56,7 +56,7 @@ fn refusals_text(item: &Item, screen: &Screen) -> String {
 /// From here on points are no matter of degree: whatever else counts, they decide.
 const DECISIVE_POINTS: i64 = 1_000_000_000;
 
-/// What a part of a score says when its points decide alone; their number would tell nobody anything.
+/// Returns the reason of a score component that outweighs all others; its points are not worth showing.
 fn decisive(part: &str) -> Option<&str> {
     let (points, why) = part.split_once(' ')?;
     (points.parse::<i64>().ok()? >= DECISIVE_POINTS).then_some(why)

@@ -145,7 +145,7 @@ fn processes_table(instances: &[Instance], screen: &Screen) -> String {
     if table.is_empty() { String::new() } else { table.draw(screen) }
 }
 
-/// What to do when there are no services.
+/// The hint shown when there are no services.
 pub const NO_SERVICES: &str = "no services yet; try: musterctl service init exec > orders.toml\n";
 
 impl View for ServiceList {
@@ -217,7 +217,7 @@ impl View for ServiceDetail {
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct Exported {
-    /// What `apply` reads.
+    /// The service file, as `apply` accepts it.
     pub file: ServiceFile,
     /// The same as TOML.
     #[serde(skip)]

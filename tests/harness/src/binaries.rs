@@ -34,15 +34,45 @@ impl Binaries {
         Ok(Self { muster: named("muster")?, musterctl: named("musterctl")? })
     }
 
-    /// The binaries of a release, in a directory of that name under `MUSTER_RELEASED`. The default is
-    /// `../shared/released`, relative to the repository. They may be absent.
-    #[must_use]
-    pub fn released(release: &str) -> Self {
-        let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
-        let dir = std::env::var_os("MUSTER_RELEASED").map_or_else(default, PathBuf::from).join(release);
-        let dir = dir.canonicalize().unwrap_or(dir);
-        Self { muster: dir.join("muster"), musterctl: dir.join("musterctl") }
+    /// The binaries of the newest release. Each release is a directory, named after its commit, in `MUSTER_RELEASED`.
+    /// The default is `../shared/released`, relative to the repository. Returns `None` if the variable is not set and the
+    /// default directory does not exist.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or the newest release in it cannot be determined.
+    pub fn newest_release() -> Result<Option<Self>, HarnessError> {
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let default = repository.join("../shared/released");
+        let dir = match std::env::var_os("MUSTER_RELEASED") {
+            Some(dir) => PathBuf::from(dir),
+            None if default.exists() => default,
+            None => return Ok(None),
+        };
+        let failed = || HarnessError::io(format!("reading the releases in {}", dir.display()));
+        let entries = std::fs::read_dir(&dir).map_err(failed())?.flatten();
+        let releases = entries.filter(|entry| entry.path().join("muster").is_file());
+        let names: Vec<String> = releases.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        // A source archive has no history; a single release needs none.
+        let log = tool::run("git", &["-C", &repository.to_string_lossy(), "rev-list", "HEAD"]);
+        let commits = log.map(|log| log.stdout).unwrap_or_default();
+        let Some(name) = newest(&names, &commits) else {
+            return Err(HarnessError::broken(format!(
+                "none of the releases {names:?} in {} is an ancestor of this commit; set MUSTER_RELEASED to a \
+                 directory that contains exactly one release",
+                dir.display()
+            )));
+        };
+        let release = dir.join(name).canonicalize().map_err(failed())?;
+        Ok(Some(Self { muster: release.join("muster"), musterctl: release.join("musterctl") }))
     }
+}
+
+/// Returns the only release, or the one whose name abbreviates the earliest line of `commits`, which are newest first.
+fn newest<'a>(releases: &'a [String], commits: &str) -> Option<&'a String> {
+    if let [only] = releases {
+        return Some(only);
+    }
+    commits.lines().find_map(|commit| releases.iter().find(|name| commit.starts_with(name.as_str())))
 }
 
 /// Why tests with real processes can't run here; `None`: they can. Found out once: several stages may ask at once.
@@ -79,4 +109,18 @@ pub fn end(arguments: &Arguments, conclusion: &Conclusion) -> ExitCode {
         return ExitCode::FAILURE;
     }
     conclusion.exit_code()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_decides_which_release_is_the_newest() {
+        let releases = ["aa1".to_owned(), "bb2".to_owned(), "cc3".to_owned()];
+        assert_eq!(newest(&releases, "ff0000\nbb2000\naa1000\n"), Some(&releases[1]));
+        assert_eq!(newest(&releases, "ff0000\n"), None);
+        assert_eq!(newest(&releases[..1], ""), Some(&releases[0]));
+        assert_eq!(newest(&[], "aa1000\n"), None);
+    }
 }

@@ -1,4 +1,9 @@
-//! Clusters in which the previous release and this build work together.
+//! Clusters in which the newest release and this build work together.
+
+mod credentials;
+mod ledger;
+mod rolling;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use libtest_mimic::Trial;
+use libtest_mimic::{Completion, Trial};
 use muster_cluster::raft::SNAPSHOT_EVERY;
 use muster_harness::binaries::Binaries;
 use muster_harness::{Cluster, HarnessError, Host, stamps, wait};
@@ -17,17 +22,17 @@ use crate::expect::{comes_to_say, says};
 use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
-/// The release from which clusters are upgraded.
-const RELEASE: &str = "02e1ea7";
 const SERVICE: &str = "upgraded";
 /// How many writes are in flight while the log is filled.
 const WRITERS: usize = 64;
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    let Binaries { muster, musterctl } = Binaries::released(RELEASE);
-    let stage = stage.needing(&[&muster.to_string_lossy(), &musterctl.to_string_lossy()]);
-    let mut trials = vec![stage.own("members::upgrade::one_host_at_a_time_interrupts_nothing", 3, rolling)];
+    let mut trials = vec![stage.needing(&[workload::REDIS]).own(
+        "members::upgrade::one_host_at_a_time_interrupts_nothing",
+        3,
+        rolling::rolling,
+    )];
     if muster_test_support::length::is_long() {
         trials.push(stage.own(
             "members::upgrade::each_version_installs_snapshots_of_the_other",
@@ -35,43 +40,26 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
             snapshots,
         ));
     }
+    if matches!(Binaries::newest_release(), Ok(None)) {
+        return trials.iter().map(|trial| skipped(trial.name())).collect();
+    }
     trials
 }
 
-fn rolling(cluster: &mut Cluster) -> Played {
-    form_with_release(cluster)?;
-    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
-    let mut written = BTreeMap::new();
-    write_and_read(cluster, &mut written, "released")?;
-    let hosts = cluster.others(&[]);
-    let (first, last) = (&hosts[0], &hosts[hosts.len() - 1]);
-    for host in &hosts {
-        upgrade(cluster, host)?;
-        cluster.whole()?;
-        // Until the last host is upgraded, these are a leader of each version.
-        for leader in [first, last] {
-            cluster.api().make_leader(leader)?;
-            write_and_read(cluster, &mut written, &format!("{host}-upgraded-{leader}-leads"))?;
-        }
-        // After the first upgrade the election needs a vote of each version; after the second, both are upgraded.
-        cluster.host(last)?.kill_agent()?;
-        cluster.api().until(START_TIMEOUT, "another leader", |status| {
-            if [last.as_str(), ""].contains(&status.leader.as_str()) {
-                return Err(format!("the leader is {:?}", status.leader));
-            }
-            Ok(())
-        })?;
-        cluster.host(last)?.start()?;
-        cluster.whole()?;
-    }
-    write_and_read(cluster, &mut written, "finished")?;
-    cluster.stamps().untouched(SERVICE, &run)?;
-    cluster.stamps().only(SERVICE, &[&run])?;
-    // The upgraded guard can stop a task that the released one started.
-    let target = cluster.others(&[&run.node]).swap_remove(0);
-    cluster.api().move_service(SERVICE, &target, false)?;
-    cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
-    cluster.stamps().never_two(SERVICE)
+/// Released binaries cannot be installed like other prerequisites, so their absence is no failure even with
+/// `MUSTER_REQUIRE_ALL=1`. Setting `MUSTER_RELEASED` makes them required.
+fn skipped(name: &str) -> Trial {
+    Trial::ignorable_test(name, || {
+        let reason =
+            "no released binaries: ../shared/released does not exist, and MUSTER_RELEASED is not set";
+        eprintln!("SKIPPED: {reason}");
+        Ok(Completion::ignored_with(reason))
+    })
+}
+
+/// The release from which clusters are upgraded.
+fn release() -> Result<Binaries, HarnessError> {
+    Binaries::newest_release()?.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
 }
 
 fn snapshots(cluster: &mut Cluster) -> Played {
@@ -82,20 +70,20 @@ fn snapshots(cluster: &mut Cluster) -> Played {
     fill_log(cluster, SNAPSHOT_EVERY * 3 + SNAPSHOT_EVERY / 10)?;
     // A released worker keeps the feature level down, so that a released voter can still join later.
     let worker = cluster.add_host()?;
-    cluster.host(&worker)?.install(Binaries::released(RELEASE));
+    cluster.host(&worker)?.install(release()?);
     cluster.join(&worker, "worker")?;
     join_from_snapshot(cluster, cluster.binaries().clone())?;
     // The leader restarts from a snapshot file that the release wrote.
     upgrade(cluster, "n1")?;
     fill_log(cluster, SNAPSHOT_EVERY)?;
-    join_from_snapshot(cluster, Binaries::released(RELEASE))?;
+    join_from_snapshot(cluster, release()?)?;
     cluster.whole()?;
     write_and_read(cluster, &mut written, "finished")
 }
 
 /// Forms a cluster of the release and declares an exclusive service.
 fn form_with_release(cluster: &mut Cluster) -> Played {
-    let released = Binaries::released(RELEASE);
+    let released = release()?;
     for host in cluster.hosts_mut() {
         host.install(released.clone());
     }
@@ -109,7 +97,7 @@ fn upgrade(cluster: &mut Cluster, name: &str) -> Played {
     let binaries = cluster.binaries().clone();
     let host = cluster.host(name)?;
     let guard = host.guard_pid();
-    runs(guard, &Binaries::released(RELEASE).muster)?;
+    runs(guard, &release()?.muster)?;
     host.install(binaries.clone());
     let run_dir = host.run_dir().display().to_string();
     says(&host.muster_plain(&["guard", "--upgrade", "--run-dir", &run_dir])?, 0, &[])?;

@@ -52,7 +52,7 @@ for name in muster musterctl; do
     cp "$share/zsh/vendor-completions/_$name" "$share/zsh/site-functions/_$name"
 done
 put 755 "$here/systemd/handoff" /usr/lib/muster/handoff
-for unit in muster-guard.service muster.service muster-handoff.service; do
+for unit in muster-guard.service muster.service muster-handoff.service muster@.service muster-guard@.service; do
     put 644 "$here/systemd/$unit" "/usr/lib/systemd/system/$unit"
 done
 put 644 "$here/systemd/libpod-scope.conf" /usr/lib/systemd/system/libpod-.scope.d/50-muster.conf
@@ -84,4 +84,5 @@ installed. Next:
   a new host:    edit /etc/muster/agent.toml, then 'muster init --now' (first host) or 'muster join --now HOST:PORT'
   an upgrade:    systemctl restart muster          (no service is touched)
                  systemctl reload muster-guard     (no service is touched; do it before the host restarts)
+  a witness:     /usr/share/doc/muster/docs/how-to/two-hosts.md
 NEXT

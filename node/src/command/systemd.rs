@@ -1,5 +1,7 @@
 //! `--now`: writes the configuration and starts the systemd units.
 
+mod witness;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -8,10 +10,13 @@ use std::time::Duration;
 use super::CommandError;
 use crate::node::NodeError;
 use muster_config::{Config, DEFAULT_PATH};
+use witness::Witness;
 
 /// How long the node may take to be in.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const UNITS: [&str; 3] = ["muster-guard.service", "muster.service", "muster-handoff.service"];
+/// The options of `journalctl` that select the logs of the agent and the guard.
+const JOURNAL_OPTIONS: &str = "-u muster -u muster-guard";
 
 /// Whether systemd runs this host.
 ///
@@ -25,11 +30,15 @@ pub(super) fn check() -> Result<(), CommandError> {
 const EXAMPLE_LISTEN: &str = "[\"127.0.0.1:7420\"]";
 
 /// Writes a configuration with the defaults spelled out, if there is none. It listens on `own`, if that is known.
+/// For the file of a witness instance, also creates the instance's user.
 ///
 /// # Errors
-/// When it can't be written.
+/// When it can't be written, or does not suit the units of a witness.
 pub(super) fn write_missing_config(path: Option<&Path>, own: Option<SocketAddr>) -> Result<(), CommandError> {
     let path = path.unwrap_or(Path::new(DEFAULT_PATH));
+    if let Some(witness) = Witness::of_file(path)? {
+        return witness.prepare(own.map(|own| own.ip()));
+    }
     if path.exists() {
         return Ok(());
     }
@@ -55,25 +64,43 @@ fn example(own: Option<SocketAddr>) -> String {
 /// # Errors
 /// What systemctl says, or what is still missing.
 pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
-    enable()?;
     let name = config.node_name().map_err(NodeError::from)?.to_string();
-    super::local::wait_alive(config, &name, START_TIMEOUT).await?;
-    super::say(&format!("node {name} is up; check it with: musterctl status"));
+    let Some(witness) = Witness::of_config(config) else {
+        enable(&UNITS)?;
+        super::local::wait_alive(config, &name, START_TIMEOUT).await?;
+        super::say(&format!("node {name} is up; check it with: musterctl status"));
+        return Ok(());
+    };
+    witness.reset_owner()?;
+    enable(&[&witness.unit()])?;
+    super::local::wait_alive(config, &name, START_TIMEOUT).await.map_err(|error| match error {
+        CommandError::TimedOut(text) => {
+            CommandError::TimedOut(text.replace(JOURNAL_OPTIONS, &witness.journal_options()))
+        }
+        other => other,
+    })?;
+    super::say(&format!(
+        "witness {name} is up as {}; check it with: musterctl --endpoint unix:{} status",
+        witness.unit(),
+        config.api_socket().display()
+    ));
     Ok(())
 }
 
 /// Enables and starts the units.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "systemctl is how units are enabled, once, at an operator's wish"
-)]
-fn enable() -> Result<(), CommandError> {
-    let output = Command::new("systemctl").arg("enable").arg("--now").args(UNITS).output();
-    let output = output.map_err(|source| CommandError::Systemctl { detail: source.to_string() })?;
+fn enable(units: &[&str]) -> Result<(), CommandError> {
+    run("systemctl", &[&["enable", "--now"], units].concat())
+        .map_err(|detail| CommandError::Systemctl { detail })
+}
+
+/// Runs a systemd tool, and returns its error output if it fails.
+#[allow(clippy::disallowed_methods, reason = "units and users are set up once, at an operator's request")]
+fn run(program: &str, args: &[&str]) -> Result<(), String> {
+    let output = Command::new(program).args(args).output().map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
     }
-    Err(CommandError::Systemctl { detail: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
+    Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
 }
 
 #[cfg(test)]

@@ -34,6 +34,14 @@ impl Host {
         Self(place)
     }
 
+    /// Adds the configuration files of these witnesses.
+    fn with_witnesses(self, names: &[&str]) -> Self {
+        for name in names {
+            fs::write(self.0.path().join(format!("{name}.toml")), "").expect("a file");
+        }
+        self
+    }
+
     /// What a guard holds while it runs.
     fn lock(&self) -> String {
         self.0.path().join("guard.lock").display().to_string()
@@ -44,7 +52,8 @@ impl Host {
         let path = format!("PATH={}:/usr/bin:/bin", self.0.path().display());
         let script = repository().join("deploy/packages/host").display().to_string();
         let locks = format!("MUSTER_LOCKS={}", self.lock());
-        let done = tool::run("env", &[&path, &locks, &script, verb]).expect("the script to run");
+        let witnesses = format!("MUSTER_WITNESSES={}", self.0.path().display());
+        let done = tool::run("env", &[&path, &locks, &witnesses, &script, verb]).expect("the script to run");
         let calls = fs::read_to_string(self.0.path().join("calls")).unwrap_or_default();
         (done, calls.lines().map(str::to_owned).collect())
     }
@@ -61,6 +70,32 @@ fn an_upgrade_restarts_the_agent_and_reloads_the_guard() {
         "reload muster-guard.service",
     ];
     assert_eq!(calls, expected);
+}
+
+#[test]
+fn an_upgrade_includes_the_running_witnesses() {
+    let host = Host::where_run(&["muster@shop", "muster-guard@shop"]).with_witnesses(&["shop", "stopped"]);
+    let (done, calls) = host.runs("installed");
+    assert_eq!(done.status, 0, "{}", done.text());
+    let expected = [
+        "daemon-reload",
+        "restart muster@shop.service",
+        "musterctl -q --endpoint unix:/run/muster-shop/api.sock --timeout 60s wait cluster --for quorum",
+        "reload muster-guard@shop.service",
+    ];
+    assert_eq!(calls, expected);
+}
+
+#[test]
+fn a_removal_is_refused_while_a_witness_runs() {
+    for unit in ["muster@shop", "muster-guard@shop"] {
+        let (done, calls) = Host::where_run(&[unit]).with_witnesses(&["shop"]).runs("leaving");
+        assert_eq!((done.status, calls), (1, Vec::new()), "{unit}");
+        assert!(done.stderr.contains("disable --now muster@shop\n"), "{}", done.stderr);
+    }
+    let (done, calls) = Host::where_run(&[]).with_witnesses(&["shop"]).runs("leaving");
+    assert_eq!(done.status, 0, "{}", done.text());
+    assert_eq!(calls.last().map(String::as_str), Some("--quiet disable muster@shop.service"));
 }
 
 #[test]
@@ -136,6 +171,8 @@ fn both_packages_bring_whatever_is_installed() {
         "usr/bin/musterctl",
         "usr/lib/muster/handoff",
         "usr/lib/systemd/system/muster-guard.service",
+        "usr/lib/systemd/system/muster@.service",
+        "usr/lib/systemd/system/muster-guard@.service",
         "usr/lib/systemd/system/libpod-.scope.d/50-muster.conf",
         "usr/share/bash-completion/completions/musterctl",
         "usr/share/fish/vendor_completions.d/musterctl.fish",
@@ -190,6 +227,26 @@ fn the_agent_runs_without_privileges() {
             [value],
             "{key}"
         );
+    }
+}
+
+#[test]
+fn a_witness_runs_as_its_own_user_without_privileges() {
+    for file in ["muster@.service", "muster-guard@.service"] {
+        let unit = fs::read_to_string(repository().join("deploy/systemd").join(file)).expect(file);
+        for (key, value) in [
+            ("User=", "muster-%i"),
+            ("StateDirectory=", "muster-%i"),
+            ("StateDirectoryMode=", "0700"),
+            ("RuntimeDirectory=", "muster-%i"),
+            ("RuntimeDirectoryMode=", "0700"),
+            ("CapabilityBoundingSet=", ""),
+            ("NoNewPrivileges=", "yes"),
+            ("ProtectSystem=", "strict"),
+        ] {
+            let values: Vec<_> = unit.lines().filter_map(|line| line.strip_prefix(key)).collect();
+            assert_eq!(values, [value], "{file}: {key}");
+        }
     }
 }
 

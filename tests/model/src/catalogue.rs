@@ -1,23 +1,27 @@
 //! All cases: the sound protocol in every configuration, and each weakened rule in the smallest that shows it.
 
+mod control;
+
 use std::fmt::Debug;
 use std::hash::Hash;
 
 use stateright::Model;
 
+pub use self::control::control_cases;
+
 use super::lease::{Lease, Network};
 use super::membership::{Adoption, Membership};
 use super::sessions::Sessions;
-use super::verdict::{Verdict, explore};
+use super::verdict::{Verdict, Violation, explore};
 use super::weakened::Weakened;
 
 /// What a case must end with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// No state has two holders.
+    /// No state violates a property.
     Safe,
-    /// The checker finds a way to two holders.
-    TwoHolders,
+    /// The checker finds a path to this violation.
+    Violates(Violation),
 }
 
 /// With which others a case runs.
@@ -57,8 +61,11 @@ impl Case {
         M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
         M::Action: Clone + Debug + PartialEq,
     {
-        let stop_early = expected == Expected::TwoHolders;
-        let run = Box::new(move || explore(model.clone(), stop_early));
+        let sought = match expected {
+            Expected::Safe => None,
+            Expected::Violates(violation) => Some(violation),
+        };
+        let run = Box::new(move || explore(model.clone(), sought));
         Self { name, weakened, expected, size: Size::Small, run }
     }
 
@@ -71,7 +78,7 @@ impl Case {
     }
 }
 
-/// All cases, the sound ones first.
+/// The cases of rules R1 to R12, the sound ones first.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let mut all = sound();
@@ -181,7 +188,7 @@ fn implied() -> Vec<Case> {
 /// Those that the short form leaves out are mutants of the simulation too, which sees them within a few seeds.
 fn mutants() -> Vec<Case> {
     use Weakened as W;
-    let two = Expected::TwoHolders;
+    let two = Expected::Violates(Violation::TwoHolders);
     let lease = |rule, model: Lease<3>| Case::new("lease", Some(rule), two, model.without(rule));
     let plain = || Lease::<3>::sound(2, Network::Datagrams);
     let membership =

@@ -3,20 +3,37 @@
 //! | model | what moves | rules |
 //! |---|---|---|
 //! | [`lease`] | one session, its voters, restarts, re-openings, clocks, the kernel's timer | R1–R9, R12 |
-//! | [`membership`] | the same under a change of voters, with restarts and a lying voter | R2, R3, R5–R8 |
+//! | [`membership`] | the same under a change of voters, with restarts and a lying voter | R2, R3, R5–R8, R14 |
 //! | [`sessions`] | sessions and placements of two hosts; the lease is taken for granted | R4, R10, R11 |
+//! | [`voters`] | a sequence of voter changes, failed hosts, the guard's list, a key of the secrets | R14 |
+//! | [`grants`] | timing changes of an open session | R15 |
+//! | [`pause`] | one pause and the voters' wall clocks | R16 |
+//! | [`tokens`] | fencing tokens and incarnations across recoveries | R17 |
+//! | [`restore`] | certificates and services that are newer than the backup | R17 |
+//! | [`takeover`] | the old cluster while the recovered one takes over | R18, R19 |
+//! | [`evidence`] | fence attempts and held slots | R20, R21 |
+//! | [`watchdog`] | a task that cannot be killed, and the watchdog | R22 |
 //!
-//! Each model takes a [`Weakened`] rule; the checker must then find two holders. Time is discrete and unbounded: only
+//! Each model takes a [`Weakened`] rule; the checker must then find a [`Violation`]. Time is discrete and unbounded: only
 //! ages are kept, and each stops growing where nothing depends on it any more. A leader is whoever: a promise that was
 //! given once may be used at any later time. The log is Raft's: one order for all, which each voter follows at its pace.
 
 pub mod catalogue;
+pub mod evidence;
+pub mod grants;
+mod hosts;
 pub mod lease;
 pub mod membership;
+pub mod pause;
+pub mod restore;
 pub mod sessions;
+pub mod takeover;
+pub mod tokens;
 pub mod verdict;
+pub mod voters;
+pub mod watchdog;
 pub mod weakened;
 
-pub use catalogue::{Case, cases};
-pub use verdict::Verdict;
+pub use catalogue::{Case, cases, control_cases};
+pub use verdict::{Verdict, Violation};
 pub use weakened::Weakened;

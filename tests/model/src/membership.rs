@@ -40,6 +40,8 @@ pub struct Membership<const N: usize> {
     pub restarts: u8,
     /// Uncommitted entries may be truncated.
     pub truncations: bool,
+    /// A standby that is not a voter in its applied membership vouches for that membership (R14).
+    pub vouching: bool,
     /// Who sends wrong lists.
     pub liar: Option<usize>,
     /// When a list is adopted.
@@ -53,7 +55,7 @@ impl<const N: usize> Membership<N> {
     #[must_use]
     pub fn sound(old: u8, new: u8, ttl: u8) -> Self {
         let (restarts, truncations, liar, adoption) = (0, false, None, Adoption::SameList);
-        Self { old, new, ttl, restarts, truncations, liar, adoption, weakened: None }
+        Self { old, new, ttl, restarts, truncations, vouching: false, liar, adoption, weakened: None }
     }
 
     /// The same without that rule.

@@ -5,6 +5,76 @@ use std::hash::Hash;
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
+/// A violation of a safety property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Violation {
+    /// An exclusive service runs on two hosts, or its session is closed while its lease is valid.
+    TwoHolders,
+    /// A guard cannot renew its lease although the required majorities are up.
+    LapseWithMajority,
+    /// The loss of a minority of the voters destroys every copy of a key in use.
+    SecretsLost,
+    /// A lease lapses during a pause that was reported as successful.
+    LapseInPause,
+    /// A voter waits longer than the normal TTL after the end of a pause.
+    PauseOverruns,
+    /// A fencing token is lower than an earlier one.
+    TokenGoesBack,
+    /// A fencing token is issued twice.
+    TokenRepeats,
+    /// Two recoveries produce the same incarnation.
+    IncarnationRepeats,
+    /// The certificate of a revoked user is accepted.
+    RevokedUserAdmitted,
+    /// The certificate of a removed node is accepted.
+    RemovedNodeAdmitted,
+    /// A recovery stops a service before the operator has finished the recovery.
+    ServiceStopped,
+}
+
+impl Violation {
+    const ALL: [Self; 11] = [
+        Self::TwoHolders,
+        Self::LapseWithMajority,
+        Self::SecretsLost,
+        Self::LapseInPause,
+        Self::PauseOverruns,
+        Self::TokenGoesBack,
+        Self::TokenRepeats,
+        Self::IncarnationRepeats,
+        Self::RevokedUserAdmitted,
+        Self::RemovedNodeAdmitted,
+        Self::ServiceStopped,
+    ];
+
+    /// The name in reports. Models also give it to the property that excludes the violation.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::TwoHolders => "two holders",
+            Self::LapseWithMajority => "a lapse with a majority up",
+            Self::SecretsLost => "lost secrets",
+            Self::LapseInPause => "a lapse during a pause",
+            Self::PauseOverruns => "a pause that outlasts its end",
+            Self::TokenGoesBack => "a lower fencing token",
+            Self::TokenRepeats => "a repeated fencing token",
+            Self::IncarnationRepeats => "a repeated incarnation",
+            Self::RevokedUserAdmitted => "a revoked user admitted",
+            Self::RemovedNodeAdmitted => "a removed node admitted",
+            Self::ServiceStopped => "a service stopped by recovery",
+        }
+    }
+}
+
+/// A path to a violation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counterexample {
+    /// The violation in the last state.
+    pub violation: Violation,
+    /// The actions that lead there.
+    pub steps: Vec<String>,
+}
+
 /// What the checker found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
@@ -12,29 +82,40 @@ pub struct Verdict {
     pub states: usize,
     /// The longest shortest way to a state.
     pub depth: usize,
-    /// The shortest way to two holders, action by action, if there is one.
-    pub two_holders: Option<Vec<String>>,
+    /// A path to the violation that was sought or, failing that, to any other.
+    pub counterexample: Option<Counterexample>,
     /// What should be reachable and was not: a model that can't move proves nothing.
     pub unreached: Vec<&'static str>,
 }
 
-/// Visits every state; with `stop_early` only until two holders are found.
-pub fn explore<M>(model: M, stop_early: bool) -> Verdict
+/// Visits every state, or stops when the `sought` violation is found.
+///
+/// # Panics
+/// If a safety property of the model is not named after a [`Violation`]: its failure would go unreported.
+pub fn explore<M>(model: M, sought: Option<Violation>) -> Verdict
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
     M::Action: Clone + Debug + PartialEq,
 {
     let properties = model.properties();
-    let checker = model.checker().threads(1);
-    let checker = if stop_early { checker.finish_when(HasDiscoveries::AnyFailures) } else { checker };
+    for property in properties.iter().filter(|property| property.expectation != Expectation::Sometimes) {
+        let known = Violation::ALL.iter().any(|violation| violation.name() == property.name);
+        assert!(known, "property '{}' is not in Violation::ALL", property.name);
+    }
+    let mut checker = model.checker().threads(1);
+    if let Some(violation) = sought {
+        checker = checker.finish_when(HasDiscoveries::AnyOf([violation.name()].into()));
+    }
     let checker = checker.spawn_bfs().join();
     let found = checker.discoveries();
-    let two_holders = properties
-        .iter()
-        .filter(|property| property.expectation == Expectation::Always)
-        .find_map(|property| found.get(property.name))
-        .map(|path| path.clone().into_actions().iter().map(|action| format!("{action:?}")).collect());
+    let counterexample = sought.into_iter().chain(Violation::ALL).find_map(|violation| {
+        let actions = found.get(violation.name())?.clone().into_actions();
+        Some(Counterexample {
+            violation,
+            steps: actions.iter().map(|action| format!("{action:?}")).collect(),
+        })
+    });
     let unreached = properties
         .iter()
         .filter(|property| {
@@ -42,5 +123,5 @@ where
         })
         .map(|property| property.name)
         .collect();
-    Verdict { states: checker.unique_state_count(), depth: checker.max_depth(), two_holders, unreached }
+    Verdict { states: checker.unique_state_count(), depth: checker.max_depth(), counterexample, unreached }
 }

@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::{Lease, Network, State, Voter};
-use crate::Weakened;
+use crate::{Violation, Weakened};
 
 /// What may happen next. A number names a voter.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
@@ -117,7 +117,7 @@ impl<const N: usize> Model for Lease<N> {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
-            Property::always("never two", |_: &Self, state: &State<N>| {
+            Property::always(Violation::TwoHolders.name(), |_: &Self, state: &State<N>| {
                 !state.closed || !state.running || state.paused
             }),
             Property::sometimes("a session is closed", |_: &Self, state: &State<N>| state.closed),

@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::{JOINT, LIE, Membership, NEW, OLD, Start, State, Voter};
-use crate::Weakened;
+use crate::{Violation, Weakened};
 
 /// What may happen next. A number names a voter.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
@@ -15,6 +15,8 @@ pub enum Action {
     TakeGrant(usize),
     /// The host sends a heartbeat, the voter acks (R2), the host may hear it (R3).
     Exchange { voter: usize, heard: bool },
+    /// The host hears a standby vouch for its applied membership (R14).
+    Vouch(usize),
     /// The liar's ack brings a list in which it votes alone.
     Lie(usize),
     /// The leader appends the next membership entry.
@@ -104,6 +106,7 @@ impl<const N: usize> Model for Membership<N> {
             Action::Tick => self.tick(&mut next),
             Action::TakeGrant(voter) => (next.granted, next.held) = (true, state.voters[voter].applied),
             Action::Exchange { voter, heard } => self.exchange(&mut next, voter, heard),
+            Action::Vouch(voter) => self.vouch(&mut next, voter),
             Action::Lie(voter) => self.hear(&mut next, voter, LIE),
             Action::Propose => next.log += 1,
             Action::Forget => next.log -= 1,
@@ -124,7 +127,7 @@ impl<const N: usize> Model for Membership<N> {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("never two", |_: &Self, state: &State<N>| {
+            Property::always(Violation::TwoHolders.name(), |_: &Self, state: &State<N>| {
                 state.closed.is_none() || !state.running
             }),
             Property::sometimes("closed under the old voters", |_: &Self, state: &State<N>| {
@@ -164,6 +167,9 @@ impl<const N: usize> Membership<N> {
         let known = &state.voters[voter];
         if state.granted && self.acks(state, voter) {
             actions.extend([true, false].map(|heard| Action::Exchange { voter, heard }));
+        }
+        if state.granted && self.vouching && !self.votes(known.applied, voter) {
+            actions.push(Action::Vouch(voter));
         }
         if state.granted && self.liar == Some(voter) {
             actions.push(Action::Lie(voter));

@@ -1,6 +1,6 @@
 //! What each action changes: the rules themselves.
 
-use super::{Action, Adoption, LIE, Membership, Start, State};
+use super::{Action, Adoption, LIE, Membership, OLD, Start, State};
 use crate::Weakened;
 
 impl<const N: usize> Membership<N> {
@@ -52,6 +52,12 @@ impl<const N: usize> Membership<N> {
         if heard {
             self.hear(state, at, state.voters[at].applied);
         }
+    }
+
+    /// R14: the answer of a standby. It counts for no lease, because the standby is not in the list that it names.
+    pub(super) fn vouch(&self, state: &mut State<N>, at: usize) {
+        let old_id = self.lacks(Weakened::OutgoingVotersAckUnderTheOldId);
+        self.hear(state, at, if old_id { OLD } else { state.voters[at].applied });
     }
 
     /// R3: an ack that names this membership.

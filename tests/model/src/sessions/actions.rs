@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use super::{Guard, Host, Sessions, State};
-use crate::Weakened;
+use crate::{Violation, Weakened};
 
 /// What may happen next. A number without a name is a host's.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
@@ -94,7 +94,7 @@ impl Model for Sessions {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("never two", |_: &Self, state: &State| {
+            Property::always(Violation::TwoHolders.name(), |_: &Self, state: &State| {
                 !(state.hosts[0].alive() && state.hosts[1].alive())
             }),
             Property::sometimes("a planned move", |_: &Self, state: &State| {

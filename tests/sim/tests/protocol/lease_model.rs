@@ -1,7 +1,7 @@
-//! The lease protocol explored completely: the sound rules have no way to two holders, every weakened rule has one.
+//! The lease protocol explored completely: the sound rules violate no property, and every weakened rule violates one.
 //!
 //! The long form (`muster_test_support::length`) has more of them, and `MUSTER_MODEL_LONG=1` adds the large configurations.
-//! `MUSTER_MODEL=text` keeps the cases whose name or rule has that text, and prints the way to two holders.
+//! `MUSTER_MODEL=text` keeps the cases whose name or rule has that text, and prints their counterexamples.
 
 #![allow(clippy::print_stdout, reason = "the numbers are printed")]
 #![allow(clippy::disallowed_methods, reason = "how long a case takes is time on the wall")]
@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use crate::proof::{self, Section};
 use muster_model::catalogue::{Expected, Size};
-use muster_model::{Case, Verdict, Weakened, cases};
+use muster_model::{Case, Verdict, Weakened, cases, control_cases};
 use muster_sim::mutants::mutants;
 use muster_test_support::length;
 
@@ -41,20 +41,24 @@ fn judged(chosen: Vec<Case>) -> Vec<(Case, Verdict)> {
     chosen.into_iter().zip(found.into_iter().map(|(_, verdict)| verdict)).collect()
 }
 
-fn tell(case: &Case, verdict: &Verdict, seconds: f32) {
-    let without = case.weakened.map_or(String::new(), |rule| format!(" without {rule:?} ({})", rule.rule()));
-    let ended = match &verdict.two_holders {
+fn outcome(verdict: &Verdict) -> String {
+    match &verdict.counterexample {
         None => "safe".to_owned(),
-        Some(way) => format!("two holders in {} steps", way.len()),
-    };
-    let (states, depth) = (verdict.states, verdict.depth);
-    println!("{}{without}: {ended}; {states} states, depth {depth}, {seconds:.1} s", case.name);
-    if let (Some(way), Ok(_)) = (&verdict.two_holders, std::env::var("MUSTER_MODEL")) {
-        way.iter().for_each(|step| println!("    {step}"));
+        Some(found) => format!("{} after {} steps", found.violation.name(), found.steps.len()),
     }
 }
 
-fn chosen() -> Vec<Case> {
+fn tell(case: &Case, verdict: &Verdict, seconds: f32) {
+    let without = case.weakened.map_or(String::new(), |rule| format!(" without {rule:?} ({})", rule.rule()));
+    let ended = outcome(verdict);
+    let (states, depth) = (verdict.states, verdict.depth);
+    println!("{}{without}: {ended}; {states} states, depth {depth}, {seconds:.1} s", case.name);
+    if let (Some(found), Ok(_)) = (&verdict.counterexample, std::env::var("MUSTER_MODEL")) {
+        found.steps.iter().for_each(|step| println!("    {step}"));
+    }
+}
+
+fn chosen(all: Vec<Case>) -> Vec<Case> {
     let wanted = std::env::var("MUSTER_MODEL").unwrap_or_default();
     let size = match std::env::var("MUSTER_MODEL_LONG") {
         Ok(value) if value == "1" => Size::Large,
@@ -65,18 +69,26 @@ fn chosen() -> Vec<Case> {
     let named = |case: &Case| {
         case.name.contains(&wanted) || case.weakened.is_some_and(|rule| format!("{rule:?}").contains(&wanted))
     };
-    cases().into_iter().filter(|case| case.size <= size && named(case)).collect()
+    all.into_iter().filter(|case| case.size <= size && named(case)).collect()
 }
 
-#[test]
-fn sound_rules_hold_and_every_weakened_one_is_seen() {
+fn all_cases() -> Vec<Case> {
+    cases().into_iter().chain(control_cases()).collect()
+}
+
+/// Checks the chosen cases of a group. Returns the results, unless `MUSTER_MODEL` chose them: those make no table.
+fn check(group: Vec<Case>) -> Option<Vec<(Case, Verdict)>> {
+    assert!(!chosen(all_cases()).is_empty(), "no case has that name or rule");
     let mut wrong = Vec::new();
-    let judged = judged(chosen());
-    assert!(!judged.is_empty(), "no case has that name or rule");
+    let judged = judged(chosen(group));
     for (case, verdict) in &judged {
-        let ended = if verdict.two_holders.is_some() { Expected::TwoHolders } else { Expected::Safe };
+        let found = verdict.counterexample.as_ref();
+        let ended = found.map_or(Expected::Safe, |found| Expected::Violates(found.violation));
         if ended != case.expected {
-            wrong.push(format!("{} {:?}: {ended:?} {:?}", case.name, case.weakened, verdict.two_holders));
+            wrong.push(format!(
+                "{} {:?}: expected {:?}, found {found:?}",
+                case.name, case.weakened, case.expected
+            ));
         }
         // A model that stands still is safe, too.
         if case.expected == Expected::Safe && !verdict.unreached.is_empty() {
@@ -84,42 +96,46 @@ fn sound_rules_hold_and_every_weakened_one_is_seen() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    // A choice of cases makes no table.
-    if std::env::var("MUSTER_MODEL").is_err() {
-        settle_tables(&judged);
-    }
+    std::env::var("MUSTER_MODEL").is_err().then_some(judged)
 }
 
-fn settle_tables(judged: &[(Case, Verdict)]) {
-    let row = |(case, verdict): &(Case, Verdict)| {
-        let (rule, without) =
-            case.weakened.map_or(("", String::new()), |rule| (rule.rule(), format!("`{rule:?}`")));
-        let ended = match &verdict.two_holders {
-            None => "safe".to_owned(),
-            Some(way) => format!("two holders after {} steps", way.len()),
-        };
-        vec![case.name.to_owned(), rule.to_owned(), without, verdict.states.to_string(), ended]
-    };
-    let rows = |large: bool| -> Vec<_> {
-        judged.iter().filter(|(case, _)| (case.size == Size::Large) == large).map(row).collect()
-    };
-    let table = |large| proof::table(&["model", "rule", "without", "states", "ends"], &rows(large));
-    let ran = |size| judged.iter().any(|(case, _)| case.size == size);
-    let every_day = if ran(Size::Middle) {
-        proof::settle(Section::Models, &table(false))
-    } else {
-        proof::has_rows(Section::Models, &rows(false))
-    };
-    every_day.unwrap_or_else(|why| panic!("{why}"));
-    if ran(Size::Large) {
-        proof::settle(Section::LargeModels, &table(true)).unwrap_or_else(|why| panic!("{why}"));
+#[test]
+fn sound_rules_hold_and_every_weakened_one_is_seen() {
+    let Some(judged) = check(cases()) else { return };
+    let (large, others): (Vec<_>, Vec<_>) =
+        judged.into_iter().partition(|(case, _)| case.size == Size::Large);
+    settle_table(Section::Models, &others, others.iter().any(|(case, _)| case.size == Size::Middle));
+    if !large.is_empty() {
+        settle_table(Section::LargeModels, &large, true);
     }
 }
 
 #[test]
+fn sound_rules_of_the_control_plane_hold_and_every_weakened_one_is_seen() {
+    let Some(judged) = check(control_cases()) else { return };
+    settle_table(Section::ControlModels, &judged, judged.len() == control_cases().len());
+}
+
+/// Compares the results with a table of the page: with all of it if they are `complete`, otherwise row by row.
+fn settle_table(section: Section, judged: &[(Case, Verdict)], complete: bool) {
+    let row = |(case, verdict): &(Case, Verdict)| {
+        let (rule, without) =
+            case.weakened.map_or(("", String::new()), |rule| (rule.rule(), format!("`{rule:?}`")));
+        vec![case.name.to_owned(), rule.to_owned(), without, verdict.states.to_string(), outcome(verdict)]
+    };
+    let rows: Vec<_> = judged.iter().map(row).collect();
+    let settled = if complete {
+        proof::settle(section, &proof::table(&["model", "rule", "without", "states", "ends"], &rows))
+    } else {
+        proof::has_rows(section, &rows)
+    };
+    settled.unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
 fn the_simulation_sees_the_weakened_rules_that_the_short_form_leaves_out() {
-    let left_out = cases().into_iter().filter(|case| case.size == Size::Middle);
-    let left_out = left_out.filter(|case| case.expected == Expected::TwoHolders);
+    let left_out = all_cases().into_iter().filter(|case| case.size == Size::Middle);
+    let left_out = left_out.filter(|case| case.expected != Expected::Safe);
     let names: Vec<String> = left_out.filter_map(|case| Some(format!("{:?}", case.weakened?))).collect();
     let simulated = |name: &String| mutants().iter().any(|mutant| mutant.name == name);
     assert!(!names.is_empty() && names.iter().all(simulated), "{names:?}");
@@ -127,7 +143,7 @@ fn the_simulation_sees_the_weakened_rules_that_the_short_form_leaves_out() {
 
 #[test]
 fn every_rule_has_a_case() {
-    let all = cases();
+    let all = all_cases();
     let without =
         |rule: &Weakened| all.iter().any(|case| case.weakened == Some(*rule) && case.size < Size::Large);
     let missing: Vec<&Weakened> = Weakened::ALL.iter().filter(|rule| !without(rule)).collect();

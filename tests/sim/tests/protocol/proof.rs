@@ -13,6 +13,8 @@ pub enum Section {
     Models,
     /// Large models.
     LargeModels,
+    /// Models of the control plane.
+    ControlModels,
 }
 
 impl Section {
@@ -21,6 +23,7 @@ impl Section {
             Self::Mutants => "mutants",
             Self::Models => "models",
             Self::LargeModels => "large models",
+            Self::ControlModels => "control models",
         }
     }
 }

@@ -78,6 +78,7 @@ weakened! {
     OldAcksCappedAtThePresentLimit = "R15", "acks of older epochs are capped at the present limit instead of the smallest";
     LateSettledCounts = "R15", "Settled is applied although its epoch is no longer current";
     DuplicateGetsTheCurrentGrant = "R15", "a duplicate heartbeat is answered with the current grant";
+    DuplicateGetsTheFirstTtl = "R15", "a late heartbeat from before the guard's upgrade is answered under epoch 0, and does not extend the wait";
     FirstTtlNotAwaited = "R15", "a voter grants the first TTL to a guard without epochs, and waits only for the current limit";
     HandoverToAGuardWithoutEpochs = "R15", "a guard hands its session over to a version without epochs";
     OnlyTheControllerPauses = "R16", "a pause suspends failovers and does not extend leases";

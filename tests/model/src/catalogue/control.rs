@@ -96,6 +96,7 @@ fn grants() -> Vec<Case> {
     ];
     cases.extend(plain.map(|rule| mutant(rule, Grants::sound(PAUSES))));
     cases.push(mutant(W::DuplicateGetsTheCurrentGrant, duplicates()));
+    cases.push(mutant(W::DuplicateGetsTheFirstTtl, Grants { duplicates: true, ..old_guard() }));
     cases.extend(
         [W::FirstTtlNotAwaited, W::HandoverToAGuardWithoutEpochs].map(|rule| mutant(rule, old_guard())),
     );

@@ -21,7 +21,7 @@ pub enum Action {
     Ack { voter: usize, grant: u8 },
     /// The voter acks a heartbeat, possibly delayed, of a guard without epochs.
     AckOldGuard(usize),
-    /// The voter answers a duplicate of its last heartbeat.
+    /// The voter answers a duplicate of its last heartbeat, or a late heartbeat that was sent just before it.
     AckDuplicate(usize),
     /// The voter restarts from a snapshot of this many entries, replays the log and applies its VoterUp.
     Restart { voter: usize, snapshot: u8 },

@@ -92,6 +92,8 @@ impl<const N: usize> Grants<N> {
         if self.lacks(Weakened::DuplicateGetsTheCurrentGrant) {
             ack.epoch = self.timing(state, state.voters[at].applied).epoch;
             ack.grant = self.limit(ack.epoch);
+        } else if ack.epoch > 0 && self.lacks(Weakened::DuplicateGetsTheFirstTtl) {
+            (ack.epoch, ack.grant) = (0, self.limit(0));
         }
         state.voters[at].send(ack);
         Some(())

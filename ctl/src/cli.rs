@@ -11,12 +11,17 @@ use crate::time_format::parse_duration;
 pub mod calls;
 pub mod cert;
 pub mod cluster;
+pub mod drill;
+pub mod fence;
 pub mod monitor;
 pub mod node;
 pub mod placement;
 pub mod raft;
+pub mod recover;
+pub mod recoveries;
 pub mod secret;
 pub mod service;
+pub mod snapshot;
 pub mod token;
 pub mod user;
 pub mod wait;
@@ -105,13 +110,13 @@ pub enum Verb {
         #[arg(long)]
         check: bool,
     },
-    /// Show or change cluster settings
+    /// Show or change cluster settings, or pause the cluster for maintenance
     Cluster {
         /// What to do.
         #[command(subcommand)]
         verb: ClusterVerb,
     },
-    /// Manage nodes: inspect, label, cordon, remove
+    /// Manage nodes: inspect, label, cordon, promote, fence, remove
     Node {
         /// What to do.
         #[command(subcommand)]
@@ -134,6 +139,10 @@ pub enum Verb {
     Failover(FailoverArgs),
     /// Simulate the loss of hosts
     Simulate(SimulateArgs),
+    /// Cause a real failover of a service or a node, and report the recovery time
+    Drill(drill::DrillArgs),
+    /// List failovers with their phases, compared with each service's recovery time objective
+    Recoveries(recoveries::RecoveriesArgs),
     /// Rebalance instances across nodes and wait until they run
     #[command(after_help = "Examples:\n  musterctl rebalance --dry-run\n  musterctl rebalance")]
     Rebalance {
@@ -179,6 +188,24 @@ pub enum Verb {
         /// What to do.
         #[command(subcommand)]
         verb: UserVerb,
+    },
+    /// Save, schedule and inspect encrypted backups of the cluster state
+    Snapshot {
+        /// What to do.
+        #[command(subcommand)]
+        verb: snapshot::SnapshotVerb,
+    },
+    /// Show or finish a disaster recovery that 'muster recover' started
+    Recover {
+        /// What to do.
+        #[command(subcommand)]
+        verb: recover::RecoverVerb,
+    },
+    /// Manage fence devices and show the fence history
+    Fence {
+        /// What to do.
+        #[command(subcommand)]
+        verb: fence::FenceVerb,
     },
     /// Inspect the Raft control plane or transfer its leadership
     Raft {

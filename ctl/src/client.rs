@@ -23,6 +23,7 @@ mod calls;
 mod exec;
 mod rejection;
 mod retry;
+mod snapshot;
 mod stream;
 
 use retry::{Again, RetryRound};

@@ -23,22 +23,29 @@ mod cert;
 mod check;
 mod cluster;
 mod completion;
+mod drill;
 mod events;
 mod exec;
+mod fence;
 mod history;
 mod logs;
 mod man;
 mod node;
+mod pause;
 mod placement;
 mod raft;
+mod recover;
+mod recoveries;
 mod rollout;
 mod secret;
 mod service;
+mod snapshot;
 mod status;
 mod template;
 mod token;
 mod top;
 mod user;
+mod voting;
 mod wait;
 
 /// Runs the command; Ctrl-C ends it at any point.
@@ -81,7 +88,9 @@ fn interrupted(writes: WriteState) -> &'static str {
 
 async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Result<Exit, Failure> {
     // What needs no cluster must not ask where one is.
-    if let Some(result) = service::without_cluster(&cli.verb, out) {
+    if let Some(result) =
+        service::without_cluster(&cli.verb, out).or_else(|| snapshot::without_cluster(&cli, out))
+    {
         return result;
     }
     if let Verb::Completion { shell } = cli.verb {
@@ -131,6 +140,11 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         Verb::Cert { verb } => cert::cert(run, verb).await,
         Verb::User { verb } => user::user(run, verb).await,
         Verb::Raft { verb } => raft::raft(run, verb).await,
+        Verb::Drill(args) => drill::drill(run, args).await,
+        Verb::Recoveries(args) => recoveries::recoveries(run, args).await,
+        Verb::Snapshot { verb } => snapshot::snapshot(run, verb).await,
+        Verb::Recover { verb } => recover::recover(run, verb).await,
+        Verb::Fence { verb } => fence::fence(run, verb).await,
         Verb::Check => check::check(run).await,
         Verb::Completion { .. } | Verb::Man { .. } | Verb::Version => Ok(Exit::Done),
     }

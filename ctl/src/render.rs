@@ -5,14 +5,18 @@ use serde::Serialize;
 use crate::output::{Screen, View};
 
 mod audit;
+mod backup;
 pub mod calls;
 mod cert;
 mod change;
 pub mod event;
+mod fence;
 mod node;
 mod outcome;
 pub mod plan;
 mod raft;
+mod recoveries;
+mod restore;
 mod rollout;
 mod secret;
 pub mod service;

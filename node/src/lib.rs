@@ -2,7 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+mod backups;
 pub mod command;
+mod fencer;
 pub mod monitor;
 pub mod node;
 pub mod program;

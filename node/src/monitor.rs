@@ -9,6 +9,7 @@ mod disk;
 mod programs;
 mod restarts;
 mod services;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -68,6 +69,7 @@ enum Probe {
     Services,
     Mounts,
     Failover,
+    Timing,
 }
 
 type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
@@ -88,6 +90,7 @@ impl Monitor {
                 self.watch_failover_targets(&findings),
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
+                self.watch_timing(&findings),
                 self.assemble(&findings),
                 self.submit(),
             )
@@ -105,7 +108,11 @@ impl Monitor {
         loop {
             let problems =
                 limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
-            let report = Arc::new(HostReport { guard_version: self.agent.guard_view().program, problems });
+            let report = Arc::new(HostReport {
+                guard_version: self.agent.guard_view().program,
+                problems,
+                down_links: None,
+            });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {
                 tracing::warn!(kind = problem.kind, "{}", problem.message);

@@ -378,6 +378,8 @@ impl Parts {
         }
         if node_io.is_real_host {
             tasks.spawn(self.monitor(report, &handles).run(running.clone()));
+            tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
+            tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
         }
         let incoming = (node_io.incoming)(self.published.state.clone(), running);
         let api = muster_api::serve(handles.clone(), incoming, node_io.unix, service, running.clone());

@@ -46,6 +46,25 @@ pub enum NodeVerb {
         #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
         nodes: Vec<String>,
     },
+    /// Make a node a voter, in place of another one if the cluster has all its voters
+    #[command(after_help = "The node stays pinned as a voter until 'musterctl node unpin'.
+
+Example:
+  musterctl node promote n4")]
+    Promote(PinArgs),
+    /// Move a node's vote to another node; its services keep running
+    #[command(after_help = "The node stays pinned as a non-voter until 'musterctl node unpin'.
+
+Example:
+  musterctl node demote n2")]
+    Demote(PinArgs),
+    /// Let Muster decide again whether a promoted or demoted node votes
+    #[command(after_help = "Example:\n  musterctl node unpin n4")]
+    Unpin(PinArgs),
+    /// Power off a node with a fence device, test the device, or confirm that the host is off
+    Fence(super::fence::FenceNodeArgs),
+    /// Switch a fenced node's power or storage access on again
+    Unfence(super::fence::UnfenceNodeArgs),
     /// Remove a node permanently; drain it and stop its agent and guard first
     #[command(
         after_help = "A partitioned host may still be running non-exclusive instances. The command lists them and asks
@@ -74,6 +93,17 @@ pub struct Nodes {
     /// Node names
     #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub nodes: Vec<String>,
+}
+
+/// `node promote`, `node demote` and `node unpin`.
+#[derive(Debug, Args)]
+pub struct PinArgs {
+    /// Node names
+    #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
+    pub nodes: Vec<String>,
+    /// Do not wait until the voters have changed
+    #[arg(long)]
+    pub detach: bool,
 }
 
 /// `drain …`

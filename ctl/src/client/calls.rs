@@ -40,6 +40,14 @@ reads! {
     list_secrets(ListSecretsRequest) -> ListSecretsReply;
     /// Who did what.
     read_audit(ReadAuditRequest) -> ReadAuditReply;
+    /// Returns the backup schedule and the latest results.
+    get_backups(GetBackupsRequest) -> BackupsView;
+    /// Returns the progress of a disaster recovery.
+    get_restore(GetRestoreRequest) -> RestoreView;
+    /// Returns records of failovers.
+    list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
+    /// Returns the fence devices, held slots and fences.
+    get_fencing(GetFencingRequest) -> FencingView;
     /// What a loss would do.
     simulate(SimulateRequest) -> PlanReply;
 }
@@ -73,6 +81,28 @@ writes! {
     put_secret(PutSecretRequest) -> PutSecretReply;
     /// Takes a secret away.
     remove_secret(RemoveSecretRequest) -> ActReply;
+    /// Sets the number of voters.
+    set_voters(SetVotersRequest) -> ActReply;
+    /// Pins a node as a voter or non-voter, or removes its pin.
+    pin_vote(PinVoteRequest) -> ActReply;
+    /// Pauses the cluster.
+    pause(PauseRequest) -> ActReply;
+    /// Ends a pause.
+    resume(ResumeRequest) -> ActReply;
+    /// Sets or removes the backup schedule.
+    set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
+    /// Records that a backup was stored completely.
+    record_backup(RecordBackupRequest) -> ActReply;
+    /// Confirms hosts as off, and ends the hold of a disaster recovery.
+    finish_restore(FinishRestoreRequest) -> ActReply;
+    /// Causes a failover, or returns the plan for a dry run.
+    drill(DrillRequest) -> DrillReply;
+    /// Adds or replaces a fence device.
+    put_fence_device(PutFenceDeviceRequest) -> ActReply;
+    /// Removes a fence device.
+    remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;
+    /// Begins a fence of a node.
+    fence_node(FenceNodeRequest) -> ActReply;
     /// Evens out placements.
     rebalance(RebalanceRequest) -> PlanReply;
 }

@@ -1,6 +1,9 @@
 //! `check`: what needs attention, before it hurts.
 
+use std::time::Duration;
+
 use muster_core::problem::kind;
+use muster_core::time::Timing;
 use muster_proto::v1 as pb;
 use muster_view::plan::{Item, Plan};
 use muster_view::status::Status;
@@ -66,7 +69,9 @@ fn of_cluster(status: &Status) -> Vec<Item> {
     let cluster = &status.cluster;
     let of_warning = |warning: &String| {
         let problem = cluster.problems.iter().find(|problem| problem.message == *warning);
-        let (node, service) = problem.map(|p| (Some(p.node.clone()), p.service.clone())).unwrap_or_default();
+        let (node, service) = problem
+            .map(|p| (Some(p.node.clone()).filter(|node| !node.is_empty()), p.service.clone()))
+            .unwrap_or_default();
         Item { node, service, ..attention(warning.clone()) }
     };
     let mut items: Vec<Item> = cluster.warnings.iter().map(of_warning).collect();
@@ -114,7 +119,8 @@ fn of_nodes(status: &Status) -> Vec<Item> {
             let (least, ttl) = (node.lease.least_ms.unwrap_or_default(), node.lease.ttl_ms);
             tell(format!(
                 "the node's lease fell to {least} of {ttl} ms within the last 10 minutes, so its services \
-                 nearly stopped; check its CPU load and network, or use a slower timing.profile"
+                 nearly stopped; check its CPU load and network{}",
+                recommendation(least, ttl)
             ));
         }
         for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
@@ -122,6 +128,17 @@ fn of_nodes(status: &Status) -> Vec<Item> {
         }
     }
     items
+}
+
+/// Recommends the fastest timing profile that would have absorbed the longest measured gap between renewals.
+fn recommendation(least_ms: i64, ttl_ms: u32) -> String {
+    let gap_ms = u64::from(ttl_ms).saturating_sub(u64::try_from(least_ms).unwrap_or(0));
+    match Timing::profile_for(Duration::from_millis(gap_ms)) {
+        Some((name, _)) => format!(
+            ", or run 'musterctl cluster set timing.profile={name}', which absorbs a gap of {gap_ms} ms"
+        ),
+        None => ", or raise timing.lease_ttl_ms".to_owned(),
+    }
 }
 
 fn of_services(status: &Status) -> Vec<Item> {

@@ -1,16 +1,18 @@
-//! `cluster show` and `cluster set`.
+//! `cluster …`
 
 use muster_core::time::Timing;
 use muster_proto::v1 as pb;
+use muster_view::outcome::Outcome;
 use muster_view::status::{ClusterDetail, Status};
 
-use super::Run;
+use super::{Run, pause, voting};
 use crate::cli::cluster::ClusterVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 7] = [
+    "voters",
     "timing.profile",
     "timing.heartbeat_ms",
     "timing.lease_ttl_ms",
@@ -24,21 +26,46 @@ const KEYS: [&str; 6] = [
 /// # Errors
 /// As of any call; wrong keys and values are wrong usage.
 pub async fn cluster(run: &mut Run, verb: ClusterVerb) -> Result<Exit, Failure> {
-    let status = run.status().await?;
     match verb {
-        ClusterVerb::Show => run.out.show(&ClusterDetail { cluster: Status::from(status).cluster })?,
-        ClusterVerb::Set { assignments } => {
-            let before = status.timing.as_ref().map_or(Timing::LAN, muster_wire::timing_from_proto);
-            let timing = assignments.iter().try_fold(before, |timing, text| set(timing, text))?;
-            let request = pb::SetTimingRequest {
-                timing: Some(muster_wire::timing_to_proto(&timing)),
-                ..Default::default()
-            };
-            let reply = run.client.set_timing(request).await?;
-            run.acted(reply, "timing", &format!("the timing is {timing}"))?;
+        ClusterVerb::Show => {
+            let status = run.status().await?;
+            run.out.show(&ClusterDetail { cluster: Status::from(status).cluster })?;
         }
+        ClusterVerb::Set { assignments, detach } => change(run, &assignments, detach).await?,
+        ClusterVerb::Pause { length, reason } => pause::pause(run, length, reason).await?,
+        ClusterVerb::Resume => pause::resume(run).await?,
     }
     Ok(Exit::Done)
+}
+
+/// Validates all assignments before it changes anything.
+async fn change(run: &mut Run, assignments: &[String], detach: bool) -> Result<(), Failure> {
+    let status = run.status().await?;
+    let (voters, timings): (Vec<&String>, Vec<&String>) =
+        assignments.iter().partition(|text| text.starts_with("voters="));
+    let count =
+        voters.last().and_then(|text| text.strip_prefix("voters=")).map(voting::parse_count).transpose()?;
+    let before = status.timing.as_ref().map_or(Timing::LAN, muster_wire::timing_from_proto);
+    let timing = timings.iter().try_fold(before, |timing, text| set(timing, text))?;
+    if let Some(count) = count {
+        voting::confirm(run, &status, count)?;
+    }
+    let mut outcomes = Vec::new();
+    if !timings.is_empty() {
+        let request = pb::SetTimingRequest {
+            timing: Some(muster_wire::timing_to_proto(&timing)),
+            ..Default::default()
+        };
+        let mut reply = run.client.set_timing(request).await?;
+        if !detach {
+            pause::report_new_lease(run, &mut reply).await?;
+        }
+        outcomes.push(Outcome::new(reply, "timing", &format!("the timing is {timing}")));
+    }
+    if let Some(count) = count {
+        outcomes.push(voting::set_count(run, count, detach).await?);
+    }
+    run.told(outcomes)
 }
 
 /// The timing with one key changed.
@@ -67,7 +94,7 @@ fn set(timing: Timing, text: &str) -> Result<Timing, Failure> {
             Timing { raft_election_min_ms: min, raft_election_max_ms: max, ..timing }
         }
         _ => {
-            let near = nearest_name(&full, KEYS.into_iter());
+            let near = nearest_name(&full, KEYS.into_iter()).or_else(|| nearest_name(key, KEYS.into_iter()));
             let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
             return Err(Failure::Usage(format!(
                 "there is no key '{key}'{near}; valid keys: {}",

@@ -51,6 +51,11 @@ pub async fn node(run: &mut Run, verb: NodeVerb) -> Result<Exit, Failure> {
             act(run, &args.nodes, &Act::Cordon(false), "is schedulable again").await?
         }
         NodeVerb::Maintenance { switch, nodes } => maintenance(run, switch, nodes).await?,
+        NodeVerb::Promote(args) => super::voting::pin(run, args, pb::VotePin::Voter).await?,
+        NodeVerb::Demote(args) => super::voting::pin(run, args, pb::VotePin::NonVoter).await?,
+        NodeVerb::Unpin(args) => super::voting::pin(run, args, pb::VotePin::None).await?,
+        NodeVerb::Fence(args) => return super::fence::fence_node(run, args).await,
+        NodeVerb::Unfence(args) => return super::fence::unfence_node(run, args).await,
         NodeVerb::Remove { nodes, host_is_off, detach } => remove(run, &nodes, host_is_off, detach).await?,
     }
     Ok(Exit::Done)

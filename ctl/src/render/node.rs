@@ -19,15 +19,19 @@ fn flags(node: &Node) -> String {
     if node.maintenance {
         flags.push("maintenance".to_owned());
     }
-    if node.enforcement.as_deref() == Some("user") {
+    if node.enforcement.as_deref() == Some("user") && node.role != "witness" {
         flags.push("user-enforced".to_owned());
     }
+    flags.extend(node.vote_pin.iter().map(|pin| format!("pinned {pin}")));
     flags.join(", ")
 }
 
 /// Whether nobody has to look at it.
 pub fn is_fine(node: &Node) -> bool {
-    node.state == "alive" && node.agent == "up" && flags(node).is_empty() && !node.lease_is_short()
+    node.state == "alive"
+        && node.agent == "up"
+        && flags(&Node { vote_pin: None, ..node.clone() }).is_empty()
+        && !node.lease_is_short()
 }
 
 fn lease_cell(node: &Node) -> Cell {
@@ -131,6 +135,25 @@ impl View for NodeDetail {
             table.row(["guard".into(), format!("version {version}").into()]);
         }
         table.row(["addresses".into(), node.addresses.join(", ").into()]);
+        for link in &node.links {
+            let text = format!("to {} at {}: {}", link.voter, link.address, link.state);
+            table.row([
+                "link".into(),
+                if link.state == "up" { text.into() } else { Cell::painted(text, Paint::Warn) },
+            ]);
+        }
+        if let Some(watchdog) = &node.watchdog {
+            let is_software = watchdog.identity.to_lowercase().contains("soft");
+            let limit = if is_software {
+                "it fails with a hung kernel"
+            } else {
+                "in a virtual machine it may pause with the guest"
+            };
+            table.row([
+                "watchdog".into(),
+                format!("{}, timeout {} ms; {limit}", watchdog.identity, watchdog.timeout_ms).into(),
+            ]);
+        }
         table.row(["labels".into(), labels(node).into()]);
         table.row(["used".into(), load(node).into()]);
         table.row(["joined".into(), time_format::relative(node.joined_ms, screen.now_ms).into()]);

@@ -2,7 +2,7 @@
 
 use muster_view::node::Node;
 use muster_view::service::Service;
-use muster_view::status::{ClusterDetail, Quorum, Status};
+use muster_view::status::{ClusterDetail, Quorum, Status, Voting};
 
 use super::node;
 use super::service::{self, NO_SERVICES};
@@ -125,6 +125,20 @@ impl View for Status {
     }
 }
 
+fn survives(margin: i32, voting: &Voting) -> String {
+    let hosts = match margin {
+        ..=0 => "no further loss of a voter".to_owned(),
+        1 => "the loss of 1 host".to_owned(),
+        more => format!("the loss of {more} hosts"),
+    };
+    match &voting.critical_zones[..] {
+        _ if margin <= 0 => hosts,
+        [] if voting.survives_any_zone => format!("{hosts}, or of any one zone"),
+        [] => hosts,
+        zones => format!("{hosts}, but not of zone {}", zones.join(" or ")),
+    }
+}
+
 impl View for ClusterDetail {
     fn table(&self, screen: &Screen) -> String {
         let cluster = &self.cluster;
@@ -134,6 +148,25 @@ impl View for ClusterDetail {
         table.row(["leader".into(), cluster.leader.clone().unwrap_or_else(|| "none".to_owned()).into()]);
         let Quorum { voters, alive, margin } = cluster.quorum;
         table.row(["voters".into(), format!("{alive} of {voters} alive, margin {margin}").into()]);
+        if let Some(voting) = &cluster.voting {
+            let target = if voting.setting == "auto" {
+                format!("auto ({})", voting.target)
+            } else {
+                voting.setting.clone()
+            };
+            table.row(["voters set".into(), target.into()]);
+            table.row(["survives".into(), survives(margin, voting).into()]);
+            voting.waiting.iter().for_each(|why| {
+                table.row(["waiting".into(), table::Cell::painted(why.as_str(), Paint::Warn)])
+            });
+        }
+        if let Some(pause) = &cluster.pause {
+            let why = pause.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            table.row([
+                "paused".into(),
+                table::Cell::painted(format!("until {}{why}", pause.until), Paint::Warn),
+            ]);
+        }
         table.row(["term".into(), cluster.term.to_string().into()]);
         table.row(["revision".into(), cluster.revision.to_string().into()]);
         if let Some(timing) = cluster.timing {

@@ -17,5 +17,5 @@ pub mod http;
 mod ops;
 
 pub use self::grpc::serve;
-pub use self::ops::joining;
 use self::ops::local_status;
+pub use self::ops::{backup, joining, restore};

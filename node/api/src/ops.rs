@@ -6,23 +6,29 @@
 //! core's types, and leaves every decision to the core.
 
 mod audit;
+pub mod backup;
 mod call_summary;
 mod certificates;
 mod context;
 mod convert;
+mod drill;
 mod dry_run;
 mod error;
+mod fence;
 mod follow;
 pub(crate) mod forward;
 mod heartbeat_load;
 pub mod joining;
+mod leases;
 mod link;
 mod logs;
 mod nodes;
 mod planner;
 mod plans;
 mod quorum;
+mod recoveries;
 mod removal;
+pub mod restore;
 mod secrets;
 mod services;
 mod status;
@@ -30,6 +36,7 @@ mod submit;
 mod tasks;
 mod tokens;
 mod view;
+mod voting;
 mod watch;
 
 use std::future::Future;
@@ -72,14 +79,16 @@ pub(crate) struct Operations {
     secret_key_turn: tokio::sync::RwLock<()>,
     /// The latest probe of the voters.
     voter_probe: tokio::sync::Mutex<Option<quorum::VoterProbe>>,
+    /// Since when this agent knows that no majority of the voters from before a disaster recovery exists.
+    restore_wait: restore::LeaseWait,
 }
 
 impl Operations {
     pub(crate) fn new(handles: Handles, stop: CancellationToken) -> Self {
         let streams = Arc::new(Semaphore::new(MAX_STREAMS));
         let followers = Arc::new(Semaphore::new(MAX_FOLLOWERS));
-        let (dry_runs, secret_key_turn, voter_probe) = Default::default();
-        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, voter_probe }
+        let (dry_runs, secret_key_turn, voter_probe, restore_wait) = Default::default();
+        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, voter_probe, restore_wait }
     }
 
     /// The newest state that this node has applied.

@@ -16,8 +16,7 @@ use muster_core::command::SessionKey;
 use muster_core::id::{MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::Answer;
 use muster_core::lease::voter::{
-    AgeReports, Applied, CloseRequest, FencedEffect, NoAnswer, OpenSession, Promise, Refusal, VoterIdentity,
-    VoterLease,
+    AgeReports, Applied, CloseRequest, FencedEffect, NoAnswer, Promise, Refusal, VoterIdentity, VoterLease,
 };
 use muster_core::state::State;
 use muster_core::state::session::Session;
@@ -56,6 +55,10 @@ struct Inner {
     /// Membership entries that the log holds and the state machine has not applied (R2b).
     pending: BTreeSet<MembershipId>,
     applied: Revision,
+    /// The session whose datagrams are dropped for a drill.
+    drilled: Option<SessionId>,
+    /// The closed sessions for whose `Fenced` a slot still waits (R21).
+    awaited: BTreeSet<SessionId>,
 }
 
 /// What the datagram thread counted since its start.
@@ -92,6 +95,8 @@ impl LeaseVoter {
             closed: VecDeque::new(),
             pending: BTreeSet::new(),
             applied: Revision::default(),
+            drilled: None,
+            awaited: BTreeSet::new(),
         };
         Self { identity, inner: Arc::new(Mutex::new(inner)), counters: Arc::default() }
     }
@@ -128,13 +133,14 @@ impl LeaseVoter {
         let applied = Applied {
             revision: state.revision,
             list: Arc::new(state.voter_list()),
-            sessions: state.sessions.values().map(open_session).collect(),
+            sessions: state.sessions.values().map(Session::tracked).collect(),
             own_boot: state.nodes.get(&me).and_then(|n| n.boot).unwrap_or_default(),
             pending: inner.pending.clone(),
         };
         inner.lease.snapshot_installed(clock::host_now(), applied);
         inner.keys = state.sessions.values().map(|s| (s.id, s.key)).collect();
         inner.closed.clear();
+        inner.note_drill_and_holds(state);
     }
 
     // ---- asked by the controller and by other voters ------------------------------------------------------
@@ -157,7 +163,9 @@ impl LeaseVoter {
 
     /// Tells that the voter is awake: a gap between two calls is a stall of its own (R6).
     pub fn tick(&self) {
-        self.lock().lease.tick(clock::host_now());
+        let mut inner = self.lock();
+        inner.lease.tick(clock::host_now());
+        inner.lease.set_wall_clock(clock::wall_now());
     }
 
     /// What to answer to a datagram. What does not verify is counted by its kind and gets nothing. A session that is
@@ -190,8 +198,14 @@ impl LeaseVoter {
         if (header.cluster, header.incarnation) != (self.identity.cluster, self.identity.incarnation) {
             return Err(Rejection::Cluster);
         }
-        let key = self.lock().keys.get(&header.session).map(|key| DatagramKey(key.0));
-        let key = key.ok_or(Rejection::Session)?;
+        let (key, is_awaited) = {
+            let inner = self.lock();
+            if inner.drilled == Some(header.session) {
+                return Ok(None);
+            }
+            let key = inner.keys.get(&header.session).ok_or(Rejection::Session)?;
+            (DatagramKey(key.0), inner.awaited.contains(&header.session))
+        };
         let answer = match datagram::open_from_guard(datagram, &key)? {
             FromGuard::Heartbeat(heartbeat) => {
                 match self.lock().lease.validate_heartbeat(clock::host_now(), &heartbeat) {
@@ -203,10 +217,10 @@ impl LeaseVoter {
                 }
             }
             FromGuard::Fenced(proof) => match self.lock().lease.on_fenced(&proof) {
-                FencedEffect::Answer(closed) => Some(Answer::Closed(closed)),
-                FencedEffect::Forward(session) => {
+                FencedEffect::Answer(closed) if !is_awaited => Some(Answer::Closed(closed)),
+                FencedEffect::Answer(_) | FencedEffect::Forward(_) => {
                     // A full queue drops it: the guard repeats it every heartbeat.
-                    let _queued = fenced.try_send(session);
+                    let _queued = fenced.try_send(header.session);
                     None
                 }
                 FencedEffect::Ignore => return Err(Rejection::Node),
@@ -247,6 +261,11 @@ impl Inner {
         self.keys.len() >= self.closed.len() + CROWD
     }
 
+    fn note_drill_and_holds(&mut self, state: &State) {
+        self.drilled = state.failovers.drilled.map(|(session, _)| session);
+        self.awaited = state.fencing.holds.values().map(|hold| hold.session).collect();
+    }
+
     fn hold_back(&mut self, index: u64) {
         if index > self.applied.0 {
             self.pending.insert(MembershipId(index));
@@ -279,19 +298,35 @@ impl AppliedEntry<'_> {
 
     /// R6: counts as just acked.
     pub fn opened(&mut self, session: &Session) {
-        self.inner.lease.session_opened(clock::host_now(), open_session(session));
+        self.inner.lease.session_opened(clock::host_now(), session.tracked());
         self.inner.keys.insert(session.id, session.key);
     }
 
     /// From now on the guard is told so.
     pub fn closed(&mut self, session: SessionId) {
-        self.inner.lease.session_closed(session);
+        if !self.inner.lease.session_closed(session) {
+            return;
+        }
         self.inner.closed.push_back(session);
         if self.inner.closed.len() > KEPT_CLOSED_KEYS
             && let Some(oldest) = self.inner.closed.pop_front()
         {
             self.inner.keys.remove(&oldest);
         }
+    }
+
+    /// R15: the terms of any session may have changed.
+    pub fn terms(&mut self, state: &State) {
+        for (session, terms) in
+            state.sessions.values().filter_map(|session| Some((session.id, session.terms?)))
+        {
+            self.inner.lease.terms_applied(clock::host_now(), session, terms);
+        }
+    }
+
+    /// A drill or the held slots may have changed.
+    pub fn drill_and_holds(&mut self, state: &State) {
+        self.inner.note_drill_and_holds(state);
     }
 
     /// R9.
@@ -302,15 +337,6 @@ impl AppliedEntry<'_> {
     /// Everything up to here is applied.
     pub fn up_to(&mut self, revision: Revision) {
         self.inner.applied_to(revision);
-    }
-}
-
-fn open_session(session: &Session) -> OpenSession {
-    OpenSession {
-        session: session.id,
-        node: session.node,
-        ttl_ms: session.timing.lease_ttl_ms,
-        reopens: session.reopens,
     }
 }
 

@@ -12,6 +12,7 @@ use muster_core::event::Event;
 use muster_core::id::{NodeId, Revision};
 use muster_core::state::State;
 use muster_core::state::apply::Outcome;
+use muster_core::state::fence::FenceCommand;
 use muster_proto::v1;
 use muster_wire::{SessionKeys, StateReader};
 use prost::Message;
@@ -211,7 +212,27 @@ impl NodeReplica {
                     Command::Fenced { session, .. } => entry.closed(*session),
                     Command::Reopen { session, to } => entry.reopened(*session, *to),
                     Command::DescribeNode { .. } | Command::Bootstrap(_) => entry.list(&self.state),
+                    Command::Lease(_) | Command::CorrectClock { .. } => entry.terms(&self.state),
+                    Command::Fence(FenceCommand::Finish { attempt, .. }) => {
+                        let record =
+                            self.state.fencing.history.last().filter(|last| last.attempt.id == *attempt);
+                        let closed = record
+                            .filter(|record| record.closed_session)
+                            .and_then(|record| record.attempt.session);
+                        closed.into_iter().for_each(|session| entry.closed(session));
+                    }
                     _ => {}
+                }
+                if matches!(
+                    proposal.command,
+                    Command::CloseSession(_)
+                        | Command::Fenced { .. }
+                        | Command::Drill(_)
+                        | Command::Fence(_)
+                        | Command::Restore(_)
+                        | Command::RemoveNode { .. }
+                ) {
+                    entry.drill_and_holds(&self.state);
                 }
             }
             entry.up_to(self.state.revision);
@@ -230,6 +251,7 @@ fn history_event(sequence: u32, event: &Event) -> history::Event {
         detail: serde_json::json!({
             "instance": event.instance.as_ref().map(ToString::to_string),
             "message": event.message,
+            "fields": event.fields.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
         }),
     }
 }

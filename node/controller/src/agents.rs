@@ -44,7 +44,8 @@ enum Agent {
 
 impl Controller {
     pub(super) fn look_after_agents(&self, leading: &mut Leading, state: &State, healths: &Healths) {
-        leading.released = to_release(state, healths);
+        // A pause stops no service, whatever happens to its agent.
+        leading.released = if state.pause.is_some() { BTreeSet::new() } else { to_release(state, healths) };
         let at = clock::monotonic();
         // One that comes back has its time to find the others.
         let is_there = |node: NodeId| {
@@ -254,6 +255,7 @@ pub(super) mod tests {
                     } else {
                         AgentHeard::Absent(Duration::from_secs(*absent_s))
                     },
+                    guard: None,
                 };
                 healths.insert(session, health);
                 let open = Session {
@@ -269,6 +271,8 @@ pub(super) mod tests {
                     agent_not_replicating: false,
                     missing: BTreeSet::new(),
                     looked: Revision(0),
+                    terms: None,
+                    watchdog: None,
                 };
                 state.sessions.insert(session, open);
             }

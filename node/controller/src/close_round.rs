@@ -7,7 +7,8 @@ use std::time::Duration;
 use muster_core::command::Command;
 use muster_core::detector::Request;
 use muster_core::id::{BootId, NodeId, SessionId};
-use muster_core::lease::voter::{AgeReport, AgeReports, AgentHeard, CloseRequest, Promise, Refusal};
+use muster_core::lease::voter::{AgeReports, CloseRequest, Promise, Refusal};
+use muster_core::plan::Plan;
 use muster_core::state::State;
 use muster_core::time::HostInstant;
 use muster_proto::v1;
@@ -25,7 +26,7 @@ const PROMISE_WAIT_MS: u32 = 60;
 
 /// What a voter answered.
 pub(super) enum VoterAnswer {
-    Ages { at: HostInstant, reports: AgeReports, followers: Vec<NodeId> },
+    Ages { at: HostInstant, reports: AgeReports, followers: Vec<NodeId>, election_max_ms: Option<u32> },
     Promised(Promise),
     Refused { at: HostInstant, voter: NodeId, session: SessionId, refusal: Refusal },
 }
@@ -89,7 +90,12 @@ impl Controller {
                     reply.ages.retain(|_| has_vote);
                     // The ages were read before now, so they are taken for a little younger than they are.
                     let (at, reports) = (clock::host_now(), age_reports(&reply));
-                    let answer = VoterAnswer::Ages { at, reports, followers };
+                    let answer = VoterAnswer::Ages {
+                        at,
+                        reports,
+                        followers,
+                        election_max_ms: reply.raft_election_max_ms,
+                    };
                     let _told = news.send(News::Voter(answer)).await;
                 }
                 Ok(Err(_)) | Err(_) => peers.failed(voter),
@@ -129,10 +135,16 @@ impl Controller {
     /// A guard proved that nothing of its session is left (R4, R7).
     pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
         let (at, what) = (clock::monotonic(), Proposed::Fenced(session));
-        if !state.sessions.contains_key(&session) || !leading.proposed.is_due(at, what, PROPOSAL_REPEAT) {
+        let is_open = state.sessions.contains_key(&session);
+        let is_awaited = || state.fencing.holds.values().any(|hold| hold.session == session);
+        if !(is_open || is_awaited()) || !leading.proposed.is_due(at, what.clone(), PROPOSAL_REPEAT) {
             return;
         }
-        Self::fail_over(leading, vec![Loss::Fenced(session)]);
+        if is_open {
+            Self::fail_over(leading, vec![Loss::Fenced(session)]);
+        } else {
+            self.propose(what, Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
+        }
     }
 
     /// Passes a guard's proof on to the leader; the guard repeats it until it is answered.
@@ -160,7 +172,8 @@ impl Controller {
 impl Leading {
     pub(super) fn hear_voter(&mut self, answer: VoterAnswer) {
         match answer {
-            VoterAnswer::Ages { at, reports, followers } => {
+            VoterAnswer::Ages { at, reports, followers, election_max_ms } => {
+                self.election_timeouts.extend(election_max_ms.map(|max_ms| (reports.voter, max_ms)));
                 self.detector.on_ages(at, &reports);
                 self.followed.heard(clock::monotonic(), followers);
             }
@@ -173,21 +186,10 @@ impl Leading {
 }
 
 fn age_reports(reply: &v1::LeaseAgesReply) -> AgeReports {
-    let report = |age: &v1::LeaseAge| AgeReport {
-        session: SessionId(age.session),
-        age: Duration::from_micros(age.age_us),
-        promised: age.promised.map(muster_core::id::Reopens),
-        seq: age.seq,
-        agent: match age.agent_absent_us {
-            None => AgentHeard::Nothing,
-            Some(0) => AgentHeard::Present,
-            Some(micros) => AgentHeard::Absent(Duration::from_micros(micros)),
-        },
-    };
     AgeReports {
         voter: NodeId(reply.voter),
         boot: BootId(reply.boot),
-        sessions: reply.ages.iter().map(report).collect(),
+        sessions: reply.ages.iter().map(muster_wire::age_from_proto).collect(),
     }
 }
 

@@ -10,6 +10,7 @@ use muster_core::id::SessionId;
 use muster_core::lease::close;
 use muster_core::plan::Plan;
 use muster_core::scheduler::Losses;
+use muster_core::time::Timestamp;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,9 +30,12 @@ pub(super) enum Loss {
     Fenced(SessionId),
 }
 
+/// A loss, and when a majority last acked its session.
+type DatedLoss = (Loss, Option<Timestamp>);
+
 /// What is given up at once, and the hosts that may be given up a moment later.
 pub(super) struct Round {
-    losses: Vec<Loss>,
+    losses: Vec<DatedLoss>,
     silent: BTreeSet<SessionId>,
 }
 
@@ -49,7 +53,12 @@ impl Controller {
         }
         let now = clock::host_now();
         let silent = leading.detector.sessions().filter(|session| leading.detector.overdue(now, *session));
-        let round = Round { losses, silent: silent.collect() };
+        let wall = clock::wall_now();
+        let dated = |loss: Loss| {
+            let age = leading.detector.health(now, loss.session()).and_then(|health| health.lease_age);
+            (loss, age.map(|age| wall.minus(age)))
+        };
+        let round = Round { losses: losses.into_iter().map(dated).collect(), silent: silent.collect() };
         if leading.failovers.rounds.try_send(round).is_err() {
             tracing::warn!("too many lost hosts are waiting for a plan; their failover will be retried");
         }
@@ -64,8 +73,8 @@ impl Controller {
     /// A zone is not given up at one moment: what comes while a plan is made is planned together, on what came of that plan.
     async fn plan_failovers(self, mut waiting: mpsc::Receiver<Round>) {
         while let Some(Round { losses, mut silent }) = waiting.recv().await {
-            let by_session = |losses: Vec<Loss>| losses.into_iter().map(|loss| (loss.session(), loss));
-            let mut all: BTreeMap<SessionId, Loss> = by_session(losses).collect();
+            let by_session = |losses: Vec<DatedLoss>| losses.into_iter().map(|loss| (loss.0.session(), loss));
+            let mut all: BTreeMap<SessionId, DatedLoss> = by_session(losses).collect();
             while let Ok(next) = waiting.try_recv() {
                 all.extend(by_session(next.losses));
                 silent = next.silent;
@@ -74,7 +83,7 @@ impl Controller {
         }
     }
 
-    async fn close_all(&self, mut losses: BTreeMap<SessionId, Loss>, mut silent: BTreeSet<SessionId>) {
+    async fn close_all(&self, mut losses: BTreeMap<SessionId, DatedLoss>, mut silent: BTreeSet<SessionId>) {
         let state = Arc::clone(&self.state.borrow());
         // Some were given up again while their plan was made.
         losses.retain(|session, _| state.sessions.contains_key(session));
@@ -86,7 +95,7 @@ impl Controller {
         let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));
         let Ok(mut planned) = until_it_ends(looking).await else { return };
         let mut proposals = Vec::new();
-        for (session, loss) in losses {
+        for (session, (loss, last_heartbeat)) in losses {
             let planning = blocking::run(move || {
                 let plan = planned.plan(session);
                 (planned, plan)
@@ -94,7 +103,7 @@ impl Controller {
             let Ok((rest, plan)) = until_it_ends(planning).await else { return };
             planned = rest;
             tracing::info!(%session, steps = plan.actions.len(), "closing a session");
-            let (what, command) = loss.close_with(plan);
+            let (what, command) = loss.close_with(plan, last_heartbeat);
             proposals.push(self.propose(what, command));
         }
         // Nobody waits longer for entries that may never come.
@@ -110,13 +119,15 @@ impl Loss {
         }
     }
 
-    fn close_with(self, plan: Plan) -> (Proposed, Command) {
+    fn close_with(self, plan: Plan, last_heartbeat: Option<Timestamp>) -> (Proposed, Command) {
         match self {
             Self::GivenUp(close::CloseSession { session, membership, reopens, promises }) => {
-                let close = CloseSession { session, membership, reopens, promises, plan };
+                let close = CloseSession { session, membership, reopens, promises, plan, last_heartbeat };
                 (Proposed::Close(session), Command::CloseSession(close))
             }
-            Self::Fenced(session) => (Proposed::Fenced(session), Command::Fenced { session, plan }),
+            Self::Fenced(session) => {
+                (Proposed::Fenced(session), Command::Fenced { session, plan, last_heartbeat })
+            }
         }
     }
 }

@@ -17,13 +17,14 @@ mod close_round;
 mod failover;
 mod features;
 mod followed;
+mod leases;
 mod members;
 mod placing;
 pub mod planner;
 mod progress;
 mod throttle;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,6 @@ use bytes::Bytes;
 use muster_core::command::{Command, Proposal};
 use muster_core::detector::Detector;
 use muster_core::id::{NodeId, RequestId, Revision, SessionId};
-use muster_core::lease::voter::OpenSession;
 use muster_core::plan::Action;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -105,6 +105,9 @@ enum Proposed {
     Reopen(SessionId),
     Agent(SessionId),
     Features,
+    Resume,
+    Retime,
+    Settle,
     Plan,
 }
 
@@ -143,6 +146,8 @@ struct Leading {
     out_of_reach: agents::OutOfReach,
     followed: followed::Followed,
     progress: progress::LogProgress,
+    /// The longest election timeout that each other member uses.
+    election_timeouts: BTreeMap<NodeId, u32>,
     /// Why nothing could be proposed lately: told once, not with every try.
     obstacle: Option<String>,
 }
@@ -237,7 +242,8 @@ impl Controller {
         leading.sync(state);
         self.run_detector(leading, state);
         self.raise_features(leading, state);
-        if self.hands_over_when_drained(leading, state) {
+        self.look_after_leases(leading, state);
+        if self.hands_over(leading, state) {
             // Its successor plans; unless there is none, and it goes on itself.
             if leading.thinking.take().is_some() {
                 leading.planned_for = None;
@@ -328,6 +334,7 @@ impl Leading {
             out_of_reach: agents::OutOfReach::default(),
             followed: followed::Followed::default(),
             progress: progress::LogProgress::default(),
+            election_timeouts: BTreeMap::new(),
             released: BTreeSet::new(),
             obstacle: None,
         }
@@ -335,13 +342,13 @@ impl Leading {
 
     /// Feeds the detector with what was applied since the last time.
     fn sync(&mut self, state: &State) {
+        if let Some(cluster) = &state.cluster {
+            self.detector.timing_applied(cluster.timing);
+        }
         if self.synced == Some(state.topology) {
             return;
         }
         self.synced = Some(state.topology);
-        if let Some(cluster) = &state.cluster {
-            self.detector.timing_applied(cluster.timing);
-        }
         self.detector.membership_applied(state.membership.clone());
         for node in state.nodes.values() {
             if let Some(boot) = node.boot {
@@ -349,12 +356,7 @@ impl Leading {
             }
         }
         for session in state.sessions.values() {
-            self.detector.session_opened(OpenSession {
-                session: session.id,
-                node: session.node,
-                ttl_ms: session.timing.lease_ttl_ms,
-                reopens: session.reopens,
-            });
+            self.detector.session_opened(session.tracked());
             self.detector.session_reopened(session.id, session.reopens);
         }
         for closed in self.detector.sessions().filter(|e| !state.sessions.contains_key(e)).collect::<Vec<_>>()
@@ -368,7 +370,13 @@ impl Leading {
             Proposed::Plan => self.plan_in_flight = false,
             Proposed::Fenced(_) => self.proposed.forget(what),
             // Asked for again at its own pace.
-            Proposed::Close(_) | Proposed::Reopen(_) | Proposed::Agent(_) | Proposed::Features => {}
+            Proposed::Close(_)
+            | Proposed::Reopen(_)
+            | Proposed::Agent(_)
+            | Proposed::Features
+            | Proposed::Resume
+            | Proposed::Retime
+            | Proposed::Settle => {}
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Manages the control plane's membership: adds learners and changes voters one step at a time, and never while a
-//! session is overdue (LEASES.md R7). A leader that is being drained transfers the leadership first.
+//! session is overdue (LEASES.md R7). A leader that is drained, is a witness or loses its vote transfers the leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::control_plane::{Facts, MembershipChange, next_change, successor};
+use muster_core::control_plane::{Facts, MembershipChange, next_change, should_hand_over, successor};
 use muster_core::id::NodeId;
 use muster_core::state::State;
 
@@ -15,7 +15,7 @@ use muster_cluster::raft::{Peer, RaftHandle};
 /// How often the membership is looked at.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A hand-over that nobody took is tried again after this time.
-const HAND_OVER_AGAIN: Duration = Duration::from_secs(5);
+const HAND_OVER_AGAIN: Duration = Duration::from_secs(2);
 /// How long a hand-over may take before the drain goes on under the old leader.
 const HAND_OVER_TIME: Duration = Duration::from_millis(400);
 
@@ -28,6 +28,19 @@ impl Controller {
         leading.members_checked = Some(at);
         let facts = self.facts(leading, state);
         let Some(change) = next_change(state, &facts) else { return };
+        // A leader without a vote could not ask the voters for promises, so it leaves the change to one that stays.
+        if let MembershipChange::SetVoters(voters) = &change
+            && !voters.contains(&self.me)
+        {
+            let staying: Vec<u64> =
+                self.raft.successors().into_iter().filter(|id| voters.contains(&NodeId(*id))).collect();
+            if let Some(to) = successor(state, &staying) {
+                if leading.handed_over.is_due(at, (), HAND_OVER_AGAIN) {
+                    self.transfer_leadership(to, "this node is about to lose its vote");
+                }
+                return;
+            }
+        }
         tracing::info!(?change, "changing the control plane membership");
         leading.members_in_flight = true;
         let (raft, news, state) = (self.raft.clone(), self.news.clone(), Arc::clone(state));
@@ -47,6 +60,8 @@ impl Controller {
         };
         let outdated = status.peers.iter().filter(|(id, peer)| !as_declared(id, peer));
         Facts {
+            leader: Some(self.me),
+            guards_adopted: leading.detector.guards_adopted_membership(),
             outdated: outdated.map(|(id, _)| NodeId(*id)).collect(),
             now: self.proposer.now(state),
             reachable: status.up(),
@@ -55,27 +70,41 @@ impl Controller {
         }
     }
 
-    /// A leader whose node is being drained hands the leadership over before anything moves: true while it does.
-    pub(super) fn hands_over_when_drained(&self, leading: &mut Leading, state: &State) -> bool {
-        let drained = state.nodes.get(&self.me).is_some_and(|n| n.drain.is_some());
-        if !drained {
-            leading.handed_over.forget(&());
+    /// Hands the leadership over if this node should not lead. Returns true while the transfer is in progress, so that a
+    /// drain moves nothing before it.
+    pub(super) fn hands_over(&self, leading: &mut Leading, state: &State) -> bool {
+        if !should_hand_over(state, self.me) {
             return false;
         }
         let at = clock::monotonic();
+        let must = !state.membership.contains(self.me)
+            || state.nodes.get(&self.me).is_some_and(|n| n.drain.is_some());
         if let Some(age) = leading.handed_over.age(at, &()).filter(|age| *age < HAND_OVER_AGAIN) {
-            return age < HAND_OVER_TIME;
+            return must && age < HAND_OVER_TIME;
         }
         let Some(to) = successor(state, &self.raft.successors()) else { return false };
+        // A witness finishes a failover first, and does not hand over to another witness.
+        let may =
+            || !should_hand_over(state, to) && leading.detector.membership_change_allowed(clock::host_now());
+        if !must && !may() {
+            return false;
+        }
         leading.handed_over.begin(at, ());
-        tracing::info!(%to, "this node is being drained: transferring the leadership");
+        self.transfer_leadership(
+            to,
+            if must { "this node is drained or has no vote" } else { "this node is a witness" },
+        );
+        must
+    }
+
+    fn transfer_leadership(&self, to: NodeId, why: &str) {
+        tracing::info!(%to, "{why}: transferring the leadership");
         let raft = self.raft.clone();
         tokio::spawn(async move {
             if let Err(error) = raft.transfer_leader(to.0).await {
                 tracing::warn!(%error, "the leadership transfer failed");
             }
         });
-        true
     }
 }
 

@@ -6,6 +6,7 @@
 //! ```
 //! Changes and refusals have rings of their own: no flood of refused calls pushes a change out.
 
+mod control;
 mod describe;
 mod trail;
 

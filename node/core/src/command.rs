@@ -13,7 +13,13 @@ use crate::id::{
 use crate::plan::Plan;
 use crate::problem::HostReport;
 use crate::spec::{Enforcement, HostPath, Labels, Resources, ServiceSpec};
+use crate::state::backup::BackupCommand;
+use crate::state::failover::DrillCommand;
+use crate::state::fence::FenceCommand;
+use crate::state::pause::LeaseCommand;
+use crate::state::restore::RestoreCommand;
 use crate::state::slot::InstanceState;
+use crate::state::voting::VotingCommand;
 use crate::time::{Timestamp, Timing};
 
 /// One write as it stands in the log.
@@ -52,7 +58,7 @@ pub enum Command {
     /// The leader closes a session with the promises of a majority (R7), and re-places what it held.
     CloseSession(CloseSession),
     /// The guard that held the session proved that nothing of it is left (R4).
-    Fenced { session: SessionId, plan: Plan },
+    Fenced { session: SessionId, plan: Plan, last_heartbeat: Option<Timestamp> },
     /// Takes a node back that a minority gave up by mistake (R9).
     Reopen { session: SessionId, to: Reopens },
     /// The leader has heard that the agent of a session's host is gone while its guard goes on, or is back. `not_replicating`: it is there,
@@ -106,7 +112,7 @@ pub enum Command {
     CreateToken(TokenGrant),
     /// Removes a join token.
     RevokeToken { id: String },
-    /// Changes the timing of sessions opened from now on.
+    /// Changes the cluster's timing. [`LeaseCommand::Retime`] applies it to open sessions.
     SetTiming(Timing),
 
     /// The cluster's first CA, or one that replaces it; both are trusted until the old one is retired.
@@ -131,6 +137,19 @@ pub enum Command {
 
     /// An agent hands in what it answered without a command: calls that it refused, above all.
     RecordCalls(RecordedCalls),
+
+    /// Sets the number of voters, or pins a node (R14).
+    Voting(VotingCommand),
+    /// Changes the terms of open sessions (R15, R16).
+    Lease(LeaseCommand),
+    /// Sets the backup schedule, or records a result.
+    Backup(BackupCommand),
+    /// A step of a disaster recovery (R18, R19).
+    Restore(RestoreCommand),
+    /// Causes a failover on purpose.
+    Drill(DrillCommand),
+    /// Configures fence devices, or records a step of a fence (R20 to R22).
+    Fence(FenceCommand),
 }
 
 /// See [`Command::DecideRollout`].
@@ -394,6 +413,8 @@ pub struct CloseSession {
     pub promises: Vec<(NodeId, BootId)>,
     /// Where its instances go, as planned on the state with E closed.
     pub plan: Plan,
+    /// When a majority last acked E, by the leader's wall clock. Used only in failover records.
+    pub last_heartbeat: Option<Timestamp>,
 }
 
 impl CloseSession {

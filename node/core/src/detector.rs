@@ -23,7 +23,7 @@ use self::watched::{Reported, Watched, plus, reached};
 use crate::id::{BootId, NodeId, Reopens, SessionId};
 use crate::lease::close::CloseSession;
 use crate::lease::membership::Membership;
-use crate::lease::voter::{AgeReports, AgentHeard, CloseRequest, OpenSession, Promise, Refusal};
+use crate::lease::voter::{AgeReports, AgentHeard, CloseRequest, GuardReport, OpenSession, Promise, Refusal};
 use crate::time::{HostInstant, Timing};
 
 /// A session is overdue when its lease is older than this part of its TTL.
@@ -81,6 +81,8 @@ pub struct SessionHealth {
     pub overdue: bool,
     /// What is heard of the host's agent while its guard keeps the lease.
     pub agent: AgentHeard,
+    /// The guard's state according to its newest reported heartbeat.
+    pub guard: Option<GuardReport>,
 }
 
 /// The leader's failure detector.
@@ -110,7 +112,7 @@ impl Detector {
         self.membership = membership;
     }
 
-    /// The cluster's timing changed; the sessions keep the TTL that they were opened with.
+    /// The cluster's timing changed. Each session has its own TTL.
     pub fn timing_applied(&mut self, timing: Timing) {
         self.timing = timing;
     }
@@ -120,9 +122,9 @@ impl Detector {
         self.boots.insert(voter, boot);
     }
 
-    /// A session was opened, or is open when the leadership begins.
+    /// A session was opened, is open when the leadership begins, or has new terms.
     pub fn session_opened(&mut self, open: OpenSession) {
-        self.sessions.entry(open.session).or_insert_with(|| Watched::new(open));
+        self.sessions.entry(open.session).or_insert_with(|| Watched::new(open)).open.terms = open.terms;
     }
 
     /// A session was re-opened: promises of a lower count are void (R9).
@@ -149,8 +151,12 @@ impl Detector {
     pub fn on_ages(&mut self, now: HostInstant, reports: &AgeReports) {
         for report in &reports.sessions {
             if let Some(watched) = self.sessions.get_mut(&report.session) {
+                if watched.guard.is_none_or(|(seq, _)| seq < report.seq) {
+                    watched.guard = report.guard.map(|guard| (report.seq, guard)).or(watched.guard);
+                }
                 let reported = Reported {
                     age: report.age,
+                    closing_age: report.wait.map_or_else(|| watched.closing_age(), |wait| report.age + wait),
                     promised: report.promised,
                     agent: (report.seq, report.agent),
                     at: now,
@@ -173,10 +179,14 @@ impl Detector {
     pub fn on_refusal(&mut self, now: HostInstant, voter: NodeId, session: SessionId, refusal: Refusal) {
         let Some(watched) = self.sessions.get_mut(&session) else { return };
         if let Refusal::TooYoung { wait } = refusal {
-            let age = watched.closing_age().saturating_sub(wait);
-            let report = Reported { age, promised: None, agent: (0, AgentHeard::Nothing), at: now };
+            // A wait above W is that of a longer grant, and says nothing about the age.
+            let age =
+                watched.closing_age().checked_sub(wait).or(watched.age_at(voter, now)).unwrap_or_default();
+            let agent = (0, AgentHeard::Nothing);
+            let report = Reported { age, closing_age: age + wait, promised: None, agent, at: now };
             watched.report(voter, report);
-            watched.ask_again_at.insert(voter, plus(now, wait));
+            // The wait shrinks if the session settles or a pause ends, which the next age report shows.
+            watched.ask_again_at.insert(voter, plus(now, wait.min(watched.closing_age())));
         }
     }
 
@@ -226,6 +236,7 @@ impl Detector {
             least: left(lease_age.max(watched.oldest_since(now))),
             overdue: lease_age.is_some_and(|age| age >= watched.overdue_age()),
             agent: watched.agent(now),
+            guard: watched.guard.map(|(_, guard)| guard),
         })
     }
 
@@ -243,6 +254,13 @@ impl Detector {
         self.sessions
             .values()
             .all(|watched| watched.majority_within(&self.membership, now, watched.overdue_age()))
+    }
+
+    /// Whether the guard of every open session is known to have adopted the applied membership (R14).
+    #[must_use]
+    pub fn guards_adopted_membership(&self) -> bool {
+        let adopted = |(_, guard): (u64, GuardReport)| guard.membership >= self.membership.id;
+        self.sessions.values().all(|watched| watched.guard.is_some_and(adopted))
     }
 
     fn poll_due_in(&self, now: HostInstant) -> Duration {

@@ -21,6 +21,17 @@ pub struct Event {
     pub instance: Option<SlotId>,
     /// One sentence.
     pub message: String,
+    /// Details for programs, under stable names.
+    pub fields: Vec<(&'static str, String)>,
+}
+
+impl Event {
+    /// Adds a structured field.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.fields.push((name, value.to_string()));
+        self
+    }
 }
 
 macro_rules! event_kinds {
@@ -135,4 +146,36 @@ event_kinds! {
     ProblemResolved,
     /// The cluster time was set back after a wall clock had been ahead.
     ClockCorrected,
+    /// An operator changed the number of voters, or pinned a node.
+    VotingChanged,
+    /// Open sessions received new lease timing.
+    LeasesChanged,
+    /// The cluster was paused, or its pause was extended.
+    ClusterPaused,
+    /// A pause was ended by an operator or expired.
+    ClusterResumed,
+    /// The backup schedule was set or removed.
+    BackupScheduleChanged,
+    /// A backup was written.
+    BackupSaved,
+    /// A scheduled backup failed.
+    BackupFailed,
+    /// A host followed the recovered cluster, or was confirmed to be off.
+    RestoreProgressed,
+    /// A disaster recovery was finished, and services are placed again.
+    RestoreFinished,
+    /// An instance is healthy again after a failover.
+    InstanceRecovered,
+    /// An operator started a drill.
+    DrillStarted,
+    /// A fence device was added, changed or removed.
+    FenceDeviceChanged,
+    /// A fence of a node began.
+    FenceStarted,
+    /// A fence of a node succeeded, failed or was refuted.
+    FenceFinished,
+    /// An exclusive instance is not placed until its previous host is fenced.
+    FenceAwaited,
+    /// An exclusive instance no longer waits for a fence.
+    FenceReleased,
 }

@@ -47,8 +47,12 @@ number_id!(
     BootId
 );
 number_id!(
-    /// The cluster's incarnation. `muster init` sets it to 1, and no command changes it.
+    /// The cluster's incarnation. `muster init` sets it to 1, and `muster recover` to the new log base.
     Incarnation
+);
+number_id!(
+    /// The version of a session's lease terms (LEASES.md R15): the log index at which they last changed, or 0.
+    Epoch
 );
 number_id!(
     /// How often a session was re-opened (LEASES.md R9); promises of a lower one are void.

@@ -23,6 +23,8 @@
 //! | R8 `VoterUp` | [`close::validate_voter_up`], at apply |
 //! | R9 `Reopen` | [`close::validate_reopen`], at apply; [`voter::VoterLease::session_reopened`] |
 //! | R10, R11 assignments and sessions | the replicated state; the lease test at a start: [`host::HostLease::may_start`] |
+//! | R14 outgoing voters vouch | [`voter::VoterLease::on_heartbeat`]; the steps: [`crate::control_plane`] |
+//! | R15, R16 epochs, grants, pause | [`terms`], [`voter::VoterLease::terms_applied`], [`host::HostLease::confirm_epoch`] |
 //!
 //! The rules are a parameter ([`rules::Rules`]); production uses [`rules::Sound`].
 
@@ -31,6 +33,7 @@ pub mod host;
 pub mod membership;
 pub mod message;
 pub mod rules;
+pub mod terms;
 pub mod voter;
 
 pub use host::{Grant, HostEffect, HostLease, HostLeaseState, Phase, Target};
@@ -39,4 +42,5 @@ pub use message::{
     Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, SessionIdentity, VoterAddresses, VoterList,
 };
 pub use rules::{Rules, Sound};
+pub use terms::{AckTerms, LeaseReport, LeaseTiming, PauseWindow, Terms};
 pub use voter::VoterLease;

@@ -1,8 +1,10 @@
 //! Problems that an agent finds on its own host and reports to the cluster.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use crate::id::ServiceName;
+use crate::lease::message::{MAX_ADDRESSES, MAX_LISTED};
 
 /// The maximum number of problems in one report.
 pub const MAX_PROBLEMS: usize = 32;
@@ -45,6 +47,30 @@ pub mod kind {
     pub const RESTART_LOOP: &str = "restart_loop";
     /// An instance could not be placed after the loss of one host.
     pub const NO_FAILOVER_TARGET: &str = "no_failover_target";
+    /// One of several links to a voter does not carry heartbeats.
+    pub const LINK_DOWN: &str = "link_down";
+    /// The voters are fewer or more than configured, or one zone holds too many of them.
+    pub const VOTERS: &str = "voters";
+    /// The link to a witness is too slow for the lease.
+    pub const WITNESS_SLOW: &str = "witness_slow";
+    /// The cluster is paused.
+    pub const PAUSED: &str = "paused";
+    /// A host does not hold the configured lease yet.
+    pub const LEASE_PENDING: &str = "lease_pending";
+    /// The last good backup is too old, or the last attempt failed.
+    pub const BACKUP_STALE: &str = "backup_stale";
+    /// A disaster recovery is not finished.
+    pub const RESTORE_PENDING: &str = "restore_pending";
+    /// A host runs an instance that the recovered state does not have.
+    pub const UNKNOWN_INSTANCE: &str = "unknown_instance";
+    /// A failover took, or is taking, longer than the service's `rto`.
+    pub const RTO_MISSED: &str = "rto_missed";
+    /// An instance waits for the fence of its previous host.
+    pub const FENCE_PENDING: &str = "fence_pending";
+    /// A fence device is untested, has failed or was refuted.
+    pub const FENCE_DEVICE: &str = "fence_device";
+    /// The configured watchdog cannot be used.
+    pub const WATCHDOG: &str = "watchdog";
 }
 
 /// One problem.
@@ -94,6 +120,9 @@ pub struct HostReport {
     pub guard_version: String,
     /// The current problems.
     pub problems: BTreeSet<Problem>,
+    /// The addresses of voters that do not answer this host's heartbeats although another address of the same voter does.
+    /// `None`: not checked.
+    pub down_links: Option<BTreeSet<SocketAddr>>,
 }
 
 impl HostReport {
@@ -104,6 +133,7 @@ impl HostReport {
         self.guard_version.len() <= MAX_WORD_BYTES
             && self.problems.len() <= MAX_PROBLEMS
             && self.problems.iter().all(fits)
+            && self.down_links.as_ref().is_none_or(|links| links.len() <= MAX_LISTED * MAX_ADDRESSES)
     }
 
     /// Returns whether any problem [stops the log](Problem::stops_the_log).

@@ -254,6 +254,40 @@ pub enum Refusal {
         /// For which instance.
         slot: SlotId,
     },
+    /// Every agent supports the level, but the leader has not raised it yet.
+    #[error("feature level {0} is not active yet")]
+    LevelNotActive(u32),
+    /// A change of the number of voters or of a pin.
+    #[error("cannot change the voters: {0}")]
+    Voting(String),
+    /// A pause.
+    #[error("cannot pause the cluster: {0}")]
+    Pause(String),
+    /// A step of a fence.
+    #[error("cannot fence node {node}: {why}")]
+    Fence {
+        /// The node to be fenced.
+        node: NodeName,
+        /// The cause.
+        why: String,
+    },
+    /// No such fence device.
+    #[error("there is no fence device {0}")]
+    NoSuchFenceDevice(String),
+    /// A step of a disaster recovery, or a change that has to wait for its end.
+    #[error("disaster recovery: {0}")]
+    Restore(String),
+    /// A drill.
+    #[error("cannot start the drill: {0}")]
+    Drill(String),
+    /// A backup schedule or a fence device with an invalid value.
+    #[error("invalid {object}: {why}")]
+    InvalidSetting {
+        /// The kind of setting.
+        object: &'static str,
+        /// The cause.
+        why: String,
+    },
 }
 
 /// A refusal without its typed fields: what crosses the wire and what snapshots keep.
@@ -352,6 +386,14 @@ impl Refusal {
             Self::StaleSecretKey => ("MU1064", Conflict),
             Self::SecretRotationUnderWay => ("MU1065", Conflict),
             Self::NotForThisNode { .. } => ("MU1066", Denied),
+            Self::LevelNotActive(_) => ("MU1070", Conflict),
+            Self::Voting(_) => ("MU1071", Conflict),
+            Self::Pause(_) => ("MU1072", Conflict),
+            Self::Fence { .. } => ("MU1073", Conflict),
+            Self::NoSuchFenceDevice(_) => ("MU1074", NotFound),
+            Self::Restore(_) => ("MU1075", Conflict),
+            Self::Drill(_) => ("MU1076", Conflict),
+            Self::InvalidSetting { .. } => ("MU1077", Invalid),
         }
     }
 }

@@ -47,7 +47,7 @@ use plan_context::PlanContext;
 pub(crate) use fit::Fit;
 pub(crate) use group::named_by;
 pub(crate) use occupancy::{Occupancy, carriers};
-pub(crate) use plan_context::is_brake_on;
+pub use plan_context::is_brake_on;
 
 pub use budget::{Budget, MAX_DETAILS_BYTES};
 pub use explain::{
@@ -69,7 +69,9 @@ const MAX_PASSES: usize = 64;
 #[must_use]
 pub fn plan(state: &State, now: Timestamp) -> Plan {
     let mut context = PlanContext::new(state, now);
-    run_passes(&mut context);
+    if !state.is_held() {
+        run_passes(&mut context);
+    }
     context.into_plan(state.topology)
 }
 
@@ -83,7 +85,7 @@ pub fn plan_after_loss(state: &State, session: SessionId, now: Timestamp) -> Pla
 /// failures, of the brake.
 #[must_use]
 pub fn next_wakeup(state: &State, now: Timestamp) -> Option<Timestamp> {
-    wakeup::next(state, now)
+    wakeup::next(state, now).filter(|_| !state.is_held())
 }
 
 fn run_passes(context: &mut PlanContext<'_>) {

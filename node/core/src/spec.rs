@@ -54,11 +54,13 @@ pub struct ServiceSpec {
     pub enforcement: Enforcement,
     /// Whether its operator ends what its tasks have others do, by means that Muster does not know ([`delegate`]).
     pub fenced_by_operator: bool,
+    /// The evidence needed, in addition to the expired lease, before the instance of a lost host is placed again.
+    pub fence: Option<Fence>,
     /// Replicated: how long an instance on a lost host may still come back before it is replaced.
     pub replace_after: Duration,
     /// Whether an instance returns by itself to a better node that came back.
     pub failback: Failback,
-    /// The recovery time that its operator aims for; kept with the service.
+    /// The recovery time objective, with which each failover is compared.
     pub rto: Option<Duration>,
     /// Where it may and should run.
     pub placement: PlacementSpec,
@@ -113,6 +115,29 @@ pub enum OnQuorumLoss {
     Stop,
     /// It runs on.
     Continue,
+}
+
+/// The evidence that a lost host no longer runs an exclusive instance (LEASES.md R21).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fence {
+    /// A tested power device has switched the host off.
+    Power,
+    /// A storage or switch device has cut the host off, or it was switched off.
+    Storage,
+    /// The host's hardware watchdog has expired.
+    Watchdog,
+}
+
+impl Fence {
+    /// The name in files and output.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Power => "power",
+            Self::Storage => "storage",
+            Self::Watchdog => "watchdog",
+        }
+    }
 }
 
 /// What stands behind a placement (LEASES.md, Enforcement).
@@ -218,6 +243,7 @@ impl ServiceSpec {
             on_quorum_loss: if mode.is_exclusive() { OnQuorumLoss::Stop } else { OnQuorumLoss::Continue },
             enforcement: Enforcement::Kernel,
             fenced_by_operator: false,
+            fence: None,
             replace_after: Duration::from_secs(5),
             failback: Failback::Manual,
             rto: None,
@@ -288,6 +314,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.fence.is_some() => features::LEVEL_9_FENCING,
             _ if has_new_keys => features::LEVEL_4_TASK_OPTIONS,
             true => features::LEVEL_3_STRICT_APPLY,
             false => features::LOWEST,
@@ -299,7 +326,11 @@ impl ServiceSpec {
     /// timeouts do not.
     #[must_use]
     pub fn needs_rollout(&self, new: &Self) -> bool {
-        self.tasks != new.tasks || self.mode.is_exclusive() != new.mode.is_exclusive()
+        // The guard learns at the start of an instance that the watchdog covers it.
+        let has_watchdog = |spec: &Self| spec.fence == Some(Fence::Watchdog);
+        self.tasks != new.tasks
+            || self.mode.is_exclusive() != new.mode.is_exclusive()
+            || has_watchdog(self) != has_watchdog(new)
     }
 }
 

@@ -3,17 +3,23 @@
 //! Maps share structure, so that a clone is cheap: the scheduler, watchers and snapshots work on clones.
 
 pub mod apply;
+pub mod backup;
 pub mod client;
+pub mod failover;
 pub mod features;
+pub mod fence;
 pub mod image;
 pub mod labels;
 pub mod modified_revision;
 pub mod node;
+pub mod pause;
+pub mod restore;
 pub mod secret;
 pub mod service;
 pub mod session;
 pub mod slot;
 pub mod trust;
+pub mod voting;
 
 use std::sync::Arc;
 
@@ -85,6 +91,18 @@ pub struct State {
     pub secret_keys: Vec<SecretKey>,
     /// Who did what.
     pub audit: AuditTrail,
+    /// The configured number of voters, and pinned nodes.
+    pub voting: voting::Voting,
+    /// The pause in effect.
+    pub pause: Option<pause::Pause>,
+    /// The backup schedule and the latest results.
+    pub backups: backup::Backups,
+    /// The latest disaster recovery.
+    pub restore: Option<Arc<restore::Restore>>,
+    /// Failovers in progress, and the latest finished ones.
+    pub failovers: failover::Failovers,
+    /// Fence devices, fences in progress, and slots that wait for one.
+    pub fencing: fence::Fencing,
 }
 
 /// The cluster's identity and settings.
@@ -96,7 +114,7 @@ pub struct Cluster {
     pub name: String,
     /// Which life of this cluster.
     pub incarnation: Incarnation,
-    /// For sessions opened from now on.
+    /// The configured timing. Open sessions follow it through their terms (LEASES.md R15).
     pub timing: Timing,
     /// When it was made.
     pub created: Timestamp,

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::lease::terms::MAX_LEASE_MS;
+
 /// Replicated wall-clock time in milliseconds since 1970 UTC. It comes from the command (the leader's
 /// clock, never running backwards) and serves people: no safety decision rests on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -16,6 +18,12 @@ impl Timestamp {
     #[must_use]
     pub fn plus(self, after: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(after.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    /// The stamp `before` earlier, saturating.
+    #[must_use]
+    pub fn minus(self, before: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(before.as_millis()).unwrap_or(u64::MAX)))
     }
 
     /// How long ago `earlier` was; zero when it lies in the future.
@@ -54,6 +62,25 @@ impl HostInstant {
     pub fn shortest_since(self, earlier: Self) -> Duration {
         let (boot, raw) = self.differences(earlier);
         Duration::from_nanos(boot.min(raw))
+    }
+
+    /// The reading of both clocks so many milliseconds later.
+    #[must_use]
+    pub fn plus_ms(self, ms: u64) -> Self {
+        let ns = ms.saturating_mul(1_000_000);
+        Self { boottime_ns: self.boottime_ns.saturating_add(ns), raw_ns: self.raw_ns.saturating_add(ns) }
+    }
+
+    /// The later reading of each clock.
+    #[must_use]
+    pub fn latest(self, other: Self) -> Self {
+        Self { boottime_ns: self.boottime_ns.max(other.boottime_ns), raw_ns: self.raw_ns.max(other.raw_ns) }
+    }
+
+    /// The earlier reading of each clock.
+    #[must_use]
+    pub fn earliest(self, other: Self) -> Self {
+        Self { boottime_ns: self.boottime_ns.min(other.boottime_ns), raw_ns: self.raw_ns.min(other.raw_ns) }
     }
 
     fn differences(self, earlier: Self) -> (u64, u64) {
@@ -177,6 +204,9 @@ impl Timing {
     /// [`TimingError`] names the values that clash, or the one that is too small and the smallest that is not.
     pub fn feasible(self) -> Result<Self, TimingError> {
         let timing = self.validated()?;
+        if timing.lease_ttl_ms > MAX_LEASE_MS {
+            return Err(TimingError::TtlTooLong { ttl_ms: timing.lease_ttl_ms });
+        }
         let heartbeats_ms = timing.heartbeat_ms.saturating_mul(LEAST_HEARTBEATS);
         let least = [
             ("timing.kill_budget_ms", timing.kill_budget_ms, LEAST_KILL_BUDGET_MS),
@@ -189,6 +219,22 @@ impl Timing {
             Some((key, value_ms, least_ms)) => Err(TimingError::TooSmall { key, value_ms, least_ms }),
             None => Ok(timing),
         }
+    }
+
+    /// Whether this lease outlasts an election among agents that still use `election_max_ms`. Raft's timeouts change only
+    /// when an agent starts.
+    #[must_use]
+    pub fn outlasts_election(&self, election_max_ms: u32) -> bool {
+        let spare_ms =
+            self.lease_ttl_ms.saturating_sub(self.kill_budget_ms).saturating_sub(self.heartbeat_ms);
+        election_max_ms <= self.raft_election_max_ms
+            || 2 * u64::from(election_max_ms) + VOTE_AND_COMMIT_MS <= u64::from(spare_ms)
+    }
+
+    /// The fastest profile under which a lease that reached `age` would have kept half of its TTL.
+    #[must_use]
+    pub fn profile_for(age: Duration) -> Option<(&'static str, Self)> {
+        Self::PROFILES.into_iter().find(|(_, timing)| age < timing.ttl() / 2)
     }
 
     /// The lease time to live.
@@ -230,6 +276,12 @@ pub enum TimingError {
         election_ms: u64,
         /// What the lease leaves for it.
         spare_ms: u64,
+        /// The refused time to live.
+        ttl_ms: u32,
+    },
+    /// A lease above [`MAX_LEASE_MS`].
+    #[error("lease_ttl_ms = {ttl_ms} is too long: the maximum is {MAX_LEASE_MS} (one hour)")]
+    TtlTooLong {
         /// The refused time to live.
         ttl_ms: u32,
     },

@@ -33,6 +33,8 @@ const HEADER_BYTES: usize = 2 + 1 + 1 + 16 + 8 + 8;
 const TAG_BYTES: usize = 16;
 /// An ack without a list: node, voter, boot, number, version of the list and two flags. A heartbeat is filled up to it.
 const ACK_BYTES: usize = HEADER_BYTES + 8 + 8 + 8 + 8 + 16 + 1 + 1 + TAG_BYTES;
+/// The lease terms at the end of an ack (R15). A heartbeat that can be answered with terms is longer by as much.
+const TERMS_BYTES: usize = 8 + 4 * 4;
 /// `Closed`: node and voter. A `Fenced` is filled up to it.
 const CLOSED_BYTES: usize = HEADER_BYTES + 8 + 8 + TAG_BYTES;
 
@@ -158,7 +160,8 @@ pub fn encode_from_guard(message: &FromGuard, key: &SessionKey, buffer: &mut Buf
             writer.u64(heartbeat.seq);
             writer.version(heartbeat.list);
             writer.flag(heartbeat.agent_present);
-            writer.pad(ACK_BYTES - TAG_BYTES);
+            writer.lease_report(heartbeat.lease);
+            writer.pad(ACK_BYTES - TAG_BYTES + heartbeat.lease.map_or(0, |_| TERMS_BYTES));
         }),
         FromGuard::Fenced(fenced) => seal(Kind::Fenced, &fenced.tenure, key, buffer, |writer| {
             writer.pad(CLOSED_BYTES - TAG_BYTES);
@@ -178,7 +181,10 @@ pub fn encode_answer(answer: &Answer, key: &SessionKey, buffer: &mut Buffer) -> 
             writer.flag(ack.release);
             writer.flag(ack.list.is_some());
             if let Some(list) = &ack.list {
-                writer.list(list);
+                writer.list(list, TERMS_BYTES);
+            }
+            if let Some(terms) = ack.terms {
+                writer.terms(terms);
             }
         }),
         Answer::Closed(closed) => {
@@ -200,6 +206,7 @@ pub fn open_from_guard(datagram: &[u8], key: &SessionKey) -> Result<FromGuard, D
             seq: reader.u64()?,
             list: reader.version()?,
             agent_present: reader.flag()?,
+            lease: reader.lease_report()?,
         })),
         Kind::Fenced => Ok(FromGuard::Fenced(Fenced { tenure })),
         Kind::Ack | Kind::Closed => Err(DatagramError::Direction(header.kind as u8)),
@@ -223,6 +230,7 @@ pub fn open_answer(datagram: &[u8], key: &SessionKey) -> Result<Answer, Datagram
             list_version: reader.version()?,
             release: reader.flag()?,
             list: if reader.flag()? { Some(Arc::new(reader.list()?)) } else { None },
+            terms: reader.terms()?,
         })),
         Kind::Closed => Ok(Answer::Closed(Closed { tenure, voter })),
         Kind::Heartbeat | Kind::Fenced => Err(DatagramError::Direction(header.kind as u8)),

@@ -11,14 +11,18 @@ use muster_core::calendar::UtcTime;
 use serde::Serialize;
 
 pub mod audit;
+pub mod backup;
 pub mod calls;
 pub mod cert;
 pub mod change;
 pub mod event;
+pub mod fence;
 pub mod node;
 pub mod outcome;
 pub mod plan;
 pub mod raft;
+pub mod recoveries;
+pub mod restore;
 pub mod rollout;
 pub mod secret;
 pub mod service;

@@ -41,6 +41,14 @@ pub struct Node {
     pub guard_version: Option<String>,
     /// The node's lease.
     pub lease: Lease,
+    /// Whether its guard holds the configured lease: current, pending or old-guard; null without a session, or if the responding agent does not know.
+    pub lease_state: Option<String>,
+    /// voter or non-voter if an operator has pinned the node; otherwise null.
+    pub vote_pin: Option<String>,
+    /// The links from this node to the other voters that have several addresses.
+    pub links: Vec<Link>,
+    /// The watchdog that its guard feeds; null if there is none.
+    pub watchdog: Option<Watchdog>,
     /// Number of instances placed on the node.
     pub instances: u32,
     /// Total resources.
@@ -75,6 +83,26 @@ pub struct Lease {
     pub headroom_ms: Option<i64>,
     /// Lowest time remaining in the last ten minutes, as seen by the leader; null if the responding agent does not have this value.
     pub least_ms: Option<i64>,
+}
+
+/// The heartbeat path from a node to one address of a voter.
+#[derive(Clone, Debug, Serialize)]
+pub struct Link {
+    /// The voter.
+    pub voter: String,
+    /// The voter's address.
+    pub address: String,
+    /// up, down or unknown.
+    pub state: String,
+}
+
+/// A watchdog device.
+#[derive(Clone, Debug, Serialize)]
+pub struct Watchdog {
+    /// The name that its driver reports.
+    pub identity: String,
+    /// The time after which it resets the host.
+    pub timeout_ms: u32,
 }
 
 /// A drain in progress.
@@ -121,6 +149,16 @@ impl From<pb::NodeStatus> for Node {
                 headroom_ms: wire.lease_headroom_ms,
                 least_ms: wire.lease_least_ms,
             },
+            lease_state: some(&wire.lease_state),
+            vote_pin: some(&wire.vote_pin),
+            links: wire
+                .links
+                .into_iter()
+                .map(|pb::LinkStatus { voter, address, state }| Link { voter, address, state })
+                .collect(),
+            watchdog: wire
+                .watchdog
+                .map(|pb::Watchdog { identity, timeout_ms }| Watchdog { identity, timeout_ms }),
             instances: wire.instances,
             capacity: wire.capacity.into(),
             used: wire.used.into(),

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::node::Node;
 use crate::service::Service;
-use crate::some;
+use crate::{iso, some};
 
 /// `status`.
 #[derive(Debug, Serialize)]
@@ -43,6 +43,59 @@ pub struct Cluster {
     pub warnings: Vec<String>,
     /// Problems on hosts. All but the advisory ones are also in `warnings`.
     pub problems: Vec<Problem>,
+    /// The settings for voters; null from older agents.
+    pub voting: Option<Voting>,
+    /// The pause in effect; null if there is none.
+    pub pause: Option<Pause>,
+}
+
+/// The configured number of voters, and the losses that the voters survive.
+#[derive(Debug, Serialize)]
+pub struct Voting {
+    /// The setting: auto, 1, 3, 5 or 7.
+    pub setting: String,
+    /// The number of voters that the setting asks for now.
+    pub target: u32,
+    /// Why the voters differ from the settings; null if they do not.
+    pub waiting: Option<String>,
+    /// The zones that have a voter.
+    pub zones: Vec<String>,
+    /// The zones whose loss would lose the quorum.
+    pub critical_zones: Vec<String>,
+    /// Whether every voter has a zone, and the quorum survives the loss of any one zone.
+    pub survives_any_zone: bool,
+}
+
+impl From<pb::VotingStatus> for Voting {
+    fn from(wire: pb::VotingStatus) -> Self {
+        let pb::VotingStatus { setting, target, waiting, zones, critical_zones, survives_any_zone, .. } =
+            wire;
+        Self { setting, target, waiting: some(&waiting), zones, critical_zones, survives_any_zone }
+    }
+}
+
+/// A pause in effect.
+#[derive(Debug, Serialize)]
+pub struct Pause {
+    /// Start time.
+    pub since: String,
+    /// Time at which it ends by itself.
+    pub until: String,
+    /// A host that fails during the pause is not replaced before this time.
+    pub replace_after: String,
+    /// The operator's reason.
+    pub reason: Option<String>,
+}
+
+impl From<pb::PauseStatus> for Pause {
+    fn from(wire: pb::PauseStatus) -> Self {
+        Self {
+            since: iso(wire.since_ms),
+            until: iso(wire.until_ms),
+            replace_after: iso(wire.replace_after_ms),
+            reason: some(&wire.reason),
+        }
+    }
 }
 
 /// Something on a host that needs attention.
@@ -50,7 +103,7 @@ pub struct Cluster {
 pub struct Problem {
     /// Its kind, such as `disk_hung` or `second_copy`.
     pub kind: String,
-    /// The node that it was found on.
+    /// The node that it was found on; empty if it concerns the whole cluster.
     pub node: String,
     /// The affected service, if any.
     pub service: Option<String>,
@@ -124,6 +177,8 @@ impl From<pb::ClusterStatus> for Status {
             stale: wire.stale,
             warnings: wire.warnings,
             problems: wire.problems.into_iter().map(Problem::from).collect(),
+            voting: wire.voting.map(Voting::from),
+            pause: wire.pause.map(Pause::from),
         };
         Self {
             cluster,

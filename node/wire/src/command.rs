@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_core::command::{Bootstrap, Command, NodeDescription, RolloutDecision};
 use muster_core::id::{BootId, NodeId, Reopens, Revision, ServiceName, SessionId};
+use muster_core::plan::Plan;
 use muster_core::spec::HostPath;
 use muster_core::state::features;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 use v1::proposal::Command as Wire;
 
@@ -28,7 +30,7 @@ use crate::trust::{
     holder_from_proto, holder_to_proto, new_authority_from_proto, new_authority_to_proto,
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
-use crate::{host_report, secret};
+use crate::{backup, failover, fence, host_report, lease, restore, secret, voting};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
@@ -62,9 +64,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         }
         Command::OpenSession(open) => Wire::OpenSession(open_to_proto(open)),
         Command::CloseSession(close) => Wire::CloseSession(close_to_proto(close)),
-        Command::Fenced { session, plan } => {
-            Wire::Fenced(v1::Fenced { session: session.0, plan: Some(plan_to_proto(plan)) })
-        }
+        Command::Fenced { session, plan, last_heartbeat } => fenced_to_proto(*session, plan, *last_heartbeat),
         Command::Reopen { session, to } => Wire::Reopen(v1::Reopen { session: session.0, to: to.0 }),
         Command::NoteAgent { session, gone, not_replicating } => {
             Wire::NoteAgent(v1::NoteAgent { session: session.0, gone: *gone, deaf: *not_replicating })
@@ -100,19 +100,43 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::PutServices { services, if_revision } => put_to_proto(services, *if_revision),
         Command::KeepServices { services } => keep_to_proto(services),
         Command::RemoveService { service } => Wire::RemoveService(only_name(service)),
-        Command::SetServiceWanted { service, wanted } => {
-            Wire::SetServiceWanted(v1::SetServiceWanted { service: text(service), wanted: *wanted })
-        }
+        Command::SetServiceWanted { service, wanted } => wanted_to_proto(service, *wanted),
         Command::RestartService { service } => Wire::RestartService(only_name(service)),
-        Command::ScaleService { service, count } => {
-            Wire::ScaleService(v1::ScaleService { service: text(service), count: *count })
-        }
+        Command::ScaleService { service, count } => scale_to_proto(service, *count),
         Command::RollbackService { service } => Wire::RollbackService(only_name(service)),
         Command::DecideRollout { service, decision } => decide_to_proto(service, *decision),
         Command::RollbackTo { service, made } => rollback_to_proto(service, *made),
         Command::AnnotateService { service, key, value } => annotate_to_proto(service, key, value.as_deref()),
         Command::ClearFailures { service } => Wire::ClearFailures(only_name(service)),
+        Command::Voting(command) => Wire::Voting(voting::command_to_proto(*command)),
+        Command::Lease(command) => Wire::Lease(lease::command_to_proto(command)),
+        Command::Backup(command) => Wire::Backup(backup::command_to_proto(command)),
+        Command::Restore(command) => Wire::Restore(restore::command_to_proto(command)),
+        Command::Drill(command) => Wire::Drill(failover::command_to_proto(command)),
+        Command::Fence(command) => Wire::Fence(fence::command_to_proto(command)),
     }
+}
+
+fn fenced_to_proto(session: SessionId, plan: &Plan, last_heartbeat: Option<Timestamp>) -> Wire {
+    let last_heartbeat_ms = last_heartbeat.map(|at| at.0);
+    Wire::Fenced(v1::Fenced { session: session.0, plan: Some(plan_to_proto(plan)), last_heartbeat_ms })
+}
+
+fn wanted_to_proto(service: &ServiceName, wanted: bool) -> Wire {
+    Wire::SetServiceWanted(v1::SetServiceWanted { service: text(service), wanted })
+}
+
+fn wanted_from_proto(set: &v1::SetServiceWanted) -> Result<Command, DecodeError> {
+    let service = service_name(&set.service, "set_service_wanted.service")?;
+    Ok(Command::SetServiceWanted { service, wanted: set.wanted })
+}
+
+fn scale_to_proto(service: &ServiceName, count: u32) -> Wire {
+    Wire::ScaleService(v1::ScaleService { service: text(service), count })
+}
+
+fn voter_up_from_proto(up: &v1::VoterUp) -> Command {
+    Command::VoterUp { voter: NodeId(up.voter), boot: BootId(up.boot), replaces: up.replaces.map(BootId) }
 }
 
 fn describe_to_proto(node: NodeId, description: &NodeDescription) -> Wire {
@@ -185,11 +209,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
             node: NodeId(change.node),
             change: node_change_from_proto(required(change.change, "change_node.change")?),
         },
-        Wire::VoterUp(up) => Command::VoterUp {
-            voter: NodeId(up.voter),
-            boot: BootId(up.boot),
-            replaces: up.replaces.map(BootId),
-        },
+        Wire::VoterUp(up) => voter_up_from_proto(&up),
         Wire::OpenSession(open) => Command::OpenSession(open_from_proto(open)?),
         Wire::CloseSession(close) => Command::CloseSession(close_from_proto(close)?),
         Wire::Fenced(fenced) => fenced_from_proto(fenced)?,
@@ -197,9 +217,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::NoteAgent(note) => note_agent_from_proto(&note),
         Wire::NotePaths(note) => note_from_proto(note),
         Wire::ReportHost(report) => host_report::command_from_proto(report)?,
-        Wire::CorrectClock(correct) => {
-            Command::CorrectClock { to: muster_core::time::Timestamp(correct.to_ms) }
-        }
+        Wire::CorrectClock(correct) => Command::CorrectClock { to: Timestamp(correct.to_ms) },
         Wire::RaiseFeatures(raise) | Wire::RaiseRules(raise) => raise_from_proto(&raise)?,
         Wire::ApplyPlan(plan) => Command::ApplyPlan(plan_from_proto(plan)?),
         Wire::Stopped(stopped) => Command::Stopped(stopped_from_proto(stopped)?),
@@ -227,10 +245,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         },
         Wire::KeepServices(keep) => keep_from_proto(&keep)?,
         Wire::RemoveService(it) => Command::RemoveService { service: name(&it, "remove_service.service")? },
-        Wire::SetServiceWanted(set) => Command::SetServiceWanted {
-            service: service_name(&set.service, "set_service_wanted.service")?,
-            wanted: set.wanted,
-        },
+        Wire::SetServiceWanted(set) => wanted_from_proto(&set)?,
         Wire::RestartService(it) => {
             Command::RestartService { service: name(&it, "restart_service.service")? }
         }
@@ -242,6 +257,12 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::RollbackTo(back) => rollback_from_proto(&back)?,
         Wire::AnnotateService(note) => annotate_from_proto(note)?,
         Wire::ClearFailures(it) => Command::ClearFailures { service: name(&it, "clear_failures.service")? },
+        Wire::Voting(command) => Command::Voting(voting::command_from_proto(command)?),
+        Wire::Lease(command) => Command::Lease(lease::command_from_proto(command)?),
+        Wire::Backup(command) => Command::Backup(backup::command_from_proto(command)?),
+        Wire::Restore(command) => Command::Restore(restore::command_from_proto(command)?),
+        Wire::Drill(command) => Command::Drill(failover::command_from_proto(command)?),
+        Wire::Fence(command) => Command::Fence(fence::command_from_proto(command)?),
     })
 }
 
@@ -291,7 +312,11 @@ fn describe_from_proto(describe: v1::DescribeNode) -> Result<Command, DecodeErro
 
 fn fenced_from_proto(fenced: v1::Fenced) -> Result<Command, DecodeError> {
     let plan = plan_from_proto(required(fenced.plan, "fenced.plan")?)?;
-    Ok(Command::Fenced { session: SessionId(fenced.session), plan })
+    Ok(Command::Fenced {
+        session: SessionId(fenced.session),
+        plan,
+        last_heartbeat: fenced.last_heartbeat_ms.map(Timestamp),
+    })
 }
 
 fn note_from_proto(note: v1::NotePaths) -> Command {

@@ -82,6 +82,12 @@ pub(crate) fn known<E: TryFrom<i32>>(value: i32, field: &'static str) -> Result<
     E::try_from(value).map_err(|_| DecodeError::UnknownValue { field, value: i64::from(value) })
 }
 
+/// The value at a stored position in a list of all values.
+pub(crate) fn at_position<T: Copy>(all: &[T], position: u32, field: &'static str) -> Result<T, DecodeError> {
+    let value = usize::try_from(position).ok().and_then(|position| all.get(position));
+    value.copied().ok_or(DecodeError::UnknownValue { field, value: position.into() })
+}
+
 /// Bytes of a fixed size.
 pub(crate) fn fixed<const N: usize>(bytes: &Bytes, field: &'static str) -> Result<[u8; N], DecodeError> {
     bytes.as_ref().try_into().map_err(|_| DecodeError::Length { field, expected: N, actual: bytes.len() })

@@ -15,5 +15,6 @@ pub fn event_to_proto(event: &Event, seq: u32) -> v1::Event {
         instance: event.instance.as_ref().map(ToString::to_string).unwrap_or_default(),
         message: event.message.clone(),
         seq,
+        fields: event.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
     }
 }

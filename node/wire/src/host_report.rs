@@ -19,6 +19,8 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
     (*report != HostReport::default()).then(|| v1::HostReport {
         guard_version: report.guard_version.clone(),
         problems: report.problems.iter().map(problem).collect(),
+        links_checked: report.down_links.is_some(),
+        down_links: report.down_links.iter().flatten().map(ToString::to_string).collect(),
     })
 }
 
@@ -29,7 +31,11 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
     };
     let report = report.unwrap_or_default();
     let problems = report.problems.into_iter().map(problem).collect::<Result<_, DecodeError>>()?;
-    Ok(Arc::new(HostReport { guard_version: report.guard_version, problems }))
+    let address =
+        |text: &String| text.parse().map_err(|_| DecodeError::Address { field: "host_report.down_links" });
+    let down_links =
+        report.links_checked.then(|| report.down_links.iter().map(address).collect()).transpose()?;
+    Ok(Arc::new(HostReport { guard_version: report.guard_version, problems, down_links }))
 }
 
 pub(crate) fn command_to_proto(node: NodeId, report: &HostReport) -> v1::ReportHost {

@@ -6,25 +6,37 @@
 #![forbid(unsafe_code)]
 
 mod audit;
+mod backup;
 mod command;
 mod error;
 mod event;
+mod failover;
+mod fence;
 mod host_report;
+mod lease;
 mod log_positions;
 mod node;
 mod plan;
 mod proposal;
 mod reply;
+mod restore;
 mod secret;
 mod session;
 mod slot;
 mod snapshot;
 mod spec;
 mod trust;
+mod voting;
 
 pub use audit::{audit_from_proto, audit_to_proto};
+pub use backup::{
+    failed_backup_to_proto, saved_backup_from_proto, saved_backup_to_proto, schedule_from_proto,
+    schedule_to_proto,
+};
 pub use error::DecodeError;
 pub use event::event_to_proto;
+pub use fence::{device_config_from_proto, device_config_to_proto, watchdog_to_proto};
+pub use lease::{age_from_proto, age_to_proto};
 pub use log_positions::{LogPositions, TAIL_LINES};
 pub use node::{
     description_from_proto, description_to_proto, drain_options_from_proto, drain_options_to_proto,
@@ -38,6 +50,7 @@ pub use proposal::{
     request_to_proto,
 };
 pub use reply::{declared_from_proto, declared_to_proto, reply_from_proto, reply_to_proto};
+pub use restore::{old_hosts_from_proto, old_hosts_to_proto, voter_sets_from_proto, voter_sets_to_proto};
 pub use secret::{MAX_SEALED_BYTES, secret_key_id_from_bytes, secret_key_id_to_bytes};
 pub use session::{enforcement_from_proto, enforcement_to_proto};
 pub use slot::{instance_state_from_proto, instance_state_to_proto, slot_from_proto, slot_to_proto};
@@ -46,3 +59,4 @@ pub use snapshot::write::write_state;
 pub use snapshot::{STATE_VERSION, SessionKeys, SnapshotError};
 pub use spec::{spec_from_proto, spec_to_proto};
 pub use trust::{user_role_from_proto, user_role_to_proto};
+pub use voting::pin_from_proto;

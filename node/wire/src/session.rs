@@ -4,6 +4,7 @@ use bytes::Bytes;
 use muster_core::command::{CloseSession, OpenSession, SessionKey};
 use muster_core::id::{BootId, Generation, MembershipId, NodeId, Reopens, SessionId};
 use muster_core::spec::Enforcement;
+use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 use crate::error::{DecodeError, fixed, known, required};
@@ -75,6 +76,7 @@ pub(crate) fn close_to_proto(close: &CloseSession) -> v1::CloseSession {
         reopens: close.reopens.0,
         promises: close.promises.iter().map(promise).collect(),
         plan: Some(plan_to_proto(&close.plan)),
+        last_heartbeat_ms: close.last_heartbeat.map(|at| at.0),
     }
 }
 
@@ -85,5 +87,6 @@ pub(crate) fn close_from_proto(close: v1::CloseSession) -> Result<CloseSession, 
         reopens: Reopens(close.reopens),
         promises: close.promises.iter().map(|p| (NodeId(p.voter), BootId(p.boot))).collect(),
         plan: plan_from_proto(required(close.plan, "close_session.plan")?)?,
+        last_heartbeat: close.last_heartbeat_ms.map(Timestamp),
     })
 }

@@ -1,6 +1,7 @@
 //! The state as a stream of records: a header, then each table in the order of `log.proto`, each in the order of
 //! its keys. Records are small, so that neither side ever holds a second copy of the whole state.
 
+mod control;
 pub(crate) mod read;
 mod record;
 pub(crate) mod write;
@@ -8,8 +9,9 @@ pub(crate) mod write;
 use crate::error::DecodeError;
 
 /// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, of a
-/// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones.
-pub const STATE_VERSION: u32 = 6;
+/// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones. Version 7 adds the
+/// records of feature level 9.
+pub const STATE_VERSION: u32 = 7;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,6 +39,7 @@ pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
         restart: Some(restart_to_proto(&spec.restart)),
         tasks: spec.tasks.iter().map(task_to_proto).collect(),
         fenced_by_operator: spec.fenced_by_operator,
+        fence: spec.fence.map(|fence| crate::fence::kind_to_proto(fence).into()),
         update: (spec.update != UpdatePolicy::default()).then(|| update_to_proto(spec.update)),
         ports: spec.ports.iter().map(|port| u32::from(*port)).collect(),
     }
@@ -62,6 +63,7 @@ pub fn spec_from_proto(spec: v1::ServiceSpec) -> Result<ServiceSpec, DecodeError
         },
         enforcement: enforcement_from_proto(spec.enforcement)?,
         fenced_by_operator: spec.fenced_by_operator,
+        fence: spec.fence.map(crate::fence::kind_from_proto).transpose()?,
         replace_after: Duration::from_millis(spec.replace_after_ms),
         failback: if spec.failback_auto { Failback::Auto } else { Failback::Manual },
         rto: spec.rto_ms.map(Duration::from_millis),

@@ -209,7 +209,7 @@ impl Ledger {
         if !self.requests.insert(request) || self.session_of(node).is_some() {
             return None;
         }
-        let open = OpenSession { session, node, ttl_ms: self.ttl_ms, reopens: Reopens(0) };
+        let open = OpenSession { session, node, ttl_ms: self.ttl_ms, reopens: Reopens(0), terms: None };
         self.sessions.insert(session, Session { open, request, key });
         Some(Effect::Opened(open))
     }

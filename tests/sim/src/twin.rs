@@ -117,8 +117,11 @@ impl Twin {
                 reopens: close.reopens,
                 promises: close.promises.clone(),
                 plan: self.plan(plan.iter().map(|(slot, session)| (*slot, self.assign(*session)))),
+                last_heartbeat: None,
             }),
-            Entry::Fenced { session } => Command::Fenced { session: *session, plan: self.plan([]) },
+            Entry::Fenced { session } => {
+                Command::Fenced { session: *session, plan: self.plan([]), last_heartbeat: None }
+            }
             Entry::Reopen { session, to } => Command::Reopen { session: *session, to: *to },
             Entry::Assign { slot, session } => {
                 Command::ApplyPlan(self.plan([(*slot, self.assign(*session))]))

@@ -2,7 +2,7 @@
 
 use muster_proto::v1 as pb;
 use muster_proto::v1::cluster_server::Cluster;
-use tonic::Request;
+use tonic::{Request, Status};
 
 use super::{Items, Reply, Service};
 
@@ -12,6 +12,7 @@ impl Cluster for Service {
     type ExecInTerminalStream = Items<pb::ExecOutput>;
     type WatchStream = Items<pb::Event>;
     type LogsStream = Items<pb::LogLine>;
+    type SaveSnapshotStream = Items<pb::SnapshotChunk>;
 
     async fn get_status(&self, request: Request<pb::GetStatusRequest>) -> Reply<pb::ClusterStatus> {
         Service::get_status(self, request)
@@ -45,6 +46,72 @@ impl Cluster for Service {
         request: Request<tonic::Streaming<pb::ExecInput>>,
     ) -> Reply<Self::ExecInTerminalStream> {
         Service::exec_in_terminal(self, request).await
+    }
+
+    // This agent predates the following methods. They are tested against real agents.
+
+    async fn set_voters(&self, _: Request<pb::SetVotersRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn pin_vote(&self, _: Request<pb::PinVoteRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn pause(&self, _: Request<pb::PauseRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn resume(&self, _: Request<pb::ResumeRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_backups(&self, _: Request<pb::GetBackupsRequest>) -> Reply<pb::BackupsView> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn set_backup_schedule(&self, _: Request<pb::SetBackupScheduleRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn record_backup(&self, _: Request<pb::RecordBackupRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_restore(&self, _: Request<pb::GetRestoreRequest>) -> Reply<pb::RestoreView> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn finish_restore(&self, _: Request<pb::FinishRestoreRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_recoveries(&self, _: Request<pb::ListRecoveriesRequest>) -> Reply<pb::ListRecoveriesReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn drill(&self, _: Request<pb::DrillRequest>) -> Reply<pb::DrillReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_fencing(&self, _: Request<pb::GetFencingRequest>) -> Reply<pb::FencingView> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn put_fence_device(&self, _: Request<pb::PutFenceDeviceRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn remove_fence_device(&self, _: Request<pb::RemoveFenceDeviceRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn fence_node(&self, _: Request<pb::FenceNodeRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn save_snapshot(&self, _: Request<pb::SaveSnapshotRequest>) -> Reply<Self::SaveSnapshotStream> {
+        Err(Status::unimplemented(""))
     }
 
     async fn get_raft(&self, request: Request<pb::GetRaftRequest>) -> Reply<pb::RaftView> {

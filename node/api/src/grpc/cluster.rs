@@ -13,6 +13,7 @@ use crate::ops::OpError;
 impl Cluster for Adapter {
     type WatchStream = GrpcStream<v1::Event>;
     type LogsStream = GrpcStream<v1::LogLine>;
+    type SaveSnapshotStream = GrpcStream<v1::SnapshotChunk>;
     type ExecStream = GrpcStream<v1::ExecOutput>;
     type ExecInTerminalStream = GrpcStream<v1::ExecOutput>;
 
@@ -76,6 +77,85 @@ impl Cluster for Adapter {
 
     async fn set_timing(&self, request: Request<v1::SetTimingRequest>) -> GrpcResult<v1::ActReply> {
         respond(self.0.set_timing(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn set_voters(&self, request: Request<v1::SetVotersRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.set_voters(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn pin_vote(&self, request: Request<v1::PinVoteRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.pin_vote(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn pause(&self, request: Request<v1::PauseRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.pause(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn resume(&self, request: Request<v1::ResumeRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.resume(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_backups(&self, request: Request<v1::GetBackupsRequest>) -> GrpcResult<v1::BackupsView> {
+        respond(self.0.get_backups(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn set_backup_schedule(
+        &self,
+        request: Request<v1::SetBackupScheduleRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.set_backup_schedule(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn record_backup(&self, request: Request<v1::RecordBackupRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.record_backup(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_restore(&self, request: Request<v1::GetRestoreRequest>) -> GrpcResult<v1::RestoreView> {
+        respond(self.0.get_restore(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn finish_restore(&self, request: Request<v1::FinishRestoreRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.finish_restore(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_recoveries(
+        &self,
+        request: Request<v1::ListRecoveriesRequest>,
+    ) -> GrpcResult<v1::ListRecoveriesReply> {
+        respond(self.0.list_recoveries(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn drill(&self, request: Request<v1::DrillRequest>) -> GrpcResult<v1::DrillReply> {
+        respond(self.0.drill(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_fencing(&self, request: Request<v1::GetFencingRequest>) -> GrpcResult<v1::FencingView> {
+        respond(self.0.get_fencing(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn put_fence_device(
+        &self,
+        request: Request<v1::PutFenceDeviceRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.put_fence_device(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn remove_fence_device(
+        &self,
+        request: Request<v1::RemoveFenceDeviceRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.remove_fence_device(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn fence_node(&self, request: Request<v1::FenceNodeRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.fence_node(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn save_snapshot(
+        &self,
+        request: Request<v1::SaveSnapshotRequest>,
+    ) -> GrpcResult<Self::SaveSnapshotStream> {
+        respond_stream(self.0.save_snapshot(&context_of(&request), request.into_inner()).await)
     }
 
     async fn list_certificates(

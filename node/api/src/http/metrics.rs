@@ -1,5 +1,10 @@
 //! `/metrics` for Prometheus. Values are read from the handles at each scrape, so a removed service leaves no series behind.
 
+mod backup;
+mod control;
+mod fence;
+mod recoveries;
+
 use std::sync::atomic::Ordering;
 
 use axum::extract::State;
@@ -22,17 +27,21 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
     let status = crate::local_status(&handles).await;
     // Without an answer of the guard its series are missing, as they should be.
     let lease = handles.agent.status().await.lease;
+    let state = handles.published.state.borrow().clone();
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
         describe();
         raft(&handles);
         cluster(&status);
         agent(&handles);
+        control::record(&state);
+        backup::record(&state);
+        fence::record(&state);
         if let Some(lease) = &lease {
             guard(lease);
         }
     });
-    ([(CONTENT_TYPE, TEXT_FORMAT)], recorder.handle().render())
+    ([(CONTENT_TYPE, TEXT_FORMAT)], recorder.handle().render() + &recoveries::render(&state))
 }
 
 fn describe() {

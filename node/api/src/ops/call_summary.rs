@@ -32,6 +32,10 @@ summaries! {
     RevokeTokenRequest(it) => "token revoke", it.id.clone();
     HandOverRequest(it) => "raft transfer-leader", it.to.clone();
     SetTimingRequest(_it) => "cluster set", "timing";
+    SetVotersRequest(it) => "cluster set", format!("voters={}", it.count);
+    PinVoteRequest(it) => pin_verb(it.pin()), it.node.clone();
+    PauseRequest(it) => "cluster pause", format!("for={}ms", it.length_ms);
+    ResumeRequest(_it) => "cluster resume", "";
     IssueUserRequest(it) => "user create", format!("{} role={}", it.name, it.role().as_str_name());
     RenewCertificateRequest(_it) => "cert renew", "";
     PutSecretRequest(it) => if it.create { "secret create" } else { "secret set" }, it.name.clone();
@@ -44,6 +48,14 @@ summaries! {
     RotateAuthorityRequest(it) => "cert rotate-ca", rotation(it);
     JoinRequest(it) => "join", it.name.clone();
     MoveRequest(it) => if it.failover { "failover" } else { "move" }, movement(it);
+}
+
+fn pin_verb(pin: v1::VotePin) -> &'static str {
+    match pin {
+        v1::VotePin::Voter => "node promote",
+        v1::VotePin::NonVoter => "node demote",
+        v1::VotePin::None => "node unpin",
+    }
 }
 
 impl Summarize for v1::ApplyRequest {

@@ -80,6 +80,21 @@ forwardable! {
     cluster.list_processes(ListProcessesRequest) -> ListProcessesReply;
     cluster.signal(SignalRequest) -> CallReply;
     cluster.reload(ReloadRequest) -> CallReply;
+    cluster.set_voters(SetVotersRequest) -> ActReply;
+    cluster.pin_vote(PinVoteRequest) -> ActReply;
+    cluster.pause(PauseRequest) -> ActReply;
+    cluster.resume(ResumeRequest) -> ActReply;
+    cluster.get_backups(GetBackupsRequest) -> BackupsView;
+    cluster.set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
+    cluster.record_backup(RecordBackupRequest) -> ActReply;
+    cluster.get_restore(GetRestoreRequest) -> RestoreView;
+    cluster.finish_restore(FinishRestoreRequest) -> ActReply;
+    cluster.list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
+    cluster.drill(DrillRequest) -> DrillReply;
+    cluster.get_fencing(GetFencingRequest) -> FencingView;
+    cluster.put_fence_device(PutFenceDeviceRequest) -> ActReply;
+    cluster.remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;
+    cluster.fence_node(FenceNodeRequest) -> ActReply;
     joining.join(JoinRequest) -> JoinReply;
     link.relay_fenced(RelayFencedRequest) -> RelayFencedReply;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_core::command::{Command, NewCertificate, Proposal};
 use muster_core::id::{CertificateId, MembershipId, NodeId, Reopens, RequestId, SessionId};
-use muster_core::lease::voter::{AgentHeard, CloseRequest, Refusal as NoPromise};
+use muster_core::lease::voter::{CloseRequest, Refusal as NoPromise};
 use muster_core::state::apply::Reply;
 use muster_proto::v1;
 use muster_tls::Subject;
@@ -64,23 +64,11 @@ impl Operations {
         self.handles.lease_voter.set_release(&release);
         let wanted: BTreeSet<u64> = request.sessions.into_iter().collect();
         let reports = self.handles.lease_voter.ages();
-        let micros = |age: Duration| u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         let ages = reports.sessions.iter().filter(|r| wanted.is_empty() || wanted.contains(&r.session.0));
-        let ages = ages.map(|report| v1::LeaseAge {
-            session: report.session.0,
-            age_us: micros(report.age),
-            promised: report.promised.map(|reopens| reopens.0),
-            seq: report.seq,
-            agent_absent_us: match report.agent {
-                AgentHeard::Nothing => None,
-                AgentHeard::Present => Some(0),
-                // Zero is the word for an agent that is there.
-                AgentHeard::Absent(time) => Some(micros(time).max(1)),
-            },
-        });
         Ok(v1::LeaseAgesReply {
             voter: reports.voter.0,
-            ages: ages.collect(),
+            ages: ages.map(muster_wire::age_to_proto).collect(),
+            raft_election_max_ms: Some(self.handles.raft.election_max_ms()),
             boot: reports.boot.0,
             followers: self.handles.followers.now().into_iter().map(|node| node.0).collect(),
         })

@@ -1,7 +1,7 @@
 //! Removes a node permanently. A lost voter is first taken out of the control plane, one safe step at a time.
 //!
 //! ```text
-//!   lost voter ─▶ new voters (a majority of the old ones stays) ─▶ standby ─▶ outside Raft ─▶ RemoveNode
+//!   lost voter ─▶ new voters ─▶ standby ─▶ outside Raft ─▶ RemoveNode
 //! ```
 //! The core derives each step from the applied state, so a retry resumes where the previous attempt stopped.
 
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::command::Command;
-use muster_core::control_plane::{Facts, MembershipChange, removal_step};
+use muster_core::control_plane::{Facts, MembershipChange, Obstacle, obstacle, removal_step};
 use muster_core::id::NodeId;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -52,9 +52,9 @@ impl Operations {
                     raft.change_voters(voters.into_iter().map(|voter| voter.0).collect()).await
                 }
                 Some(MembershipChange::RemoveStandby(standby)) => raft.remove_learner(standby.0).await,
-                // A joint membership is on its way to the next one; the controller finishes it.
+                // A joint membership is finished by the controller, and guards adopt the voters within a heartbeat.
                 Some(MembershipChange::AddStandby(_) | MembershipChange::UpdatePeer(_)) | None
-                    if state.membership.is_joint() =>
+                    if state.membership.is_joint() || is_settling(&state, &facts) =>
                 {
                     Ok(())
                 }
@@ -79,7 +79,8 @@ impl Operations {
         let state = self.state();
         let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         check_not_last(&state, node)?;
-        let facts = self.facts(&state);
+        // Guards adopt the voters within a heartbeat, long before the removal.
+        let facts = Facts { guards_adopted: true, ..self.facts(&state) };
         let is_member = state.membership.contains(id) || state.standbys.contains(&id);
         if is_member && !state.membership.is_joint() && removal_step(&state, &facts, id).is_none() {
             return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
@@ -90,9 +91,17 @@ impl Operations {
 
     /// What the leader knows besides the state. A session that is overdue stands against any change: each makes
     /// all ages begin anew (LEASES.md R6, R7). The removed node has none.
-    fn facts(&self, state: &State) -> Facts {
-        let raft = self.handles.raft.status();
+    pub(super) fn facts(&self, state: &State) -> Facts {
+        let (raft, healths) = (self.handles.raft.status(), self.handles.healths.borrow().clone());
+        let adopted = |id| {
+            healths
+                .get(id)
+                .and_then(|health| health.guard)
+                .is_some_and(|guard| guard.membership >= state.membership.id)
+        };
         Facts {
+            leader: raft.leader.map(NodeId),
+            guards_adopted: state.sessions.keys().all(adopted),
             reachable: raft.up(),
             caught_up: raft.caught_up(),
             outdated: BTreeSet::new(),
@@ -125,6 +134,10 @@ impl Operations {
         let mut states = self.handles.published.state.clone();
         tokio::time::timeout(BUSY_PAUSE, states.wait_for(|new| differ(old, new))).await.ok();
     }
+}
+
+fn is_settling(state: &State, facts: &Facts) -> bool {
+    obstacle(state, facts) == Some(Obstacle::GuardBehind)
 }
 
 /// Whether a change of the members is not worth another turn in the time that is `left`.
@@ -161,7 +174,11 @@ fn check_not_last(state: &State, node: &Node) -> Result<(), Refusal> {
 
 /// Why there is no next step.
 fn unsafe_removal(state: &State, facts: &Facts, node: &Node, suspects: &[String]) -> ApiError {
-    let why = if suspects.is_empty() {
+    let why = if let Some(obstacle) =
+        obstacle(state, facts).filter(|obstacle| *obstacle != Obstacle::OverdueSession)
+    {
+        obstacle.describe().to_owned()
+    } else if suspects.is_empty() {
         let voters = state.membership.voters();
         let stay = voters.iter().filter(|id| **id != node.id);
         let up = stay.clone().filter(|id| facts.reachable.contains(id)).count();
@@ -221,13 +238,11 @@ mod tests {
     fn a_voter_that_has_to_stay_is_told_how_the_others_are() {
         let mut state = muster_fixtures::newest();
         state.apply_membership(Revision(2), vec![[1, 2, 3].map(NodeId).into()], [].into());
-        let (caught_up, outdated) = Default::default();
         let facts = Facts {
             reachable: [NodeId(2)].into(),
-            caught_up,
-            outdated,
             sessions_in_time: true,
-            now: Timestamp(0),
+            guards_adopted: true,
+            ..Facts::default()
         };
         let told = unsafe_removal(&state, &facts, &state.nodes[&NodeId(1)], &[]).to_string();
         assert!(told.contains("one of 3 voters, 1 of the other 2 are up"), "{told}");

@@ -223,9 +223,9 @@ impl Operations {
         let timing = timing.feasible().map_err(Refusal::from)?;
         let command = Command::SetTiming(timing);
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
-        let mut answer = act_reply(&reply, format!("timing of new sessions: {timing}"));
-        if reply.changed {
-            answer.warnings.push("open sessions keep the timing that they were opened with".to_owned());
+        let mut answer = act_reply(&reply, format!("the timing is {timing}"));
+        if reply.changed && !self.state().has_features(muster_core::state::features::LEVEL_9_LEASE_EPOCHS) {
+            answer.warnings.push("open sessions keep their timing until every agent is upgraded".to_owned());
         }
         answer.warnings.extend(super::heartbeat_load::warning(&self.state(), &timing));
         Ok(answer)

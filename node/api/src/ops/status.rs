@@ -116,6 +116,7 @@ impl Operations {
         LiveStatus {
             stalled,
             own_report,
+            facts: (raft.role == Role::Leader).then(|| self.facts(state)),
             answered_by: self.handles.name.to_string(),
             term: raft.term,
             leader,

@@ -24,6 +24,7 @@ impl Operations {
         command: Command,
     ) -> Result<Reply, ApiError> {
         self.wait_for_bootstrap(context).await?;
+        command.required_level().map_or(Ok(()), |level| self.state().require_features(level))?;
         let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
         let outcome = tokio::select! {
             outcome = submitted => outcome,

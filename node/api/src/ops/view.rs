@@ -1,6 +1,7 @@
 //! Builds status messages from the replicated state and this node's live status. The code is pure, so that it can be
 //! tested, and makes one pass over nodes, services and slots, so that it stays fast.
 
+mod leases;
 mod list;
 mod node;
 mod page;
@@ -10,10 +11,12 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod token;
+mod voting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use muster_core::control_plane::Facts;
 use muster_core::detector::SessionHealth;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::problem::HostReport;
@@ -23,6 +26,8 @@ use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 pub(super) use self::page::Page;
+#[allow(unused_imports, reason = "temporary")]
+pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
 pub(super) use self::token::token_view;
 use super::quorum::margin;
@@ -45,6 +50,8 @@ pub(super) struct LiveStatus {
     pub own_report: Option<(NodeId, Arc<HostReport>)>,
     /// What the leader's detector sees; empty elsewhere.
     pub healths: BTreeMap<SessionId, SessionHealth>,
+    /// On the leader: the inputs from which the controller derives membership changes.
+    pub facts: Option<Facts>,
     /// The scheduler's time.
     pub now: Timestamp,
     /// Answered from the local copy.
@@ -115,6 +122,8 @@ impl<'a> View<'a> {
             stale: live_status.stale,
             warnings: live_status.warnings.iter().cloned().chain(warnings).collect(),
             problems,
+            voting: Some(self.voting()),
+            pause: self.pause(),
         }
     }
 }

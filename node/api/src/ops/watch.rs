@@ -147,5 +147,6 @@ fn past_event(event: history::Event) -> v1::Event {
         node: event.node.unwrap_or_default(),
         service: event.service.unwrap_or_default(),
         seq: event.sequence,
+        fields: Default::default(),
     }
 }

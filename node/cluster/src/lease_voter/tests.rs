@@ -11,6 +11,7 @@ use muster_guard::datagram::Kind;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::*;
+use muster_core::lease::voter::OpenSession;
 
 const IDENTITY: VoterIdentity =
     VoterIdentity { cluster: ClusterId(7), incarnation: Incarnation(1), node: NodeId(1), boot: BootId(11) };
@@ -47,6 +48,7 @@ impl Voter {
                     node: SESSION_IDENTITY.node,
                     ttl_ms: 1000,
                     reopens: Reopens(0),
+                    terms: None,
                 }],
                 own_boot: IDENTITY.boot,
                 pending: BTreeSet::new(),
@@ -100,7 +102,7 @@ impl Voter {
 
 fn heartbeat(tenure: SessionIdentity, seq: u64, key: DatagramKey) -> Vec<u8> {
     let list = ListVersion { membership: MembershipId(5), addresses: Revision(0) };
-    sealed(&FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present: true }), &key)
+    sealed(&FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present: true, lease: None }), &key)
 }
 
 fn sealed(message: &FromGuard, key: &DatagramKey) -> Vec<u8> {
@@ -195,6 +197,7 @@ fn no_answer_without_a_list_is_longer_than_what_asked_for_it() {
         list_version: ListVersion::default(),
         list: None,
         release: true,
+        terms: None,
     };
     assert!(answered(&Answer::Ack(ack)).len() <= heartbeat(SESSION_IDENTITY, 1, KEY).len());
     let over = SessionIdentity { session: SessionId(12), ..SESSION_IDENTITY };

@@ -189,22 +189,15 @@ impl RaftHandle {
     /// Makes exactly these members the voters, in one joint change; former voters stay as learners.
     ///
     /// # Errors
-    /// [`ChangeError::Refused`] when the new voters don't include a majority of the old ones (LEASES.md R3),
-    /// or one is not a member.
+    /// [`ChangeError::Refused`] when one of them is not a member. The caller checks that the step is safe (LEASES.md R14).
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
-        let status = self.status();
-        for old in &status.voters {
-            let kept = old.intersection(&voters).count();
-            if kept * 2 <= old.len() {
-                return Err(ChangeError::Refused {
-                    detail: format!(
-                        "a majority of the voters {old:?} must remain, but {voters:?} keeps only {kept} \
-                         of them: change the membership in several steps"
-                    ),
-                });
-            }
-        }
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// The longest election timeout in use. It is fixed when the agent starts.
+    #[must_use]
+    pub fn election_max_ms(&self) -> u32 {
+        u32::try_from(self.election_max.as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Removes a member that has no vote.

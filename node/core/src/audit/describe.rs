@@ -19,7 +19,7 @@ pub struct Act {
 }
 
 impl Act {
-    fn new(verb: &'static str, target: impl Into<String>) -> Self {
+    pub(super) fn new(verb: &'static str, target: impl Into<String>) -> Self {
         Self { verb, target: target.into() }
     }
 
@@ -93,6 +93,9 @@ impl Act {
             },
             Command::RemoveSecret { name, forced } => {
                 Self::new("secret remove", if *forced { format!("{name} force") } else { name.to_string() })
+            }
+            Command::Voting(_) | Command::Lease(_) | Command::Backup(_) | Command::Restore(_) | Command::Drill(_) | Command::Fence(_) => {
+                return super::control::describe(state, command);
             }
             Command::RemoveUser { name } => Self::new("user remove", name.to_string()),
         })

@@ -19,6 +19,7 @@ fn detector() -> Detector {
         node: NodeId(9),
         ttl_ms: 1000,
         reopens: Reopens(0),
+        terms: None,
     });
     detector
 }
@@ -30,6 +31,8 @@ fn report(detector: &mut Detector, now_ms: u64, voter: u64, age_ms: u64, promise
         promised: promised.map(Reopens),
         agent: AgentHeard::Present,
         seq: 1,
+        guard: None,
+        wait: None,
     };
     let reports = AgeReports { voter: NodeId(voter), boot: BootId(voter * 10), sessions: vec![report] };
     detector.on_ages(at(now_ms), &reports);
@@ -45,7 +48,15 @@ fn promise(voter: u64, boot: u64) -> Promise {
 }
 
 fn hears(detector: &mut Detector, voter: u64, seq: u64, agent: AgentHeard) {
-    let report = AgeReport { session: SESSION, age: Duration::ZERO, promised: None, agent, seq };
+    let report = AgeReport {
+        session: SESSION,
+        age: Duration::ZERO,
+        promised: None,
+        agent,
+        seq,
+        guard: None,
+        wait: None,
+    };
     let reports = AgeReports { voter: NodeId(voter), boot: BootId(voter * 10), sessions: vec![report] };
     detector.on_ages(at(0), &reports);
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use super::{OLDEST_KEPT, OVERDUE_DIVISOR};
 use crate::id::{BootId, NodeId, Reopens};
 use crate::lease::membership::{MAX_VOTERS, Membership, majority_of};
-use crate::lease::voter::{AgentHeard, OpenSession};
+use crate::lease::voter::{AgentHeard, GuardReport, OpenSession};
 use crate::time::{HostInstant, closing_age_ms};
 
 /// What a voter last said of the session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reported {
     pub(super) age: Duration,
+    /// The age at which the voter may promise: W, or more under a longer grant (R15).
+    pub(super) closing_age: Duration,
     pub(super) promised: Option<Reopens>,
     /// With the number of the heartbeat that it was heard with.
     pub(super) agent: (u64, AgentHeard),
@@ -23,6 +25,10 @@ pub(super) struct Reported {
 impl Reported {
     fn age_at(&self, now: HostInstant) -> Duration {
         self.age + now.longest_since(self.at)
+    }
+
+    fn is_expired(&self, now: HostInstant) -> bool {
+        self.age_at(now) >= self.closing_age
     }
 }
 
@@ -38,6 +44,8 @@ pub(super) struct Watched {
     pub(super) ask_again_at: BTreeMap<NodeId, HostInstant>,
     /// When a close or a re-opening was last asked for.
     pub(super) proposed_at: Option<HostInstant>,
+    /// The guard's state according to the newest heartbeat that any voter reported, with its sequence number.
+    pub(super) guard: Option<(u64, GuardReport)>,
     /// How old the lease has become lately, and when.
     oldest: Option<(Duration, HostInstant)>,
 }
@@ -50,6 +58,7 @@ impl Watched {
             promises: BTreeMap::new(),
             ask_again_at: BTreeMap::new(),
             proposed_at: None,
+            guard: None,
             oldest: None,
         }
     }
@@ -63,11 +72,17 @@ impl Watched {
 
     /// W.
     pub(super) fn closing_age(&self) -> Duration {
-        Duration::from_millis(closing_age_ms(self.open.ttl_ms))
+        Duration::from_millis(closing_age_ms(self.ttl_ms()))
     }
 
     pub(super) fn ttl(&self) -> Duration {
-        Duration::from_millis(u64::from(self.open.ttl_ms))
+        Duration::from_millis(u64::from(self.ttl_ms()))
+    }
+
+    /// The TTL outside a pause. A guard without epochs keeps the TTL with which its session was opened.
+    fn ttl_ms(&self) -> u32 {
+        let has_epochs = self.guard.is_none_or(|(_, guard)| guard.lease.is_some());
+        self.open.terms.filter(|_| has_epochs).map_or(self.open.ttl_ms, |terms| terms.timing.ttl_ms)
     }
 
     /// From which age of the lease on the session is overdue.
@@ -113,8 +128,7 @@ impl Watched {
     /// Whether there is certainly nothing to do about the session: nobody has promised or reached W. Asked after every
     /// input, and mostly true.
     pub(super) fn is_quiet(&self, now: HostInstant) -> bool {
-        let closing_age = self.closing_age();
-        let quiet = |report: &Reported| report.promised.is_none() && report.age_at(now) < closing_age;
+        let quiet = |report: &Reported| report.promised.is_none() && !report.is_expired(now);
         self.promises.is_empty() && self.reports.iter().all(|(_, report)| quiet(report))
     }
 
@@ -127,7 +141,7 @@ impl Watched {
         now: HostInstant,
         heard_within: Duration,
     ) -> bool {
-        let expired = |report: &Reported| report.age_at(now) >= self.closing_age();
+        let expired = |report: &Reported| report.is_expired(now);
         let heard = |report: &Reported| now.longest_since(report.at) <= heard_within;
         membership
             .is_majority(|voter| self.report_of(voter).is_some_and(|report| expired(report) && heard(report)))
@@ -153,8 +167,11 @@ impl Watched {
     pub(super) fn majority_expires_in(&self, membership: &Membership, now: HostInstant) -> Option<Duration> {
         let mut longest = None;
         for voters in &membership.configs {
-            let half = self.ages_of(voters, now).largest(majority_of(voters.len()))?;
-            longest = longest.max(Some(self.closing_age().saturating_sub(half)));
+            let mut waits = Ages::default();
+            for report in voters.iter().filter_map(|voter| self.report_of(*voter)) {
+                waits.insert(report.closing_age.saturating_sub(report.age_at(now)));
+            }
+            longest = longest.max(Some(waits.least(majority_of(voters.len()))?));
         }
         longest
     }
@@ -180,7 +197,7 @@ impl Watched {
 
     /// Which voters of those at W should be asked for a promise now.
     pub(super) fn voters_to_ask(&self, membership: &Membership, now: HostInstant) -> Vec<NodeId> {
-        let expired = |voter: &NodeId| self.age_at(*voter, now).is_some_and(|age| age >= self.closing_age());
+        let expired = |voter: &NodeId| self.report_of(*voter).is_some_and(|report| report.is_expired(now));
         let due = |voter: &NodeId| self.ask_again_at.get(voter).is_none_or(|at| reached(now, *at));
         let open = |voter: &NodeId| !self.promises.contains_key(voter);
         membership.voters().into_iter().filter(|voter| expired(voter) && open(voter) && due(voter)).collect()
@@ -233,11 +250,6 @@ impl Ages {
     /// The age that `count` of them don't exceed.
     fn least(&self, count: usize) -> Option<Duration> {
         self.ages[..self.len].get(count.checked_sub(1)?).copied()
-    }
-
-    /// The age that `count` of them have reached.
-    fn largest(&self, count: usize) -> Option<Duration> {
-        self.ages[..self.len].get(self.len.checked_sub(count)?).copied()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The host's half of a lease, held by the guard: R1, R3, R4 and 'Lapse' of LEASES.md.
+//! The host's half of a lease, held by the guard: R1, R3, R4, R15 and 'Lapse' of LEASES.md.
 //!
 //! ```text
 //!            majority of acks            deadline − K, Closed,           nothing_left()        Closed
@@ -17,6 +17,8 @@
 //! [`HostLease::timer_boottime_ns`], as an absolute time.
 
 mod adoption;
+mod epochs;
+mod renewal;
 mod saved;
 mod sends;
 #[cfg(test)]
@@ -26,18 +28,19 @@ mod votes;
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use self::adoption::Offers;
+pub use self::epochs::HeldEpoch;
 pub use self::saved::{HostLeaseState, SavedInstant, SavedPhase};
 use self::sends::SendTimes;
 use self::votes::{Vote, Votes};
-use super::message::{Ack, Answer, Fenced, Heartbeat, SessionIdentity, VoterList};
+use super::message::{Answer, Fenced, Heartbeat, SessionIdentity, VoterList};
 use super::rules::{Rules, Sound};
-use crate::id::NodeId;
+use super::terms::LeaseReport;
+use crate::id::{Epoch, NodeId};
 use crate::time::HostInstant;
 
 /// A session that no majority has acked within this many TTLs of its grant is given up: it may never get a lease.
@@ -48,7 +51,7 @@ const WAITING_TTLS: u32 = 2;
 pub struct Grant {
     /// The session and whose it is.
     pub tenure: SessionIdentity,
-    /// TTL, fixed for the session when it was opened.
+    /// The TTL with which the session was opened.
     pub ttl_ms: u32,
     /// Period of the heartbeats, h.
     pub heartbeat_ms: u32,
@@ -78,6 +81,8 @@ pub enum Phase {
 pub struct HostEffect {
     /// The deadline moved: re-arm the kernel timer.
     pub renewed: bool,
+    /// The deadline moved to an *earlier* time (R15): re-arm every timer, then call [`HostLease::confirm_epoch`].
+    pub shortened: bool,
     /// A newer list of voters is held.
     pub list_adopted: bool,
     /// [`HostLease::targets`] changed.
@@ -107,6 +112,7 @@ pub struct HostLease<R: Rules = Sound> {
     closed_seen: bool,
     deadline: Option<HostInstant>,
     base_seq: u64,
+    held: Option<HeldEpoch>,
     sends: SendTimes,
     votes: Votes,
     offers: Offers,
@@ -125,6 +131,7 @@ impl<R: Rules> HostLease<R> {
             closed_seen: false,
             deadline: None,
             base_seq: 0,
+            held: None,
             sends: SendTimes::new(grant.ttl_ms, grant.heartbeat_ms),
             votes: Votes::new(),
             offers: Offers::default(),
@@ -182,9 +189,39 @@ impl<R: Rules> HostLease<R> {
                 seq: self.sends.record(now),
                 list: self.grant.list.version(),
                 agent_present,
+                lease: Some(LeaseReport {
+                    epoch: self.held.map_or(Epoch(0), |held| held.confirmed),
+                    remaining_ms: u32::try_from(self.remaining(now).as_millis()).unwrap_or(u32::MAX),
+                }),
             }),
             Phase::Killing | Phase::Fencing | Phase::Ended => None,
         }
+    }
+
+    /// The epoch held; `None` while the session has the terms with which it was opened.
+    #[must_use]
+    pub fn epoch(&self) -> Option<HeldEpoch> {
+        self.held
+    }
+
+    /// The epoch that heartbeats may not report yet, because timers may still be armed for a later time than it allows.
+    #[must_use]
+    pub fn unconfirmed_epoch(&self) -> Option<Epoch> {
+        self.held.filter(|held| held.confirmed < held.epoch).map(|held| held.epoch)
+    }
+
+    /// R15: every kill timer has been armed from a [`HostLease::timer_boottime_ns`] that was read while `epoch` was held.
+    /// Heartbeats report the epoch from now on, and the voters then stop waiting for longer leases.
+    pub fn confirm_epoch(&mut self, epoch: Epoch) {
+        if let Some(held) = &mut self.held {
+            held.confirmed = held.confirmed.max(epoch.min(held.epoch));
+        }
+    }
+
+    /// The heartbeat period in effect.
+    #[must_use]
+    pub fn heartbeat_ms(&self) -> u32 {
+        self.grant.heartbeat_ms
     }
 
     /// How long until the next heartbeat or `Fenced` is due; zero when it is. `None` when neither is sent any more.
@@ -289,6 +326,8 @@ impl<R: Rules> HostLease<R> {
     /// Everything that is known, for the guard's re-exec.
     #[must_use]
     pub fn save(&self) -> HostLeaseState {
+        // The deadline already includes the other votes, and the next heartbeat replaces them.
+        let initial = self.votes.iter().filter(|vote| vote.grant.is_none());
         HostLeaseState {
             grant: self.grant.clone(),
             granted_at: self.granted_at.into(),
@@ -302,7 +341,8 @@ impl<R: Rules> HostLease<R> {
             deadline: self.deadline.map(Into::into),
             base_seq: self.base_seq,
             sends: self.sends.iter().map(|(seq, sent)| (seq, sent.into())).collect(),
-            votes: self.votes.iter().map(|vote| (vote.voter, vote.membership, vote.seq)).collect(),
+            votes: initial.map(|vote| (vote.voter, vote.membership, vote.seq)).collect(),
+            epoch: self.held,
             fenced_at: self.fenced_at.map(Into::into),
         }
     }
@@ -323,9 +363,10 @@ impl<R: Rules> HostLease<R> {
         lease.closed_seen = state.closed_seen;
         lease.deadline = deadline;
         lease.base_seq = state.base_seq;
+        lease.held = state.epoch;
         lease.sends.restore(state.sends.into_iter().map(|(seq, sent)| (seq, sent.into())));
         for (voter, membership, seq) in state.votes {
-            lease.votes.record(Vote { voter, membership, seq });
+            lease.votes.record(Vote { voter, membership, seq, grant: None });
         }
         lease.fenced_at = state.fenced_at.map(Into::into);
         lease
@@ -342,71 +383,6 @@ impl<R: Rules> HostLease<R> {
             Phase::Killing | Phase::Ended => {}
         }
         HostEffect::default()
-    }
-
-    fn on_ack(&mut self, now: HostInstant, ack: &Ack) -> HostEffect {
-        let mut effect = HostEffect { release: ack.release, ..HostEffect::default() };
-        if self.sends.get(ack.seq).is_none() {
-            // Never sent by this session, or so long ago that it can't renew anything: no word of a voter.
-            return HostEffect::default();
-        }
-        if let Some(list) = ack.list.as_ref().filter(|_| R::FOLLOWS_MEMBERSHIP) {
-            self.on_list(ack, list, &mut effect);
-        }
-        if self.heard_of(ack.voter) {
-            let membership = ack.list_version.membership;
-            self.votes.record(Vote { voter: ack.voter, membership, seq: ack.seq });
-        }
-        effect.renewed = self.renew(now);
-        effect
-    }
-
-    /// R3: notes what the voter vouches for, and adopts a newer list, id and content together, once a majority
-    /// of the list held vouches for it.
-    fn on_list(&mut self, ack: &Ack, list: &Arc<VoterList>, effect: &mut HostEffect) {
-        let held = self.grant.list.version();
-        if list.version() != ack.list_version || !self.heard_of(ack.voter) {
-            return;
-        }
-        if !self.offers.record(held, ack.voter, list) {
-            return;
-        }
-        if let Some(adopted) = self.offers.adoptable::<R>(&self.grant.list) {
-            self.offers.forget_older(adopted.version());
-            self.grant.list = Arc::unwrap_or_clone(adopted);
-            effect.list_adopted = true;
-        }
-        effect.targets_changed = self.list_targets();
-        let (list, offers) = (&self.grant.list, &self.offers);
-        self.votes.retain(|voter| is_named(list, offers, voter));
-    }
-
-    /// R3: deadline = max(deadline, base + TTL), where base is the latest send time that a majority of the
-    /// membership held has acked, or a later one. True when the deadline moved.
-    fn renew(&mut self, now: HostInstant) -> bool {
-        let membership = &self.grant.list.membership;
-        let counts = |vote: &Vote| !R::FOLLOWS_MEMBERSHIP || vote.membership == membership.id;
-        let acked = if R::LEASE_NEEDS_MAJORITY {
-            self.votes.majority_seq(membership, counts)
-        } else {
-            self.votes.any_seq()
-        };
-        let Some(seq) = acked.filter(|seq| *seq > self.base_seq) else { return false };
-        let Some(sent) = self.sends.get(seq) else { return false };
-        let base = R::lease_base(sent, now);
-        let ttl_ns = u64::from(self.grant.ttl_ms) * 1_000_000;
-        let until = HostInstant {
-            boottime_ns: base.boottime_ns.saturating_add(ttl_ns),
-            raw_ns: base.raw_ns.saturating_add(ttl_ns),
-        };
-        if reached(now, self.kill_at_of(until)) {
-            // The acks took nearly a TTL: what they would give is over already.
-            return false;
-        }
-        self.base_seq = seq;
-        self.deadline = Some(later(self.deadline, until));
-        self.phase = Phase::Active;
-        true
     }
 
     fn kill_at_of(&self, deadline: HostInstant) -> HostInstant {
@@ -458,12 +434,4 @@ fn is_named(list: &VoterList, offers: &Offers, voter: NodeId) -> bool {
 /// Whether one of the two clocks has reached its value: the host takes the larger elapsed time (R3).
 fn reached(now: HostInstant, at: HostInstant) -> bool {
     now.boottime_ns >= at.boottime_ns || now.raw_ns >= at.raw_ns
-}
-
-/// The later of both deadlines, by each clock.
-fn later(known: Option<HostInstant>, new: HostInstant) -> HostInstant {
-    known.map_or(new, |known| HostInstant {
-        boottime_ns: known.boottime_ns.max(new.boottime_ns),
-        raw_ns: known.raw_ns.max(new.raw_ns),
-    })
 }

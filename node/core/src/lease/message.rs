@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::membership::{MAX_VOTERS, Membership};
+use super::terms::{AckTerms, LeaseReport};
 use crate::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Revision, SessionId};
 
 /// The largest number of addresses of a voter in a list (R1).
@@ -93,6 +94,8 @@ pub struct Heartbeat {
     pub list: ListVersion,
     /// Whether the host's agent is connected to the guard.
     pub agent_present: bool,
+    /// R15. `None` from a guard that does not support epochs.
+    pub lease: Option<LeaseReport>,
 }
 
 /// R4: nothing exclusive of this session is left on the host. Only the guard that held the session can say so:
@@ -120,6 +123,8 @@ pub struct Ack {
     pub list: Option<Arc<VoterList>>,
     /// The controller wishes an orderly stop of this session (LEASES.md, 'Agent gone').
     pub release: bool,
+    /// R15. `None` stands for epoch 0 and the TTL with which the session was opened.
+    pub terms: Option<AckTerms>,
 }
 
 /// R2: the session is closed in this voter's applied state: for good.

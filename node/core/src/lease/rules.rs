@@ -71,6 +71,19 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     const VOTER_UP_NAMES_PREDECESSOR: bool = true;
     /// R9: a `Reopen` forgets promises of lower counts only.
     const REOPEN_KEEPS_NEWER_PROMISES: bool = true;
+
+    /// R15: a new epoch never lowers the bound.
+    const NEW_EPOCH_KEEPS_BOUND: bool = true;
+    /// R15: a confirmation lowers the bound only while its epoch is current.
+    const SETTLED_NEEDS_CURRENT_EPOCH: bool = true;
+    /// R15: a voter waits for the longest of its grants, not for the last one.
+    const WAIT_COVERS_EVERY_GRANT: bool = true;
+    /// R15: after a restart or a membership change a voter waits for the bound, not for the current limit.
+    const RESET_WAITS_FOR_BOUND: bool = true;
+    /// R15: a guard shortens its lease to the limit of a new epoch before it confirms that epoch.
+    const NEW_EPOCH_SHORTENS_LEASE: bool = true;
+    /// R15: acks of older epochs count for at most the smallest limit that the guard has held.
+    const OLD_ACKS_ARE_CAPPED: bool = true;
 }
 
 /// The rules as LEASES.md states them: the only ones that production uses.

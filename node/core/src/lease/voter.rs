@@ -1,4 +1,4 @@
-//! The voter's half of all leases: R2, R5, R6 and R9 of LEASES.md.
+//! The voter's half of all leases: R2, R5, R6, R9, R14 and R15 of LEASES.md.
 //!
 //! The caller keeps one value behind one lock and takes that lock for everything: each heartbeat, each promise,
 //! each apply and each append to the log (R2). It reads the clocks when it has the lock: what waited for it would be told
@@ -7,7 +7,7 @@
 //! - before an append with a membership entry goes to disk: [`VoterLease::membership_appended`]; after a
 //!   truncation: [`VoterLease::log_truncated`]; at start, with what the log holds: [`Applied::pending`];
 //! - while applying, in log order: `list_applied`, `voter_up_applied`, `session_opened`, `session_reopened`,
-//!   `session_closed`, and after a batch [`VoterLease::applied_to`];
+//!   `terms_applied`, `session_closed`, and after a batch [`VoterLease::applied_to`];
 //! - for a snapshot, instead of all of them: [`VoterLease::snapshot_installed`];
 //! - at least every 50 ms: [`VoterLease::tick`], or the voter takes its own pause for one.
 
@@ -21,12 +21,13 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::promise::{AgeReport, AgeReports, AgentHeard, CloseRequest, Promise, Refusal};
+pub use self::promise::{AgeReport, AgeReports, AgentHeard, CloseRequest, GuardReport, Promise, Refusal};
 use self::session::{AgentSeen, Tracked};
 use super::message::{Ack, Answer, Closed, Fenced, Heartbeat, SessionIdentity, VoterList};
 use super::rules::{Rules, Sound};
+use super::terms::Terms;
 use crate::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
-use crate::time::HostInstant;
+use crate::time::{HostInstant, Timestamp};
 
 /// A gap between ticks above this is a stall of the voter itself, and all ages are shifted by it (R6).
 pub const STALL: Duration = Duration::from_millis(50);
@@ -51,8 +52,10 @@ pub struct OpenSession {
     pub session: SessionId,
     /// Whose it is.
     pub node: NodeId,
-    /// Its TTL, fixed when it was opened.
+    /// The TTL with which it was opened.
     pub ttl_ms: u32,
+    /// Its terms; `None` in epoch 0.
+    pub terms: Option<Terms>,
     /// How often it was re-opened.
     pub reopens: Reopens,
 }
@@ -106,6 +109,7 @@ pub struct VoterLease<R: Rules = Sound> {
     revision: Revision,
     sessions: BTreeMap<SessionId, Tracked>,
     last_tick: HostInstant,
+    wall: Timestamp,
     rules: PhantomData<R>,
 }
 
@@ -122,11 +126,14 @@ impl<R: Rules> VoterLease<R> {
             revision: Revision(0),
             sessions: BTreeMap::new(),
             last_tick: now,
+            wall: Timestamp::default(),
             rules: PhantomData,
         };
         voter.take_over(now, applied);
         if !R::RESET_ON_START {
-            voter.sessions.values_mut().for_each(|session| session.last_ack = HostInstant::default());
+            for session in voter.sessions.values_mut() {
+                (session.last_ack, session.not_before) = Default::default();
+            }
         }
         voter
     }
@@ -195,12 +202,12 @@ impl<R: Rules> VoterLease<R> {
     /// R6: a newly opened session counts as acked.
     pub fn session_opened(&mut self, now: HostInstant, open: OpenSession) {
         self.revision = self.revision.max(Revision(open.session.0));
-        self.sessions.entry(open.session).or_insert_with(|| tracked(now, open));
+        self.sessions.entry(open.session).or_insert_with(|| tracked::<R>(now, open));
     }
 
-    /// The session is closed: from here on its heartbeats are answered with `Closed`.
-    pub fn session_closed(&mut self, session: SessionId) {
-        self.sessions.remove(&session);
+    /// The session is closed: from here on its heartbeats are answered with `Closed`. Returns whether it was open.
+    pub fn session_closed(&mut self, session: SessionId) -> bool {
+        self.sessions.remove(&session).is_some()
     }
 
     /// R9: the session was re-opened to `reopens`. It counts as just acked, and a promise with a lower count is
@@ -208,7 +215,18 @@ impl<R: Rules> VoterLease<R> {
     pub fn session_reopened(&mut self, now: HostInstant, session: SessionId, reopens: Reopens) {
         if let Some(known) = self.sessions.get_mut(&session) {
             reopen::<R>(known, reopens);
-            known.last_ack = now;
+            known.reset::<R>(now);
+        }
+    }
+
+    /// R15: the session's terms changed.
+    pub fn terms_applied(&mut self, now: HostInstant, session: SessionId, terms: Terms) {
+        self.tick(now);
+        let Some(known) = self.sessions.get_mut(&session) else { return };
+        known.set_terms::<R>(now, Some(terms));
+        // A voter that replays its log after a restart may have granted under these terms before.
+        if !self.up && R::RESET_ON_START {
+            known.reset::<R>(now);
         }
     }
 
@@ -240,9 +258,14 @@ impl<R: Rules> VoterLease<R> {
     pub fn tick(&mut self, now: HostInstant) {
         let since = self.last_tick;
         if now.longest_since(since) > STALL {
-            self.sessions.values_mut().for_each(|session| session.shift(since, now));
+            self.sessions.values_mut().for_each(|session| session.shift::<R>(since, now));
         }
         self.last_tick = now;
+    }
+
+    /// Sets the wall-clock time from which the remainder of a pause is computed (R16).
+    pub fn set_wall_clock(&mut self, wall: Timestamp) {
+        self.wall = wall;
     }
 
     // ---- datagrams ----------------------------------------------------------------------------------------
@@ -269,25 +292,28 @@ impl<R: Rules> VoterLease<R> {
         if self.is_closed(session) && R::UNKNOWN_IS_NOT_OPEN {
             return Ok(Answer::Closed(self.closed(heartbeat.tenure)));
         }
-        self.readiness().map_err(|_| NoAnswer::NotNow)?;
-        let (is_new, release) = match self.sessions.get_mut(&session) {
+        let votes = match self.readiness() {
+            Ok(()) => true,
+            // R14: a standby vouches for a newer voter list. No lease counts its ack, because that list does not name it.
+            Err(Refusal::NotVoter) if self.up && heartbeat.list < self.list.version() => false,
+            Err(_) => return Err(NoAnswer::NotNow),
+        };
+        let (is_new, release, terms) = match self.sessions.get_mut(&session) {
             Some(known) if known.node != node => return Err(NoAnswer::OtherNode),
-            Some(known) if R::PROMISE_ENDS_ACKS && known.promised.is_some() => return Err(NoAnswer::NotNow),
+            Some(known) if votes && R::PROMISE_ENDS_ACKS && known.promised.is_some() => {
+                return Err(NoAnswer::NotNow);
+            }
             Some(known) if known.is_behind(heartbeat.seq) => return Err(NoAnswer::Replayed),
             Some(known) => {
                 let is_new = heartbeat.seq > known.highest_seq;
                 if is_new {
-                    known.highest_seq = heartbeat.seq;
-                    known.last_ack = now;
-                    known.agent.hear(now, heartbeat.agent_present);
-                    // An agent that is back ends the reason for a release. A voter that the leader can't reach would
-                    // otherwise ask for it for ever, and the agent's next restart would be taken for its end.
-                    known.release &= !heartbeat.agent_present;
+                    record_heartbeat::<R>(known, now, self.wall, heartbeat);
                 }
-                (is_new, known.release)
+                // A duplicate does not extend the wait, so it gets no more than was granted already.
+                (is_new, votes && known.release, known.granted.filter(|_| heartbeat.lease.is_some()))
             }
             None if R::UNKNOWN_IS_NOT_OPEN => return Err(NoAnswer::NotNow),
-            None => (true, false),
+            None => (true, false, None),
         };
         let version = self.list.version();
         Ok(Answer::Ack(Ack {
@@ -299,6 +325,7 @@ impl<R: Rules> VoterLease<R> {
             // Once for each heartbeat: to copies, which anybody may have recorded, no answer is longer than they are.
             list: (is_new && heartbeat.list < version).then(|| Arc::clone(&self.list)),
             release,
+            terms,
         }))
     }
 
@@ -335,6 +362,8 @@ impl<R: Rules> VoterLease<R> {
             promised: known.promised,
             agent: known.agent.told(),
             seq: known.highest_seq,
+            wait: Some(known.wait(now)),
+            guard: known.guard,
         };
         let VoterIdentity { node: voter, boot, .. } = self.identity;
         AgeReports { voter, boot, sessions: self.sessions.iter().map(report).collect() }
@@ -344,7 +373,7 @@ impl<R: Rules> VoterLease<R> {
     /// of the leader's request may wait that long, when it is short, instead of refusing.
     pub fn promise_possible_in(&mut self, now: HostInstant, session: SessionId) -> Option<Duration> {
         self.tick(now);
-        self.sessions.get(&session).map(|known| wait_for_age::<R>(known, now))
+        self.sessions.get(&session).map(|known| known.wait(now))
     }
 
     /// R5: promises never to ack this session again. Asked again, it promises again.
@@ -363,7 +392,7 @@ impl<R: Rules> VoterLease<R> {
         if R::PROMISE_NAMES_OWN_REOPENS && request.reopens != known.reopens {
             return Err(Refusal::OtherReopens { own: known.reopens });
         }
-        let wait = wait_for_age::<R>(known, now);
+        let wait = known.wait(now);
         if R::PROMISE_NEEDS_AGE && !wait.is_zero() {
             return Err(Refusal::TooYoung { wait });
         }
@@ -378,9 +407,10 @@ impl<R: Rules> VoterLease<R> {
             let known = match before.remove(&open.session) {
                 Some(mut known) => {
                     reopen::<R>(&mut known, open.reopens);
+                    known.set_terms::<R>(now, open.terms);
                     known
                 }
-                None => tracked(now, open),
+                None => tracked::<R>(now, open),
             };
             self.sessions.insert(open.session, known);
         }
@@ -396,7 +426,7 @@ impl<R: Rules> VoterLease<R> {
     }
 
     fn reset(&mut self, now: HostInstant) {
-        self.sessions.values_mut().for_each(|session| session.last_ack = now);
+        self.sessions.values_mut().for_each(|session| session.reset::<R>(now));
     }
 
     fn is_ours(&self, tenure: SessionIdentity) -> bool {
@@ -413,25 +443,41 @@ impl<R: Rules> VoterLease<R> {
     }
 }
 
-fn tracked(now: HostInstant, open: OpenSession) -> Tracked {
-    Tracked {
+fn tracked<R: Rules>(now: HostInstant, open: OpenSession) -> Tracked {
+    let mut known = Tracked {
         node: open.node,
         ttl_ms: open.ttl_ms,
+        terms: open.terms,
+        granted: None,
+        not_before: now,
+        guard: None,
         reopens: open.reopens,
         last_ack: now,
         highest_seq: 0,
         promised: None,
         agent: AgentSeen::default(),
         release: false,
-    }
+    };
+    known.reset::<R>(now);
+    known
+}
+
+/// R2, R15: records a new heartbeat, and chooses and covers the grant before the ack is sent.
+fn record_heartbeat<R: Rules>(known: &mut Tracked, now: HostInstant, wall: Timestamp, heartbeat: &Heartbeat) {
+    known.highest_seq = heartbeat.seq;
+    known.last_ack = now;
+    known.guard = Some(GuardReport { membership: heartbeat.list.membership, lease: heartbeat.lease });
+    // A guard without epochs takes every ack for the TTL with which its session was opened.
+    known.granted = known.terms.filter(|_| heartbeat.lease.is_some()).map(|terms| terms.grant(wall));
+    known.cover::<R>(now, known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms));
+    known.agent.hear(now, heartbeat.agent_present);
+    // An agent that is back ends the reason for a release. A voter that the leader can't reach would otherwise ask for it
+    // for ever, and the agent's next restart would be taken for its end.
+    known.release &= !heartbeat.agent_present;
 }
 
 /// R9: a `Reopen` to a count forgets only promises with a lower one.
 fn reopen<R: Rules>(known: &mut Tracked, reopens: Reopens) {
     known.reopens = known.reopens.max(reopens);
     known.promised = known.promised.filter(|promised| R::REOPEN_KEEPS_NEWER_PROMISES && *promised >= reopens);
-}
-
-fn wait_for_age<R: Rules>(known: &Tracked, now: HostInstant) -> Duration {
-    Duration::from_millis(R::closing_age_ms(known.ttl_ms)).saturating_sub(known.age(now))
 }

@@ -131,7 +131,11 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
     let reason = match (planned, placement) {
         (Some(action), _) => action.reason.clone(),
         (None, Some(p)) => why_kept(context, slot, p),
-        (None, None) => why_unplaced(context, slot),
+        (None, None) => match context.state.fencing.holds.get(slot) {
+            Some(hold) => context.state.describe_hold(hold),
+            None if context.state.is_held() => "waits for 'musterctl recover finish'".to_owned(),
+            None => why_unplaced(context, slot),
+        },
     };
     let weakly = context.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
     let told = if weakly {

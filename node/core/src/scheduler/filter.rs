@@ -6,7 +6,7 @@ use super::pending;
 use super::placement_query::{PlacementQuery, Purpose};
 use super::refused::Refused;
 use crate::id::NodeId;
-use crate::spec::{HostPath, Mode, Resources};
+use crate::spec::{Fence, HostPath, Mode, Resources};
 use crate::state::image::Version;
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Slot};
@@ -19,10 +19,15 @@ const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site)
 
 /// What it may have against this one, and whether that is worth asking. In the order in which it is told; failures come
 /// last: they alone pass by themselves.
-const OWN: [(Matters, Filter); 14] = [
+const OWN: [(Matters, Filter); 16] = [
+    (
+        |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
+        held,
+    ),
     (has_place, in_place),
     (|query| !query.spec().placement.require.is_empty(), |query, site| query.fit.requirements(site)),
     (|query| query.spec().mode.is_exclusive(), |query, site| query.fit.enforcement(site)),
+    (|query| query.spec().fence.is_some(), fenceable),
     (|query| !query.fit.enemies.is_empty(), |query, site| query.fit.apart(site)),
     (|query| !query.spec().placement.with.is_empty(), |query, site| query.fit.with(site)),
     (|query| !query.fit.partners.is_empty(), |query, site| query.fit.partners(site)),
@@ -103,6 +108,21 @@ fn in_place(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     }
     let is_here = query.fit.entry.is_some_and(|e| e.placements.iter().any(|p| p.node == node.id));
     if is_here && query.purpose != Purpose::Stay(node.id) { vec![Refused::Occupied] } else { Vec::new() }
+}
+
+fn held(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {
+    let state = &query.context.state;
+    let hold = state.fencing.holds.get(query.slot).map(|hold| Refused::FenceHold(state.describe_hold(hold)));
+    hold.into_iter().chain(state.is_held().then_some(Refused::RestoreHold)).collect()
+}
+
+/// An instance may stay where a device became untested, but it cannot be started anywhere without its watchdog.
+fn fenceable(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
+    let stays = query.purpose == Purpose::Stay(site.node.id);
+    let fence = query.spec().fence.filter(|fence| !stays || *fence == Fence::Watchdog);
+    let missing =
+        fence.filter(|fence| site.session.is_some() && !query.context.state.can_fence(site.node.id, *fence));
+    missing.map(Refused::NoFence).into_iter().collect()
 }
 
 fn after(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {

@@ -70,8 +70,8 @@ fn asks_the_same(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &Servic
     };
     let is_enforced_alike = |host| refused.is_enforced_by(host) == spec.is_enforced_by(host);
     refused.name == spec.name
-        || ((refused.resources, &refused.ports, &refused.placement)
-            == (spec.resources, &spec.ports, &spec.placement)
+        || ((refused.resources, &refused.ports, &refused.placement, refused.fence)
+            == (spec.resources, &spec.ports, &spec.placement, spec.fence)
             && [Enforcement::Kernel, Enforcement::User].into_iter().all(is_enforced_alike)
             && was_anybody())
 }
@@ -81,7 +81,9 @@ pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot:
     let is_blank = |entry: &Slot| {
         entry.placements.is_empty() && entry.failures.is_empty() && entry.requested_node.is_none()
     };
-    service.spec.mode != Mode::Everywhere && context.slot(slot).is_none_or(is_blank)
+    service.spec.mode != Mode::Everywhere
+        && !context.state.fencing.holds.contains_key(slot)
+        && context.slot(slot).is_none_or(is_blank)
 }
 
 /// Why the slot needs a placement now; none if it has one, or may still get one back.

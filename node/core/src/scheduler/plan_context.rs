@@ -319,7 +319,8 @@ fn is_open(node: &Node, session: Option<&Session>) -> bool {
 }
 
 /// Also asked by `apply`: a change to it needs a new feature level.
-pub(crate) fn is_brake_on(state: &State, now: Timestamp) -> bool {
+#[must_use]
+pub fn is_brake_on(state: &State, now: Timestamp) -> bool {
     let known = state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
     let lost = brake_losses(state, now).count();
     lost >= 2 && 2 * lost > known.count()

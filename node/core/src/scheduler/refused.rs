@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::id::{NodeName, ServiceName, SlotId};
-use crate::spec::HostPath;
+use crate::spec::{Fence, HostPath};
 use crate::state::image::is_pulling;
 use crate::state::node::LostCause;
 
@@ -54,6 +54,12 @@ pub enum Refused {
     },
     /// Its guard cannot end tasks by the kernel in time, or a task's driver cannot.
     Enforcement,
+    /// It has no device or watchdog for the fence that the service requires.
+    NoFence(Fence),
+    /// The slot waits for the fence of its previous host, as described.
+    FenceHold(String),
+    /// A disaster recovery is not finished.
+    RestoreHold,
     /// A service that must not be on the same node is there.
     Apart(ServiceName),
     /// A service that must be on the same node is not there.
@@ -137,6 +143,9 @@ impl Refused {
             Self::OtherNode(_) => "other-node",
             Self::Requirement { .. } | Self::OwnWord { .. } => "requirement",
             Self::Enforcement => "enforcement",
+            Self::NoFence(_) => "no-fence",
+            Self::FenceHold(_) => "fence-pending",
+            Self::RestoreHold => "restore-pending",
             Self::Apart(_) => "apart",
             Self::With(_) => "with",
             Self::Partner { .. } => "partner",
@@ -164,6 +173,20 @@ impl fmt::Display for Refused {
             Self::NoSession { lost: Some((LostCause::Fenced, time)) } => {
                 write!(f, "closed its session cleanly {}", ago(*time))
             }
+            Self::NoSession { lost: Some((LostCause::PoweredOff, time)) } => {
+                write!(f, "fenced {}", ago(*time))
+            }
+            Self::NoFence(Fence::Watchdog) => {
+                write!(f, "has no watchdog; the service requires fence = \"watchdog\"")
+            }
+            Self::NoFence(Fence::Power) => {
+                write!(f, "has no tested power device; see 'musterctl node fence --test'")
+            }
+            Self::NoFence(Fence::Storage) => {
+                write!(f, "has no storage fence device; see 'musterctl fence add'")
+            }
+            Self::FenceHold(description) => write!(f, "the instance {description}"),
+            Self::RestoreHold => write!(f, "takes no instance until 'musterctl recover finish'"),
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
             Self::NotReplicating { time } => write!(f, "has not replicated the log for {}", span(*time)),
             Self::NotChecked => {

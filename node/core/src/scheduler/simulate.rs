@@ -26,7 +26,7 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
     let mut after = state.clone();
     for session in lost.iter().filter_map(|n| state.nodes.get(n)?.session) {
         let plan = super::plan_after_loss(&after, session, now);
-        after = after.without_session(session).with_plan(&plan);
+        after = after.without_host_of(session).with_plan(&plan);
     }
     let then = now.plus(longest_replace_after(state));
     let settled = settle(after, then, budget);

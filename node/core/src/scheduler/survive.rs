@@ -126,7 +126,7 @@ impl Rest {
     fn damage(&self, lost: &[NodeId]) -> Damage {
         let mut after = self.state.clone();
         for session in lost.iter().filter_map(|node| after.nodes.get(node)?.session).collect::<Vec<_>>() {
-            after = after.without_session(session);
+            after = after.without_host_of(session);
         }
         let (mut occupancy, mut work_queue) = (self.occupancy.clone(), self.work_queue.clone());
         let touched = lost.iter().filter_map(|node| self.held.get(node)).flatten();

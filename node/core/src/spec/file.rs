@@ -19,7 +19,7 @@ pub use super::driver::vip::VipEntry;
 use super::duration::{Time, TimeRange};
 pub use super::mount::file::MountEntry;
 use super::selector::Requirement;
-use super::{Enforcement, Failback, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, Restart};
+use super::{Enforcement, Failback, Fence, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, Restart};
 use crate::id::{ServiceName, TaskName};
 pub use amount::{Percent, Size};
 pub use command::CommandEntry;
@@ -55,6 +55,8 @@ table!(
         enforcement: Option<Choice<Enforcement>>,
         /// Of an exclusive service: what its tasks have others do is ended by its operator's own means.
         fenced_by_operator: bool,
+        /// Of an exclusive service; default: the expired lease is enough.
+        fence: Option<Choice<Fence>>,
         /// Default: 5s.
         replace_after: Option<Time>,
         /// Default: manual.
@@ -102,6 +104,12 @@ impl Named for Enforcement {
     const KEY: &'static str = "enforcement";
     const NAMES: &'static [&'static str] = &["kernel", "user"];
     const VALUES: &'static [Self] = &[Self::Kernel, Self::User];
+}
+
+impl Named for Fence {
+    const KEY: &'static str = "fence";
+    const NAMES: &'static [&'static str] = &["power", "storage", "watchdog"];
+    const VALUES: &'static [Self] = &[Self::Power, Self::Storage, Self::Watchdog];
 }
 
 /// `restart` of a task. What runs once has a key of its own.

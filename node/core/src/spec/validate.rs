@@ -42,6 +42,13 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     check_relations(spec)?;
     check_update(spec)?;
     check_sharing(spec)?;
+    if spec.fence.is_some() && !spec.mode.is_exclusive() {
+        return Err(wrong(
+            "fence",
+            "applies only to exclusive services",
+            "remove it, or use mode = \"exclusive\"",
+        ));
+    }
     if spec.priority > 100 {
         return Err(wrong("priority", format!("{} is out of range", spec.priority), "use 0 to 100"));
     }

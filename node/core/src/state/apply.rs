@@ -3,14 +3,21 @@
 
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
+mod backups;
 mod calls;
 mod clock;
+mod failovers;
 mod fallback;
+mod fence;
 mod host_reports;
 mod images;
+mod leases;
 mod needs;
 mod nodes;
 mod placements;
+mod recovered;
+pub use recovered::RecoveryInputs;
+mod restore;
 mod rollback;
 mod rollouts;
 mod secrets;
@@ -21,6 +28,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod voting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,7 +143,11 @@ impl State {
         let act = Act::of(self, &proposal.actor, &proposal.command);
         let (tables, rules) = (self.tables(), self.features);
         let mut events = Vec::new();
+        let services = (!self.failovers.open.is_empty()).then(|| self.services.clone());
         let applied = self.dispatch(&proposal.command, &mut events);
+        if services.is_some_and(|services| !self.services.ptr_eq(&services)) {
+            self.abandon_unwanted_failovers();
+        }
         let reply = applied.map(|effect| {
             if effect.topology {
                 self.topology = at;
@@ -174,7 +186,7 @@ impl State {
         let names =
             |set: &BTreeSet<NodeId>| set.iter().map(|id| self.name_of(*id)).collect::<Vec<_>>().join(", ");
         let voters = self.membership.configs.iter().map(names).collect::<Vec<_>>().join(" -> ");
-        vec![self.event(EventKind::MembershipChanged, format!("voters: {voters}"))]
+        vec![self.event(EventKind::MembershipChanged, format!("voters: {voters}")).with("voters", voters)]
     }
 
     /// Applies an entry without content: a new leader's first.
@@ -186,6 +198,7 @@ impl State {
         if self.cluster.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NoCluster);
         }
+        command.required_level().map_or(Ok(()), |level| self.require_features(level))?;
         match command {
             Command::Bootstrap(bootstrap) => self.bootstrap(bootstrap, events),
             Command::AddNode(add) => self.add_node(add, events),
@@ -195,7 +208,9 @@ impl State {
             Command::VoterUp { voter, boot, replaces } => self.voter_up(*voter, *boot, *replaces),
             Command::OpenSession(open) => self.open_session(open, events),
             Command::CloseSession(close) => self.close_by_promises(close, events),
-            Command::Fenced { session, plan } => self.close_by_fenced(*session, plan, events),
+            Command::Fenced { session, plan, last_heartbeat: at } => {
+                self.close_by_fenced(*session, plan, *at, events)
+            }
             Command::Reopen { session, to } => self.reopen(*session, *to, events),
             Command::NoteAgent { session, gone, not_replicating } => {
                 self.note_agent(*session, *gone, *not_replicating, events)
@@ -238,6 +253,12 @@ impl State {
             Command::PutSecret(put) => self.put_secret(put, events),
             Command::RemoveSecret { name, forced } => self.remove_secret(name, *forced, events),
             Command::RecordCalls(told) => self.record_calls(told),
+            Command::Voting(command) => self.change_voting(*command, events),
+            Command::Lease(command) => self.change_leases(command, events),
+            Command::Backup(command) => self.change_backups(command, events),
+            Command::Restore(command) => self.change_restore(command, events),
+            Command::Drill(command) => self.start_drill(command, events),
+            Command::Fence(command) => self.change_fencing(command, events),
         }
     }
 
@@ -250,6 +271,7 @@ impl State {
             service: None,
             instance: None,
             message,
+            fields: Vec::new(),
         }
     }
 
@@ -271,7 +293,15 @@ impl State {
     pub fn without_session(&self, session: SessionId) -> Self {
         let mut state = self.clone();
         let mut events = Vec::new();
-        state.close_session(session, crate::state::node::LostCause::Silent, &mut events);
+        state.close_session(session, crate::state::node::LostCause::Silent, None, &mut events);
+        state
+    }
+
+    /// The same, with every fence of that session's host taken to succeed: the state from which simulations continue.
+    #[must_use]
+    pub fn without_host_of(&self, session: SessionId) -> Self {
+        let mut state = self.without_session(session);
+        state.release_holds(|hold| hold.session == session, "", &mut Vec::new());
         state
     }
 

@@ -14,15 +14,16 @@
 //! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`LEVEL_6_DRIVERS`] |
 //! | 7 | containers may have mounts: [`LEVEL_7_CONTAINER_MOUNTS`] |
 //! | 8 | [`LEVEL_8_VIP_CHECKS`], [`LEVEL_8_SAFE_ROLLOUTS`], [`LEVEL_8_NODE_PROBLEMS`], [`LEVEL_8_CLOCK_CORRECTION`], [`LEVEL_8_KEEP_SERVICES`] |
+//! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
 
 use super::State;
-#[cfg(doc)]
 use crate::command::Command;
+use crate::refusal::Refusal;
 
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 8;
+pub const HIGHEST: u32 = 9;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -48,12 +49,52 @@ pub const LEVEL_8_NODE_PROBLEMS: u32 = 8;
 pub const LEVEL_8_CLOCK_CORRECTION: u32 = 8;
 /// Agents know [`Command::KeepServices`].
 pub const LEVEL_8_KEEP_SERVICES: u32 = 8;
+/// The number of voters can be set, and outgoing voters vouch for the new membership (LEASES.md R14).
+pub const LEVEL_9_VOTER_COUNT: u32 = 9;
+/// Timing changes and pauses apply to open sessions (R15, R16).
+pub const LEVEL_9_LEASE_EPOCHS: u32 = 9;
+/// The state holds the backup schedule and the progress of a disaster recovery (R17 to R19).
+pub const LEVEL_9_BACKUPS: u32 = 9;
+/// Failovers are recorded with their phases, and can be caused by a drill.
+pub const LEVEL_9_FAILOVER_RECORDS: u32 = 9;
+/// Fence devices, watchdogs and the `fence` key of a service (R20 to R22).
+pub const LEVEL_9_FENCING: u32 = 9;
+/// A host's report lists its redundant links that are down.
+pub const LEVEL_9_LINK_REPORTS: u32 = 9;
+
+impl Command {
+    /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
+    /// know. Commands of levels up to 8 are checked by their proposers.
+    #[must_use]
+    pub fn required_level(&self) -> Option<u32> {
+        match self {
+            Self::Voting(_) => Some(LEVEL_9_VOTER_COUNT),
+            Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
+            Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
+            Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
+            Self::Fence(_) => Some(LEVEL_9_FENCING),
+            _ => None,
+        }
+    }
+}
 
 impl State {
     /// Whether the rules of this level hold.
     #[must_use]
     pub fn has_features(&self, level: u32) -> bool {
         self.features >= level
+    }
+
+    /// Checks that a level is active.
+    ///
+    /// # Errors
+    /// [`Refusal::AgentTooOld`] names an agent to upgrade; [`Refusal::LevelNotActive`] if the leader is about to raise it.
+    pub fn require_features(&self, level: u32) -> Result<(), Refusal> {
+        if self.has_features(level) {
+            return Ok(());
+        }
+        self.check_spoken(level)?;
+        Err(Refusal::LevelNotActive(level))
     }
 
     /// The highest level that every node's agent speaks.

@@ -71,6 +71,8 @@ pub enum LostCause {
     Silent,
     /// Its guard proved that its lease ended and nothing of it is left.
     Fenced,
+    /// A fence device or an administrator confirmed that its host is off (LEASES.md R20).
+    PoweredOff,
 }
 
 impl Node {

@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use crate::command::SessionKey;
 use crate::id::{BootId, NodeId, Reopens, Revision, SessionId};
+use crate::lease::terms::Terms;
+use crate::lease::voter::OpenSession;
 use crate::spec::{Enforcement, HostPath, ServiceSpec};
+use crate::state::fence::Watchdog;
 use crate::state::image::{Version, is_about};
 use crate::state::service::Service;
 use crate::state::{State, features};
@@ -23,8 +26,12 @@ pub struct Session {
     pub guard_boot: BootId,
     /// Checks its datagrams. Reaches voters only.
     pub key: SessionKey,
-    /// Heartbeat, TTL and kill budget, fixed when it was opened.
+    /// The timing with which it was opened.
     pub timing: Timing,
+    /// Its terms after a timing change or a pause (R15); `None` until the first one.
+    pub terms: Option<Terms>,
+    /// The watchdog that its guard feeds (R22).
+    pub watchdog: Option<Watchdog>,
     /// The best that its guard can give.
     pub enforcement: Enforcement,
     /// gen: promises of a lower one are void (R9).
@@ -45,7 +52,20 @@ impl Session {
     /// W: the age at which a voter may promise to give it up, in milliseconds.
     #[must_use]
     pub fn closing_age_ms(&self) -> u64 {
-        closing_age_ms(self.timing.lease_ttl_ms)
+        closing_age_ms(self.current_terms().bound_ms)
+    }
+
+    /// Its terms in the current epoch.
+    #[must_use]
+    pub fn current_terms(&self) -> Terms {
+        self.terms.unwrap_or_else(|| Terms::initial(self.timing.into()))
+    }
+
+    /// The session as voters and the failure detector track it.
+    #[must_use]
+    pub fn tracked(&self) -> OpenSession {
+        let (ttl_ms, terms) = (self.timing.lease_ttl_ms, self.terms);
+        OpenSession { session: self.id, node: self.node, ttl_ms, terms, reopens: self.reopens }
     }
 
     /// Whether it is known by now what the host lacks of that which the service needs there.

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use muster_core::id::{MembershipId, NodeId, Revision};
+use muster_core::id::{Epoch, MembershipId, NodeId, Revision};
 use muster_core::lease::membership::MAX_CONFIGS;
 use muster_core::lease::message::{MAX_ADDRESSES, MAX_LISTED};
-use muster_core::lease::{ListVersion, Membership, VoterAddresses, VoterList};
+use muster_core::lease::{AckTerms, LeaseReport, ListVersion, Membership, VoterAddresses, VoterList};
 
 use super::DatagramError;
 
@@ -28,6 +28,10 @@ impl<'a> Reader<'a> {
         Ok(self.take::<1>()?[0])
     }
 
+    fn u32(&mut self) -> Result<u32, DatagramError> {
+        Ok(u32::from_be_bytes(self.take()?))
+    }
+
     pub(super) fn u64(&mut self) -> Result<u64, DatagramError> {
         Ok(u64::from_be_bytes(self.take()?))
     }
@@ -42,6 +46,29 @@ impl<'a> Reader<'a> {
 
     pub(super) fn version(&mut self) -> Result<ListVersion, DatagramError> {
         Ok(ListVersion { membership: MembershipId(self.u64()?), addresses: Revision(self.u64()?) })
+    }
+
+    /// Older guards send zero padding in this place.
+    pub(super) fn lease_report(&mut self) -> Result<Option<LeaseReport>, DatagramError> {
+        if self.0.is_empty() || !self.flag()? {
+            return Ok(None);
+        }
+        Ok(Some(LeaseReport { epoch: Epoch(self.u64()?), remaining_ms: self.u32()? }))
+    }
+
+    /// An ack of epoch 0 ends before this place.
+    pub(super) fn terms(&mut self) -> Result<Option<AckTerms>, DatagramError> {
+        if self.0.is_empty() {
+            return Ok(None);
+        }
+        let terms = AckTerms {
+            epoch: Epoch(self.u64()?),
+            grant_ms: self.u32()?,
+            limit_ms: self.u32()?,
+            heartbeat_ms: self.u32()?,
+            kill_budget_ms: self.u32()?,
+        };
+        if terms.heartbeat_ms == 0 { Err(DatagramError::Malformed) } else { Ok(Some(terms)) }
     }
 
     /// A voter list: version, number of sets, then each voter with a bit for each set that it is in.
@@ -119,11 +146,26 @@ impl<'a> Writer<'a> {
         self.u64(version.addresses.0);
     }
 
-    /// The caller passes a well-formed list; of another one, only what is within the limits is written.
-    pub(super) fn list(&mut self, list: &VoterList) {
+    pub(super) fn lease_report(&mut self, report: Option<LeaseReport>) {
+        self.flag(report.is_some());
+        if let Some(report) = report {
+            self.u64(report.epoch.0);
+            self.put(&report.remaining_ms.to_be_bytes());
+        }
+    }
+
+    pub(super) fn terms(&mut self, terms: AckTerms) {
+        self.u64(terms.epoch.0);
+        for field in [terms.grant_ms, terms.limit_ms, terms.heartbeat_ms, terms.kill_budget_ms] {
+            self.put(&field.to_be_bytes());
+        }
+    }
+
+    /// Writes a list and leaves `reserved` bytes free. Of a malformed list, only the part within the limits is written.
+    pub(super) fn list(&mut self, list: &VoterList, reserved: usize) {
         let voters = &list.voters[..list.voters.len().min(MAX_LISTED)];
         let sets = &list.membership.configs[..list.membership.configs.len().min(MAX_CONFIGS)];
-        let room = self.bytes.len() - self.used;
+        let room = self.bytes.len() - self.used - reserved;
         // One address of each of MAX_LISTED voters always fits: 18 + 14 · (10 + 19) bytes.
         let most = (1..=MAX_ADDRESSES).rev().find(|n| list_bytes(voters, *n) <= room).unwrap_or(1);
         self.version(list.version());
@@ -197,7 +239,7 @@ mod tests {
             let mut bytes = vec![0; 8 + room];
             let mut writer = Writer::new(&mut bytes);
             writer.u64(0);
-            writer.list(&list);
+            writer.list(&list, 0);
             assert_eq!(Reader::new(&bytes[8..]).list().unwrap().voters[13].addresses, addresses[..kept]);
             // More sets than a voter has bits for.
             bytes[8 + 16] = 9;

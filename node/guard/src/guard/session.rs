@@ -213,8 +213,16 @@ pub(super) mod tests {
         let mut session =
             Session::new(at(0), SessionGrant { guard_boot: BootId(1), grant }, SessionKey([7; 32]));
         let seq = session.lease.heartbeat(at(0), true).expect("the first one").seq;
-        let ack =
-            Ack { tenure, voter: NodeId(1), boot: BootId(1), seq, list_version, list: None, release: false };
+        let ack = Ack {
+            tenure,
+            voter: NodeId(1),
+            boot: BootId(1),
+            seq,
+            list_version,
+            list: None,
+            release: false,
+            terms: None,
+        };
         session.take(at(10), &Answer::Ack(ack));
         session
     }

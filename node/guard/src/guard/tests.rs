@@ -121,7 +121,16 @@ fn a_successor_knows_the_new_address_of_a_voter() {
     let address = voter.local_addr().unwrap();
     (list.addresses_revision, list.voters[1].addresses) = (Revision(2), vec![address]);
     let (list_version, list) = (list.version(), Some(list.into()));
-    let ack = Ack { tenure, voter: NodeId(1), boot: BootId(1), seq, list_version, list, release: false };
+    let ack = Ack {
+        tenure,
+        voter: NodeId(1),
+        boot: BootId(1),
+        seq,
+        list_version,
+        list,
+        release: false,
+        terms: None,
+    };
     let mut bytes = [0; datagram::DATAGRAM_BYTES_MAX];
     let length = datagram::encode_answer(&Answer::Ack(ack), &key, &mut bytes);
     guard.network.send(b"here", address);

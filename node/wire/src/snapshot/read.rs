@@ -11,7 +11,7 @@ use muster_proto::v1::{self, StateRecord, state_record::Record};
 use super::record::{
     client_from_proto, node_from_proto, service_from_proto, session_from_proto, slot_record_from_proto,
 };
-use super::{STATE_VERSION, SnapshotError};
+use super::{STATE_VERSION, SnapshotError, control};
 use crate::audit::audit_from_proto;
 use crate::error::{DecodeError, required};
 use crate::node::{cluster_id_from_bytes, timing_from_proto, token_from_proto};
@@ -42,6 +42,11 @@ enum Kind {
     SecretKey,
     Secret,
     Audit,
+    Control,
+    FenceDevice,
+    FenceHold,
+    Fence,
+    Failover,
 }
 
 impl Kind {
@@ -59,6 +64,11 @@ impl Kind {
             Record::SecretKey(_) => Self::SecretKey,
             Record::Secret(_) => Self::Secret,
             Record::Audit(_) => Self::Audit,
+            Record::Control(_) => Self::Control,
+            Record::FenceDevice(_) => Self::FenceDevice,
+            Record::FenceHold(_) => Self::FenceHold,
+            Record::Fence(_) => Self::Fence,
+            Record::Failover(_) => Self::Failover,
         }
     }
 
@@ -76,6 +86,11 @@ impl Kind {
             Self::SecretKey => "secret key",
             Self::Secret => "secret",
             Self::Audit => "audit",
+            Self::Control => "control",
+            Self::FenceDevice => "fence device",
+            Self::FenceHold => "fence hold",
+            Self::Fence => "fence",
+            Self::Failover => "failover",
         }
     }
 }
@@ -96,7 +111,9 @@ impl StateReader {
         let kind = Kind::of(&record);
         match self.last {
             None if kind != Kind::Header => return Err(SnapshotError::NoHeader),
-            Some(last) if kind < last || kind == Kind::Header => {
+            Some(last)
+                if kind < last || kind == Kind::Header || (kind, last) == (Kind::Control, Kind::Control) =>
+            {
                 return Err(SnapshotError::OutOfOrder { kind: kind.as_str() });
             }
             None | Some(_) => self.last = Some(kind),
@@ -212,6 +229,11 @@ impl StateReader {
                 state.secrets.insert(name, Arc::new(secret)).is_none()
             }
             Record::Audit(record) => state.audit.restore(audit_from_proto(record)?),
+            Record::Control(record) => control::read_control(state, record)?,
+            Record::FenceDevice(device) => control::read_device(state, device)?,
+            Record::FenceHold(hold) => control::read_hold(state, &hold)?,
+            Record::Fence(record) => control::read_fence(state, record)?,
+            Record::Failover(record) => control::read_failover(state, &record)?,
         })
     }
 }

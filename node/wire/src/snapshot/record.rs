@@ -78,6 +78,7 @@ fn lost_to_proto(lost: Lost) -> v1::StoredLost {
         LostCause::Joining => Cause::Joining,
         LostCause::Silent => Cause::Silent,
         LostCause::Fenced => Cause::Fenced,
+        LostCause::PoweredOff => Cause::PoweredOff,
     };
     v1::StoredLost { since_ms: lost.since.0, cause: cause.into() }
 }
@@ -88,6 +89,7 @@ fn lost_from_proto(lost: v1::StoredLost) -> Result<Lost, DecodeError> {
         Cause::Joining => LostCause::Joining,
         Cause::Silent => LostCause::Silent,
         Cause::Fenced => LostCause::Fenced,
+        Cause::PoweredOff => LostCause::PoweredOff,
     };
     Ok(Lost { since: Timestamp(lost.since_ms), cause })
 }
@@ -103,6 +105,8 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
             SessionKeys::Redact => Bytes::new(),
         },
         timing: Some(timing_to_proto(&session.timing)),
+        terms: session.terms.map(crate::lease::terms_to_proto),
+        watchdog: session.watchdog.as_ref().map(crate::fence::watchdog_to_proto),
         enforcement: enforcement_to_proto(session.enforcement).into(),
         reopens: session.reopens.0,
         opened_ms: session.opened.0,
@@ -125,6 +129,8 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         guard_boot: BootId(session.guard_boot),
         key: key_from_bytes(&session.key, "session.key")?,
         timing: timing_from_proto(&required(session.timing, "session.timing")?),
+        terms: session.terms.map(crate::lease::terms_from_proto),
+        watchdog: session.watchdog.map(crate::fence::watchdog_from_proto),
         enforcement: enforcement_from_proto(session.enforcement)?,
         reopens: Reopens(session.reopens),
         opened: Timestamp(session.opened_ms),

@@ -40,7 +40,8 @@ pub fn write_state<E>(
     state.secret_keys.iter().try_for_each(|key| put(Record::SecretKey(secret_key_to_proto(key))))?;
     let mut secrets = state.secrets.iter();
     secrets.try_for_each(|(name, secret)| put(Record::Secret(secret_to_proto(name, secret, keys))))?;
-    state.audit.records().try_for_each(|record| put(Record::Audit(audit_to_proto(record))))
+    state.audit.records().try_for_each(|record| put(Record::Audit(audit_to_proto(record))))?;
+    super::control::records(state).try_for_each(put)
 }
 
 fn header(state: &State) -> v1::StateHeader {
@@ -48,7 +49,8 @@ fn header(state: &State) -> v1::StateHeader {
     let (audit_changes, audit_refusals) = state.audit.totals();
     v1::StateHeader {
         version: match state.features {
-            features::LEVEL_8_SAFE_ROLLOUTS.. => STATE_VERSION,
+            features::LEVEL_9_LEASE_EPOCHS.. => STATE_VERSION,
+            features::LEVEL_8_SAFE_ROLLOUTS.. => 6,
             features::LEVEL_7_CONTAINER_MOUNTS.. => 5,
             features::LEVEL_6_DRIVERS.. => 4,
             features::LEVEL_5_HOST_PROBES.. => 3,

@@ -5,25 +5,32 @@
 
 mod addresses;
 mod away;
+mod backup;
 mod calls;
 mod crash;
 mod dev;
+mod drills;
 mod drivers;
 mod expect;
+mod fence;
 mod health;
 mod logs;
 mod members;
 mod mistakes;
 mod partition;
+mod pause;
 mod planned;
 mod processes;
 mod quorum;
+mod recover;
 mod replicated;
 mod scene;
 mod secrets;
 mod servers;
 mod stage;
 mod trust;
+mod voters;
+mod watchdog;
 
 use std::process::ExitCode;
 
@@ -58,6 +65,13 @@ fn main() -> ExitCode {
         mistakes::trials,
         trust::trials,
         dev::trials,
+        backup::trials,
+        drills::trials,
+        fence::trials,
+        pause::trials,
+        recover::trials,
+        voters::trials,
+        watchdog::trials,
         secrets::trials,
     ];
     let mut trials: Vec<Trial> = trials.iter().flat_map(|of| of(&stage)).collect();

@@ -8,6 +8,8 @@ use muster_core::audit::Actor;
 use muster_core::command::{Command, NewCertificate};
 use muster_core::id::NodeId;
 use muster_core::state::State;
+use muster_core::state::fence::FenceCommand;
+use muster_core::state::pause::LeaseCommand;
 
 use crate::ops::{CallContext, Operations};
 use muster_auth::admission::may_be_member;
@@ -34,6 +36,7 @@ fn origin(command: &Command) -> Origin {
         Command::Observe(seen) => Origin::Node(seen.node),
         Command::HoldSecretKey { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
+        Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
         // A member of Raft asks for another node too, when that one has asked it.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)
@@ -60,7 +63,15 @@ fn origin(command: &Command) -> Origin {
         | Command::RemoveUser { .. }
         | Command::OfferSecretKey { .. }
         | Command::PutSecret(_)
-        | Command::RemoveSecret { .. } => Origin::Caller,
+        | Command::RemoveSecret { .. }
+        | Command::Voting(_)
+        | Command::Lease(LeaseCommand::Pause { .. } | LeaseCommand::Resume { .. })
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Drill(_)
+        | Command::Fence(
+            FenceCommand::PutDevice(_) | FenceCommand::RemoveDevice(_) | FenceCommand::Begin { .. },
+        ) => Origin::Caller,
         Command::Bootstrap(_)
         | Command::CloseSession(_)
         | Command::Fenced { .. }
@@ -68,6 +79,8 @@ fn origin(command: &Command) -> Origin {
         | Command::NoteAgent { .. }
         | Command::CorrectClock { .. }
         | Command::RaiseFeatures { .. }
+        | Command::Lease(LeaseCommand::Retime(_) | LeaseCommand::Settle(_))
+        | Command::Fence(FenceCommand::Finish { .. } | FenceCommand::WatchdogExpired(_))
         | Command::ApplyPlan(_) => Origin::Leader,
     }
 }
@@ -82,6 +95,7 @@ impl Operations {
         let state = self.state();
         let sender = context.node()?;
         let about = |whom: String| ApiError::SpeaksForAnother { who: state.name_of(sender), whom };
+        command.required_level().map_or(Ok(()), |level| state.require_features(level))?;
         match origin(command) {
             Origin::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),
             Origin::Node(node) => Err(about(format!("node {}", state.name_of(node)))),
@@ -169,7 +183,7 @@ mod tests {
         let plan = Plan { base: muster_core::id::Revision(1), actions: Vec::new() };
         for command in [
             Command::ApplyPlan(plan.clone()),
-            Command::Fenced { session: SessionId(1), plan },
+            Command::Fenced { session: SessionId(1), plan, last_heartbeat: None },
             Command::Reopen { session: SessionId(1), to: Reopens(1) },
         ] {
             assert_eq!(origin(&command), Origin::Leader);

@@ -10,7 +10,7 @@ use muster_core::state::node::{LostCause, Node};
 use muster_core::state::session::Session;
 use muster_proto::v1;
 
-use super::View;
+use super::{View, leases};
 
 /// An agent is shown as down when its guard has been reporting so for this many heartbeats: whoever restarts one wants to see
 /// it. The leader counts on it a little longer, so that a restart moves nothing (`controller/agents.rs`).
@@ -23,7 +23,9 @@ impl View<'_> {
         let session = node.session.and_then(|id| state.sessions.get(&id));
         let health = node.session.and_then(|id| self.live_status.healths.get(&id));
         let load = self.load.get(&node.id).copied().unwrap_or_default();
-        let timing = session.map(|s| s.timing).or(state.cluster.as_ref().map(|c| c.timing));
+        let timing = session
+            .map(|s| leases::timing_in_use(s, health))
+            .or(state.cluster.as_ref().map(|c| c.timing.into()));
         v1::NodeStatus {
             name: node.name.to_string(),
             id: node.id.to_string(),
@@ -38,7 +40,7 @@ impl View<'_> {
             addresses: node.description.addresses.clone(),
             version: node.description.version.clone(),
             guard_version: self.report_of(node).guard_version.clone(),
-            lease_ttl_ms: timing.map(|t| t.lease_ttl_ms).unwrap_or_default(),
+            lease_ttl_ms: timing.map(|t| t.ttl_ms).unwrap_or_default(),
             lease_headroom_ms: health.and_then(|h| left_ms(h, h.headroom)),
             lease_least_ms: health.and_then(|h| left_ms(h, h.least)),
             instances: load.instances,
@@ -49,6 +51,15 @@ impl View<'_> {
             lost_since_ms: node.lost.filter(|l| l.cause != LostCause::Joining).map(|l| l.since.0),
             wanted_role: node.role.as_str().to_owned(),
             certificate_ends_ms: Some(node.certificates.ends.0),
+            vote_pin: state.voting.pins.get(&node.id).map(|pin| pin.as_str().to_owned()).unwrap_or_default(),
+            lease_state: session
+                .and_then(|session| self.lease_state(session))
+                .map(|state| state.as_str().to_owned())
+                .unwrap_or_default(),
+            links: self.links(node),
+            watchdog: session
+                .and_then(|session| session.watchdog.as_ref())
+                .map(muster_wire::watchdog_to_proto),
         }
     }
 
@@ -99,7 +110,8 @@ fn state_of(node: &Node, health: Option<&SessionHealth>) -> &'static str {
 }
 
 fn agent_of(session: &Session, health: Option<&SessionHealth>) -> &'static str {
-    let limit = Duration::from_millis(u64::from(session.timing.heartbeat_ms)) * AGENT_DOWN_HEARTBEATS;
+    let limit = Duration::from_millis(u64::from(leases::timing_in_use(session, health).heartbeat_ms))
+        * AGENT_DOWN_HEARTBEATS;
     match health {
         _ if session.agent_gone.is_some() => "down",
         // What an overdue session's agent does is not known.

@@ -8,9 +8,15 @@ use muster_core::state::node::Node;
 use muster_proto::v1;
 
 use super::View;
+use crate::ops::{backup, fence, recoveries, restore};
 
 /// The maximum number of problems in one status.
 const MAX_LISTED: usize = 1000;
+
+/// Creates a problem that concerns no particular node or service.
+pub(in crate::ops) fn cluster_problem(kind: &str, message: String) -> v1::Problem {
+    v1::Problem { kind: kind.to_owned(), message, ..v1::Problem::default() }
+}
 
 impl View<'_> {
     /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
@@ -29,7 +35,7 @@ impl View<'_> {
             service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
             message: problem.message,
         });
-        let problems: Vec<v1::Problem> = listed.collect();
+        let problems: Vec<v1::Problem> = self.cluster_problems().into_iter().chain(listed).collect();
         let mut warnings: Vec<String> =
             problems.iter().filter(|p| !p.advisory).map(|p| p.message.clone()).collect();
         warnings.extend(
@@ -38,6 +44,18 @@ impl View<'_> {
                 .map(|more| format!("{more} more problems are not listed")),
         );
         (problems, warnings)
+    }
+
+    /// The problems that follow from the replicated state, not from a host's report.
+    fn cluster_problems(&self) -> Vec<v1::Problem> {
+        let sources = [restore::problems, fence::problems, backup::problems, recoveries::problems];
+        let derived = sources.into_iter().flat_map(|problems| problems(self.state, self.live_status.now));
+        self.lease_problems()
+            .into_iter()
+            .chain(self.voting_problems())
+            .chain(derived)
+            .take(MAX_LISTED)
+            .collect()
     }
 
     /// Returns whether a voter that is up can also store log entries.

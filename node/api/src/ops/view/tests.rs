@@ -128,6 +128,7 @@ impl Log {
             least: Duration::from_millis(700),
             overdue: false,
             agent: AgentHeard::Present,
+            guard: None,
         };
         LiveStatus {
             answered_by: "n1".into(),
@@ -334,7 +335,7 @@ fn what_nobody_wants_any_more_is_marked() {
     let service = |name: &str| ServiceName::new(name).unwrap();
     log.write(Command::ScaleService { service: service("web"), count: 1 });
     let session = log.state.sessions.keys().next_back().copied().unwrap();
-    log.write(Command::Fenced { session, plan: Plan::default() });
+    log.write(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
     let unwanted = |name: &str| {
         let status = log.status().services.into_iter().find(|status| status.name == name).unwrap();
         status.instances.into_iter().filter(|i| i.unwanted).map(|i| i.id).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Grant;
+use super::{Grant, HeldEpoch};
 use crate::id::{MembershipId, NodeId};
 use crate::time::HostInstant;
 
@@ -54,12 +54,15 @@ pub struct HostLeaseState {
     pub closed_seen: bool,
     /// The deadline; `None` before the first majority of acks.
     pub deadline: Option<SavedInstant>,
-    /// The heartbeat on which the deadline rests; 0 without one.
+    /// The heartbeat whose ack last renewed the lease; 0 without one. Older guards require the field.
     pub base_seq: u64,
     /// The recent heartbeats and when they were sent, ascending.
     pub sends: Vec<(u64, SavedInstant)>,
-    /// The voters' newest acks: who, under which membership, of which heartbeat.
+    /// The voters' newest acks in epoch 0: who, under which membership, of which heartbeat.
     pub votes: Vec<(NodeId, MembershipId, u64)>,
     /// When the last `Fenced` was sent.
     pub fenced_at: Option<SavedInstant>,
+    /// R15; `None` in epoch 0. A binary that ignores this field must not take over while it is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<HeldEpoch>,
 }

@@ -3,8 +3,10 @@
 use super::*;
 use crate::id::{BootId, ClusterId, Incarnation, MembershipId, Revision, SessionId};
 use crate::lease::membership::Membership;
+use crate::lease::message::Ack;
 use crate::lease::message::{Closed, ListVersion, VoterAddresses};
 use crate::time::Timing;
+use std::sync::Arc;
 
 const START_MS: u64 = 1_000_000;
 
@@ -51,6 +53,7 @@ pub(super) fn ack(voter: u64, seq: u64, membership: u64) -> Answer {
         list_version: ListVersion { membership: MembershipId(membership), addresses: Revision(1) },
         list: None,
         release: false,
+        terms: None,
     })
 }
 
@@ -63,6 +66,7 @@ fn offer(voter: u64, seq: u64, list: &VoterList) -> Answer {
         list_version: list.version(),
         list: Some(Arc::new(list.clone())),
         release: false,
+        terms: None,
     })
 }
 

@@ -1,8 +1,9 @@
 //! Which voter acked what, and since when a majority acks (R3).
 
-use crate::id::{MembershipId, NodeId};
+use crate::id::{Epoch, MembershipId, NodeId};
 use crate::lease::membership::{MAX_VOTERS, Membership, majority_of};
 use crate::lease::message::MAX_LISTED;
+use crate::time::HostInstant;
 
 /// The newest ack of one voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +14,8 @@ pub(super) struct Vote {
     pub(super) membership: MembershipId,
     /// The newest heartbeat that it acked under that membership.
     pub(super) seq: u64,
+    /// The epoch and the length of its grant; `None` in epoch 0.
+    pub(super) grant: Option<(Epoch, u32)>,
 }
 
 /// The newest acks, one a voter; room for all voters of a joint membership is allocated once.
@@ -41,36 +44,27 @@ impl Votes {
         self.0.retain(|vote| keep(vote.voter));
     }
 
-    /// The newest sequence number such that a majority of every set of voters acked it or a later one.
-    pub(super) fn majority_seq(
+    /// The latest time up to which a majority of every set of voters covers the lease. `covers` returns the end of one
+    /// vote's grant, or `None` if the vote does not count.
+    pub(super) fn majority_covers(
         &self,
         membership: &Membership,
-        counts: impl Fn(&Vote) -> bool,
-    ) -> Option<u64> {
-        let mut newest = None;
+        covers: impl Fn(&Vote) -> Option<HostInstant>,
+    ) -> Option<HostInstant> {
+        let mut covered: Option<HostInstant> = None;
         for voters in &membership.configs {
-            let mut seqs = [0_u64; MAX_VOTERS];
+            let mut ends = [HostInstant::default(); MAX_VOTERS];
             let mut found = 0;
-            for vote in self.0.iter().filter(|vote| voters.contains(&vote.voter) && counts(vote)) {
-                if found < MAX_VOTERS {
-                    seqs[found] = vote.seq;
-                    found += 1;
-                }
+            let votes = self.0.iter().filter(|vote| voters.contains(&vote.voter));
+            for (slot, end) in ends.iter_mut().zip(votes.filter_map(&covers)) {
+                *slot = end;
+                found += 1;
             }
-            let needed = majority_of(voters.len());
-            if found < needed {
-                return None;
-            }
-            seqs[..found].sort_unstable_by(|a, b| b.cmp(a));
-            let half = seqs[needed - 1];
-            newest = Some(newest.map_or(half, |other: u64| other.min(half)));
+            ends[..found].sort_unstable_by_key(|end| std::cmp::Reverse(end.boottime_ns));
+            let majority = ends[..found].get(..majority_of(voters.len()))?;
+            covered = majority.iter().copied().chain(covered).reduce(HostInstant::earliest);
         }
-        newest
-    }
-
-    /// The newest sequence number that anybody acked; only a mutant rests a lease on it.
-    pub(super) fn any_seq(&self) -> Option<u64> {
-        self.0.iter().map(|vote| vote.seq).max()
+        covered
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Vote> + '_ {
@@ -82,10 +76,23 @@ impl Votes {
 mod tests {
     use super::*;
 
+    impl Votes {
+        /// With equal grants, the lease rests on the newest heartbeat that a majority has acked.
+        fn majority_seq(&self, membership: &Membership, counts: impl Fn(&Vote) -> bool) -> Option<u64> {
+            let covers = |vote: &Vote| counts(vote).then(|| HostInstant::both(vote.seq));
+            self.majority_covers(membership, covers).map(|end| end.raw_ns)
+        }
+    }
+
     fn votes(of: &[(u64, u64, u64)]) -> Votes {
         let mut votes = Votes::new();
         for &(voter, membership, seq) in of {
-            votes.record(Vote { voter: NodeId(voter), membership: MembershipId(membership), seq });
+            votes.record(Vote {
+                voter: NodeId(voter),
+                membership: MembershipId(membership),
+                seq,
+                grant: None,
+            });
         }
         votes
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{BootId, MembershipId, NodeId, Reopens, SessionId};
+use crate::lease::terms::LeaseReport;
 
 /// The leader asks a voter to promise that it never acks this session again: Close{E, C, gen}.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -80,6 +81,19 @@ pub struct AgeReport {
     pub agent: AgentHeard,
     /// The highest heartbeat number that this was heard with: of two voters' words the newer one counts.
     pub seq: u64,
+    /// The time until the voter may promise. `None` from an older voter, which waits until the age is W.
+    pub wait: Option<Duration>,
+    /// The guard's state according to that heartbeat. `None` before the first heartbeat, and from an older voter.
+    pub guard: Option<GuardReport>,
+}
+
+/// A guard's state according to one of its heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuardReport {
+    /// The membership that it has adopted (R14).
+    pub membership: MembershipId,
+    /// Its lease; `None` if it does not support epochs (R15).
+    pub lease: Option<LeaseReport>,
 }
 
 /// What a voter has heard of a host's agent with the heartbeats of its guard.

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::promise::AgentHeard;
+use super::promise::{AgentHeard, GuardReport};
 use crate::id::{NodeId, Reopens};
+use crate::lease::rules::Rules;
+use crate::lease::terms::{AckTerms, Terms};
 use crate::time::HostInstant;
 
 /// How many heartbeats back one that comes late is still answered: longer than any profile's TTL, beyond which an ack
@@ -14,7 +16,16 @@ const REPLAY_WINDOW: u64 = 64;
 #[derive(Clone, Debug)]
 pub(super) struct Tracked {
     pub(super) node: NodeId,
+    /// The TTL with which the session was opened.
     pub(super) ttl_ms: u32,
+    /// As applied; `None` in epoch 0.
+    pub(super) terms: Option<Terms>,
+    /// The terms of the ack for the newest heartbeat.
+    pub(super) granted: Option<AckTerms>,
+    /// The voter does not promise before both of its clocks have reached this time (R5, R15).
+    pub(super) not_before: HostInstant,
+    /// The guard's state according to its newest heartbeat.
+    pub(super) guard: Option<GuardReport>,
     /// As applied.
     pub(super) reopens: Reopens,
     /// When the session was last acked, or counts as acked.
@@ -68,22 +79,59 @@ impl Tracked {
         now.shortest_since(self.last_ack)
     }
 
+    /// The time until the voter may promise, on its slowest clock.
+    pub(super) fn wait(&self, now: HostInstant) -> Duration {
+        self.not_before.longest_since(now)
+    }
+
+    /// The longest lease that the guard may hold.
+    pub(super) fn bound_ms(&self) -> u32 {
+        self.terms.map_or(self.ttl_ms, |terms| terms.bound_ms)
+    }
+
+    /// Delays the promise until a lease of this length, granted now, has expired.
+    pub(super) fn cover<R: Rules>(&mut self, now: HostInstant, lease_ms: u32) {
+        let until = now.plus_ms(R::closing_age_ms(lease_ms));
+        self.not_before = if R::WAIT_COVERS_EVERY_GRANT { self.not_before.latest(until) } else { until };
+    }
+
+    /// R6, R9: the session counts as just acked, with the longest lease that anybody may have granted.
+    pub(super) fn reset<R: Rules>(&mut self, now: HostInstant) {
+        self.last_ack = now;
+        let limit_ms = self.terms.map_or(self.ttl_ms, |terms| terms.limit_ms());
+        self.cover::<R>(now, if R::RESET_WAITS_FOR_BOUND { self.bound_ms() } else { limit_ms });
+    }
+
+    /// Takes over newly applied terms. A lower bound shortens the wait (R15).
+    pub(super) fn set_terms<R: Rules>(&mut self, now: HostInstant, terms: Option<Terms>) {
+        let before_ms = self.bound_ms();
+        self.terms = terms;
+        if self.bound_ms() < before_ms {
+            self.not_before = self.not_before.earliest(now.plus_ms(R::closing_age_ms(self.bound_ms())));
+        }
+    }
+
     /// Whether a heartbeat of that number is too old to be answered.
     pub(super) fn is_behind(&self, seq: u64) -> bool {
         self.highest_seq.saturating_sub(seq) >= REPLAY_WINDOW
     }
 
     /// Makes the session `gap` younger, on each clock by that clock's part of it (R6, stalls).
-    pub(super) fn shift(&mut self, stalled_since: HostInstant, now: HostInstant) {
+    pub(super) fn shift<R: Rules>(&mut self, stalled_since: HostInstant, now: HostInstant) {
+        let boot_gap = now.boottime_ns.saturating_sub(stalled_since.boottime_ns);
+        let raw_gap = now.raw_ns.saturating_sub(stalled_since.raw_ns);
+        let shifted = |at: HostInstant| HostInstant {
+            boottime_ns: at.boottime_ns.saturating_add(boot_gap),
+            raw_ns: at.raw_ns.saturating_add(raw_gap),
+        };
+        let longest = now.plus_ms(R::closing_age_ms(self.bound_ms().max(self.ttl_ms)));
+        self.not_before = shifted(self.not_before).earliest(longest);
         let absent = match &mut self.agent {
             AgentSeen::Absent { since, heard } => [Some(since), Some(heard)],
             AgentSeen::Nothing | AgentSeen::Present => [None, None],
         };
         for at in [Some(&mut self.last_ack)].into_iter().chain(absent).flatten() {
-            let boot_gap = now.boottime_ns.saturating_sub(stalled_since.boottime_ns);
-            let raw_gap = now.raw_ns.saturating_sub(stalled_since.raw_ns);
-            at.boottime_ns = at.boottime_ns.saturating_add(boot_gap).min(now.boottime_ns);
-            at.raw_ns = at.raw_ns.saturating_add(raw_gap).min(now.raw_ns);
+            *at = shifted(*at).earliest(now);
         }
     }
 }

@@ -18,7 +18,7 @@ fn list(id: u64, voters: &[u64]) -> Arc<VoterList> {
 }
 
 fn open(reopens: u64) -> OpenSession {
-    OpenSession { session: SESSION, node: NodeId(9), ttl_ms: 1000, reopens: Reopens(reopens) }
+    OpenSession { session: SESSION, node: NodeId(9), ttl_ms: 1000, reopens: Reopens(reopens), terms: None }
 }
 
 fn applied() -> Applied {
@@ -42,7 +42,7 @@ fn voter() -> VoterLease {
 fn beat(session: SessionId, seq: u64) -> Heartbeat {
     let tenure =
         SessionIdentity { cluster: ClusterId(1), incarnation: Incarnation(1), node: NodeId(9), session };
-    Heartbeat { tenure, seq, list: ListVersion::default(), agent_present: true }
+    Heartbeat { tenure, seq, list: ListVersion::default(), agent_present: true, lease: None }
 }
 
 fn request() -> CloseRequest {

@@ -39,6 +39,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             on_quorum_loss: unless(spec.on_quorum_loss, &base.on_quorum_loss).map(Choice),
             enforcement: enforcement.map(Choice),
             fenced_by_operator: spec.fenced_by_operator && spec.mode.is_exclusive(),
+            fence: spec.fence.filter(|_| spec.mode.is_exclusive()).map(Choice),
             replace_after: unless(spec.replace_after, &base.replace_after).map(Time),
             failback: unless(spec.failback, &base.failback).map(Choice),
             rto: spec.rto.map(Time),

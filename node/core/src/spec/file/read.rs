@@ -54,6 +54,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             on_quorum_loss: entry.on_quorum_loss.map_or(base.on_quorum_loss, |c| c.0),
             enforcement: entry.enforcement.map_or(base.enforcement, |c| c.0),
             fenced_by_operator: entry.fenced_by_operator,
+            fence: entry.fence.map(|c| c.0),
             replace_after: entry.replace_after.map_or(base.replace_after, |t| t.0),
             failback: entry.failback.map_or(base.failback, |c| c.0),
             rto: entry.rto.map(|t| t.0),
@@ -86,8 +87,11 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
             ));
         }
     };
-    let only_exclusive =
-        [("enforcement", entry.enforcement.is_some()), ("fenced_by_operator", entry.fenced_by_operator)];
+    let only_exclusive = [
+        ("enforcement", entry.enforcement.is_some()),
+        ("fenced_by_operator", entry.fenced_by_operator),
+        ("fence", entry.fence.is_some()),
+    ];
     if let Some((key, _)) = only_exclusive.iter().find(|(_, is_there)| *is_there && !mode.is_exclusive()) {
         return Err(wrong(
             *key,

@@ -21,6 +21,11 @@ impl State {
             |token: &TokenGrant| TokenGrant { expires: to.plus(token.expires.since(wrong)), ..token.clone() };
         self.tokens = valid.map(|token| (token.id.clone(), shift(token))).collect();
         self.restart_future_timers();
+        // A pause keeps its remaining time too.
+        if let Some(pause) = &mut self.pause {
+            pause.window.until = to.plus(pause.window.until.since(wrong));
+            self.raise_all_epochs();
+        }
         let message = format!(
             "the cluster time was {} ahead of the voters' clocks and was set back",
             span(wrong.since(to))
@@ -30,7 +35,7 @@ impl State {
     }
 
     /// A timer that started in the future would delay its action until then. Dates that are only displayed stay as recorded.
-    fn restart_future_timers(&mut self) {
+    pub(super) fn restart_future_timers(&mut self) {
         let now = self.now;
         let clamp = |since: &mut Timestamp| *since = now.min(*since);
         update_all(&mut self.nodes, |node| {

@@ -7,7 +7,7 @@ use crate::event::{Event, EventKind};
 use crate::id::NodeId;
 use crate::problem::{HostReport, MAX_PROBLEMS, Problem};
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::{State, features};
 
 impl State {
     pub(super) fn report_host(
@@ -22,11 +22,17 @@ impl State {
                 limit: MAX_PROBLEMS,
             });
         }
+        // Older agents do not store the links.
+        let down_links =
+            report.down_links.clone().filter(|_| self.has_features(features::LEVEL_9_LINK_REPORTS));
+        let report = &Arc::new(HostReport { down_links, ..HostReport::clone(report) });
         let node = self.nodes.get_mut(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         let before = std::mem::replace(&mut node.report, Arc::clone(report));
         let event = |kind, prefix: &str, problem: &Problem| Event {
             service: problem.service.clone(),
-            ..self.node_event(kind, id, format!("{prefix}{}: {}", problem.kind, problem.message))
+            ..self
+                .node_event(kind, id, format!("{prefix}{}: {}", problem.kind, problem.message))
+                .with("problem", &problem.kind)
         };
         let resolved = before.problems.difference(&report.problems);
         events.extend(resolved.map(|problem| event(EventKind::ProblemResolved, "resolved: ", problem)));

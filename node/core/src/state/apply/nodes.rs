@@ -8,6 +8,7 @@ use crate::refusal::Refusal;
 use crate::state::features;
 use crate::state::labels::check_labels;
 use crate::state::node::{Drain, Lost, LostCause, Node};
+use crate::state::restore::OldHostStatus;
 use crate::state::trust::Certificates;
 use crate::state::{Cluster, State};
 use crate::time::Timing;
@@ -38,6 +39,17 @@ impl State {
     }
 
     pub(super) fn add_node(&mut self, add: &AddNode, events: &mut Vec<Event>) -> Applied {
+        // After a disaster recovery, a replacement for a host that is off inherits its node and labels.
+        let old = self.restore.as_ref().and_then(|restore| restore.hosts.get(&add.name));
+        let is_off = old.is_some_and(|host| host.status == OldHostStatus::ConfirmedOff);
+        let id = match self.vacated_node(&add.name).filter(|_| is_off) {
+            Some(id) => self.take_over_node(id, add, events)?,
+            None => self.add_new_node(add, events)?,
+        };
+        Ok(Effect::TOPOLOGY.with(ReplyValue::Node(id)))
+    }
+
+    pub(super) fn add_new_node(&mut self, add: &AddNode, events: &mut Vec<Event>) -> Result<NodeId, Refusal> {
         let token = self.usable_token(&add.token_hash)?;
         if self.node_named(add.name.as_str()).is_some() {
             return Err(Refusal::NodeNameTaken(add.name.clone()));
@@ -51,10 +63,10 @@ impl State {
         self.use_token(&token_id);
         let id = NodeId(self.revision.0);
         self.insert_node(id, add.name.clone(), role, add.description.clone(), events);
-        Ok(Effect::TOPOLOGY.with(ReplyValue::Node(id)))
+        Ok(id)
     }
 
-    fn insert_node(
+    pub(super) fn insert_node(
         &mut self,
         id: NodeId,
         name: NodeName,
@@ -96,10 +108,9 @@ impl State {
         if !host_is_off {
             self.check_left_behind(node)?;
         }
-        let left: Vec<_> = self.placements_on(id).map(|(slot, p)| (slot.clone(), p.generation)).collect();
-        for (slot, generation) in left {
-            self.forget_placement(&slot, generation);
-        }
+        self.forget_placements_on([id].into_iter());
+        self.forget_fencing_of(id, events);
+        self.voting.pins.remove(&id);
         self.finish_removals(events);
         let event = self.node_event(EventKind::NodeLeft, id, format!("node {name} left the cluster"));
         self.nodes.remove(&id);
@@ -180,7 +191,9 @@ impl State {
     /// # Errors
     /// [`Refusal::MayStillRun`] names them.
     pub fn check_left_behind(&self, node: &Node) -> Result<(), Refusal> {
-        let left: Vec<String> = self.placements_on(node.id).map(|(slot, _)| slot.to_string()).collect();
+        let held = self.fencing.holds.iter().filter(|(_, hold)| hold.node == node.id).map(|(slot, _)| slot);
+        let left: Vec<String> =
+            self.placements_on(node.id).map(|(slot, _)| slot).chain(held).map(ToString::to_string).collect();
         if left.is_empty() || !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Ok(());
         }
@@ -232,7 +245,7 @@ impl State {
         let message = format!(
             "all agents support feature level {to}, which is now active: older agents can no longer join"
         );
-        events.push(self.event(EventKind::FeaturesRaised, message));
+        events.push(self.event(EventKind::FeaturesRaised, message).with("level", to));
         Ok(Effect::TOPOLOGY)
     }
 
@@ -242,7 +255,8 @@ impl State {
             Some(cluster) if cluster.timing != timing => cluster.timing = timing,
             _ => return Ok(Effect::NONE),
         }
-        events.push(self.event(EventKind::TimingChanged, format!("timing of new sessions: {timing}")));
+        let event = self.event(EventKind::TimingChanged, format!("the timing was set to {timing}"));
+        events.push(event.with("profile", timing.profile_name()).with("lease_ttl_ms", timing.lease_ttl_ms));
         Ok(Effect::CHANGED)
     }
 

@@ -12,7 +12,7 @@ use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
 use crate::refusal::Refusal;
 use crate::scheduler::{Fit, Occupancy};
-use crate::spec::Mode;
+use crate::spec::{Fence, Mode};
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
@@ -61,6 +61,9 @@ impl State {
 
     fn run_action(&mut self, action: &Action, occupancy: &mut Occupancy, events: &mut Vec<Event>) -> Judged {
         let slot = &action.slot;
+        if self.is_held() {
+            return Err("a disaster recovery is not finished".into());
+        }
         if let ActionKind::Assign(target) = action.kind {
             let left = self.slots.get(slot).and_then(Slot::current).map(|p| p.node);
             self.check_assignment(slot, target)?;
@@ -140,6 +143,10 @@ impl State {
         let refused = match service.spec.mode {
             Mode::Exclusive if slot.index != 0 => "an exclusive service has only one slot",
             Mode::Exclusive if !held.is_empty() => "the slot is occupied",
+            _ if self.fencing.holds.contains_key(slot) => "the slot waits for the fence of its previous host",
+            Mode::Exclusive if service.spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() => {
+                "the node has no watchdog"
+            }
             Mode::Exclusive if !service.spec.is_enforced_by(session.enforcement) => {
                 "the node has no kernel enforcement of its lease"
             }
@@ -193,7 +200,9 @@ impl State {
         let version = fallback.map(|made| format!(" with the previous version (revision {made})"));
         let (host, version) = (self.name_of(target.node), version.unwrap_or_default());
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
-        events.push(self.instance_event(EventKind::InstancePlaced, slot, target.node, message));
+        let event = self.instance_event(EventKind::InstancePlaced, slot, target.node, message);
+        events.push(event.with("generation", self.revision).with("reason", reason));
+        self.record_placement(slot, target.node);
         // It may have been the last one that could be started anew.
         self.evaluate_needs_of(&slot.service, events);
     }
@@ -238,7 +247,11 @@ impl State {
             ),
             None => format!("instance {slot} is being stopped on {}: {reason}", self.name_of(node)),
         };
-        events.push(self.instance_event(EventKind::InstanceRevoked, slot, node, message));
+        let event = self.instance_event(EventKind::InstanceRevoked, slot, node, message);
+        let event = event.with("generation", generation).with("reason", reason);
+        events.push(
+            target.into_iter().fold(event, |event, target| event.with("to", self.name_of(target.node))),
+        );
         Ok(())
     }
 

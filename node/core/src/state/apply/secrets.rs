@@ -101,7 +101,8 @@ impl State {
         if !self.secrets.contains_key(name) {
             return Err(Refusal::NoSuchSecret(name.clone()));
         }
-        let users: Vec<String> = self.users_of_secret(name).map(ToString::to_string).collect();
+        let devices = self.fence_devices_using(name).map(|device| format!("fence device {device}"));
+        let users: Vec<String> = self.users_of_secret(name).map(ToString::to_string).chain(devices).collect();
         if !forced && !users.is_empty() {
             return Err(Refusal::SecretInUse { secret: name.clone(), services: users.join(", ") });
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::failovers::Outage;
 use super::{Applied, Effect, ReplyValue};
 use crate::command::{CloseSession, OpenSession};
 use crate::event::{Event, EventKind};
@@ -11,12 +12,14 @@ use crate::lease::rules::Sound;
 use crate::refusal::Refusal;
 use crate::scheduler::plan::Plan;
 use crate::spec::{HostPath, Mode};
+use crate::state::failover::FailoverCause;
 use crate::state::image::is_pulling;
 use crate::state::node::{Lost, LostCause};
 use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{InstanceState, Phase};
 use crate::state::{State, features};
+use crate::time::Timestamp;
 
 /// So many paths are named in one event.
 const PATHS_TOLD: usize = 8;
@@ -37,6 +40,10 @@ impl State {
         if let Some(session) = node.session {
             return Err(Refusal::SessionOpen { node: open.node, session });
         }
+        if self.fencing.attempts.contains_key(&open.node) {
+            let why = "a fence is in progress, and the node cannot open a session until it ends".to_owned();
+            return Err(Refusal::Fence { node: node.name.clone(), why });
+        }
         let timing = self.cluster.as_ref().map(|c| c.timing).ok_or(Refusal::NoCluster)?;
         let id = SessionId(self.revision.0);
         let session = Session {
@@ -45,6 +52,8 @@ impl State {
             guard_boot: open.guard_boot,
             key: open.key,
             timing,
+            terms: None,
+            watchdog: None,
             enforcement: open.enforcement,
             reopens: Reopens(0),
             opened: self.now,
@@ -54,6 +63,9 @@ impl State {
             looked: Revision(0),
         };
         self.sessions.insert(id, session);
+        if self.pause.is_some() {
+            self.raise_epoch(id, None);
+        }
         self.edit_node(open.node, |node| {
             node.session = Some(id);
             node.lost = None;
@@ -61,7 +73,7 @@ impl State {
         self.rebind_orphaned(open.node, id, &open.inventory);
         self.finish_removals(events);
         let message = format!("node {} is alive (session {id})", self.name_of(open.node));
-        events.push(self.node_event(EventKind::NodeAlive, open.node, message));
+        events.push(self.node_event(EventKind::NodeAlive, open.node, message).with("session", id));
         Ok(Effect::TOPOLOGY.with(ReplyValue::Session(id)))
     }
 
@@ -92,7 +104,8 @@ impl State {
         let reopens = self.sessions.get(&session).map(|s| s.reopens);
         validate_close::<Sound>(&proof, reopens, &self.membership, |voter| self.nodes.get(&voter)?.boot)
             .map_err(|why| Refusal::CloseRefused { session, why })?;
-        Ok(self.fail_over(session, LostCause::Silent, &close.plan, events))
+        self.close_session(session, LostCause::Silent, close.last_heartbeat, events);
+        Ok(self.fail_over(&close.plan, events))
     }
 
     /// R4, R7: the guard that held the session proved that nothing of it is left.
@@ -100,22 +113,20 @@ impl State {
         &mut self,
         session: SessionId,
         plan: &Plan,
+        last_heartbeat: Option<Timestamp>,
         events: &mut Vec<Event>,
     ) -> Applied {
         if !self.sessions.contains_key(&session) {
-            return Err(Refusal::NoSuchSession(session));
+            // R21: the proof may arrive after the session has expired.
+            let why = "the guard of its previous host has cleaned up";
+            let released = self.release_holds(|hold| hold.session == session, why, events);
+            return if released > 0 { Ok(Effect::TOPOLOGY) } else { Err(Refusal::NoSuchSession(session)) };
         }
-        Ok(self.fail_over(session, LostCause::Fenced, plan, events))
+        self.close_session(session, LostCause::Fenced, last_heartbeat, events);
+        Ok(self.fail_over(plan, events))
     }
 
-    fn fail_over(
-        &mut self,
-        session: SessionId,
-        cause: LostCause,
-        plan: &Plan,
-        events: &mut Vec<Event>,
-    ) -> Effect {
-        self.close_session(session, cause, events);
+    fn fail_over(&mut self, plan: &Plan, events: &mut Vec<Event>) -> Effect {
         let plan = self.plan_of_loss(plan);
         self.run_actions(&plan, events);
         Effect::TOPOLOGY
@@ -229,21 +240,44 @@ impl State {
     }
 
     /// Ends a session: frees the exclusive slots of its node and marks the other instances adrift (R13).
-    pub(super) fn close_session(&mut self, id: SessionId, cause: LostCause, events: &mut Vec<Event>) {
+    pub(super) fn close_session(
+        &mut self,
+        id: SessionId,
+        cause: LostCause,
+        last_heartbeat: Option<Timestamp>,
+        events: &mut Vec<Event>,
+    ) {
         let Some(session) = self.sessions.remove(&id) else { return };
         let (node, now) = (session.node, self.now);
         self.edit_node(node, |n| {
             n.session = None;
             n.lost = Some(Lost { since: now, cause });
         });
-        let how = match cause {
-            LostCause::Fenced => "released its lease cleanly",
-            LostCause::Joining | LostCause::Silent => "is lost: its lease expired on a majority of voters",
+        let (cause, how) = match cause {
+            LostCause::Fenced => (FailoverCause::LeaseReleased, "released its lease cleanly"),
+            LostCause::PoweredOff => (FailoverCause::HostFenced, "is lost: its host was confirmed to be off"),
+            LostCause::Joining | LostCause::Silent => {
+                (FailoverCause::HostLost, "is lost: its lease expired on a majority of voters")
+            }
         };
         let message = format!("node {} {how} (session {id})", self.name_of(node));
-        events.push(self.node_event(EventKind::NodeLost, node, message));
-        let held: Vec<_> = self.placements_on(node).map(|(slot, p)| (slot.clone(), p.generation)).collect();
-        for (slot, generation) in held {
+        events.push(
+            self.node_event(EventKind::NodeLost, node, message)
+                .with("session", id)
+                .with("cause", cause.as_str()),
+        );
+        let drill =
+            self.failovers.drilled.take_if(|(drilled, _)| *drilled == id).map(|(_, revision)| revision);
+        let outage = Outage { cause: drill.map_or(cause, |_| FailoverCause::Drill), drill, last_heartbeat };
+        let held = self.placements_on(node).map(|(slot, placement)| {
+            // The running version and the newest one may differ; either can require a fence.
+            let service = self.services.get(&slot.service);
+            let fence =
+                service.and_then(|service| service.declaration_of(placement).fence.or(service.spec.fence));
+            (slot.clone(), placement.generation, fence.filter(|_| cause == FailoverCause::HostLost))
+        });
+        for (slot, generation, fence) in held.collect::<Vec<_>>() {
+            self.open_failover(&slot, node, outage);
             if self.is_exclusive(&slot.service) {
                 self.forget_placement(&slot, generation);
             } else {
@@ -261,7 +295,13 @@ impl State {
                 });
             }
             let message = format!("instance {slot} was lost with node {}", self.name_of(node));
-            events.push(self.instance_event(EventKind::InstanceLost, &slot, node, message));
+            events.push(
+                self.instance_event(EventKind::InstanceLost, &slot, node, message)
+                    .with("generation", generation),
+            );
+            if let Some(fence) = fence {
+                self.hold_slot(&slot, &session, fence, events);
+            }
         }
     }
 }

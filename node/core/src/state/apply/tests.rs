@@ -142,7 +142,7 @@ impl Cluster {
     /// Ends a node's session, and plans nothing.
     fn lose(&mut self, node: NodeId) -> Vec<String> {
         let session = self.session(node).expect("a session");
-        self.tells(Command::Fenced { session, plan: Plan::default() })
+        self.tells(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None })
     }
 
     fn session(&self, node: NodeId) -> Option<SessionId> {

@@ -124,7 +124,7 @@ impl Cluster {
     pub fn close_session(&self) {
         let session = self.state().session_of(NODE).unwrap().id;
         let plan = Plan { base: self.state().topology, actions: Vec::new() };
-        self.apply(Command::Fenced { session, plan }).unwrap();
+        self.apply(Command::Fenced { session, plan, last_heartbeat: None }).unwrap();
     }
 
     pub fn placement(&self, slot: &SlotId) -> Option<Placement> {

@@ -67,7 +67,7 @@ fn a_replica_on_a_lost_host_still_counts() {
     let mut log = Log::of_three();
     log.declare("web", Mode::Replicated { count: 1 });
     let session = log.state.slots[&slot("web/0")].current().unwrap().session.unwrap();
-    log.write(Command::Fenced { session, plan: Plan::default() });
+    log.write(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
     let instance = log.status().services.remove(0).instances.remove(0);
     assert_eq!((instance.state.as_str(), instance.unwanted, instance.superseded), ("lost", false, false));
 }

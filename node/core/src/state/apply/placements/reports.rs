@@ -6,7 +6,9 @@ use crate::command::{Observation, StopCause, Stopped};
 use crate::event::{Event, EventKind};
 use crate::id::Generation;
 use crate::refusal::Refusal;
+use crate::state::apply::failovers::Outage;
 use crate::state::apply::{Applied, Effect};
+use crate::state::failover::FailoverCause;
 use crate::state::slot::{Failure, InstanceState, KEPT_FAILURES, Observed, Phase, Placement};
 use crate::state::{State, features};
 
@@ -29,6 +31,9 @@ impl State {
             }
             StopCause::Failed { message } => {
                 self.remember_failure(stopped, message, events);
+                let outage =
+                    Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
+                self.open_failover(&stopped.slot, stopped.node, outage);
                 self.evaluate_rollout(&stopped.slot, &placement, message, events);
                 self.forget_failure_of_other_version(&stopped.slot, &placement);
                 None
@@ -36,6 +41,7 @@ impl State {
         };
         events.extend(in_order.map(|message| {
             self.instance_event(EventKind::InstanceStopped, &stopped.slot, stopped.node, message)
+                .with("generation", stopped.generation)
         }));
         if let Phase::Revoking { target: Some(target), .. } = placement.phase {
             // The target may have been lost meanwhile, or something else came there; then the slot stays vacant and the
@@ -75,7 +81,11 @@ impl State {
             }
         }
         let text = format!("instance {} failed on {}: {message}", stopped.slot, self.name_of(stopped.node));
-        events.push(self.instance_event(EventKind::InstanceFailed, &stopped.slot, stopped.node, text));
+        events.push(
+            self.instance_event(EventKind::InstanceFailed, &stopped.slot, stopped.node, text)
+                .with("generation", stopped.generation)
+                .with("error", message),
+        );
     }
 
     pub(in crate::state::apply) fn observe(
@@ -104,6 +114,7 @@ impl State {
         if told {
             events.push(self.observation_event(seen, old.restarts));
         }
+        self.record_observation(seen, events);
         let ended = self.evaluate_observation(seen, &before, events);
         Ok(if ended { Effect::TOPOLOGY } else { Effect::CHANGED })
     }
@@ -162,5 +173,8 @@ impl State {
             self.name_of(seen.node)
         );
         self.instance_event(kind, &seen.slot, seen.node, message)
+            .with("generation", seen.generation)
+            .with("state", seen.state.as_str())
+            .with("restarts", seen.restarts)
     }
 }

@@ -18,6 +18,7 @@ fn a_session_ends_by_the_promises_of_a_majority_and_not_by_fewer() {
             reopens: Reopens(0),
             promises: cluster.nodes.iter().take(promises).map(promise).collect(),
             plan: Plan::default(),
+            last_heartbeat: None,
         })
     };
     assert!(matches!(cluster.refuses(close(&cluster, 1)), Refusal::CloseRefused { .. }));
@@ -50,7 +51,7 @@ fn only_an_open_session_is_ended_by_its_guard() {
     let session = cluster.session(cluster.nodes[0]).expect("a session");
     let told = cluster.lose(cluster.nodes[0]);
     assert_eq!(told, [format!("NodeLost n1 - -: node n1 released its lease cleanly (session {session})")]);
-    let again = cluster.refuses(Command::Fenced { session, plan: Plan::default() });
+    let again = cluster.refuses(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None });
     assert_eq!(again, Refusal::NoSuchSession(session));
 }
 

@@ -1,0 +1,5 @@
+//! Arguments of `drill`.
+
+/// Arguments.
+#[derive(Debug, clap::Args)]
+pub struct DrillArgs {}

@@ -1,0 +1,5 @@
+//! Arguments of `recoveries`.
+
+/// Arguments.
+#[derive(Debug, clap::Args)]
+pub struct RecoveriesArgs {}

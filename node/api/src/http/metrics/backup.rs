@@ -1,0 +1,5 @@
+//! Metrics about backups.
+
+use muster_core::state::State;
+
+pub(super) fn record(_state: &State) {}

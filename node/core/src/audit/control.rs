@@ -1,0 +1,58 @@
+//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills and fencing.
+
+use super::Act;
+use crate::command::Command;
+use crate::id::NodeName;
+use crate::state::State;
+use crate::state::backup::BackupCommand;
+use crate::state::failover::DrillCommand;
+use crate::state::fence::{FenceCommand, FencePurpose};
+use crate::state::pause::LeaseCommand;
+use crate::state::restore::RestoreCommand;
+use crate::state::voting::{Pin, VotingCommand};
+
+/// Returns `None` for steps that the cluster takes by itself. Parameters of devices and commands may be secret, and are omitted.
+pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
+    let (verb, target) = match command {
+        Command::Voting(VotingCommand::SetCount(count)) => ("cluster set", format!("voters={count}")),
+        Command::Voting(VotingCommand::Pin { node, pin }) => {
+            let verb = match pin {
+                Some(Pin::Voter) => "node promote",
+                Some(Pin::NonVoter) => "node demote",
+                None => "node unpin",
+            };
+            (verb, state.name_of(*node))
+        }
+        Command::Lease(LeaseCommand::Pause { length_ms, .. }) => {
+            ("cluster pause", format!("for={length_ms}ms"))
+        }
+        Command::Lease(LeaseCommand::Resume { expired: None }) => ("cluster resume", String::new()),
+        Command::Backup(BackupCommand::SetSchedule(Some(schedule))) => {
+            ("snapshot schedule", format!("every={}s keep={}", schedule.every.as_secs(), schedule.keep))
+        }
+        Command::Backup(BackupCommand::SetSchedule(None)) => ("snapshot schedule", "off".to_owned()),
+        Command::Restore(RestoreCommand::Follow { add, .. }) => ("recover follow", add.name.to_string()),
+        Command::Restore(RestoreCommand::ConfirmOff(names)) => {
+            ("recover confirm-off", names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" "))
+        }
+        Command::Restore(RestoreCommand::Finish { waited }) => {
+            ("recover finish", if *waited { "waited" } else { "" }.to_owned())
+        }
+        Command::Drill(DrillCommand::Node(session)) => {
+            let node = state.sessions.get(session).map(|session| state.name_of(session.node));
+            ("drill", node.unwrap_or_else(|| format!("session {session}")))
+        }
+        Command::Drill(DrillCommand::Instance { slot, .. }) => ("drill", slot.to_string()),
+        Command::Fence(FenceCommand::PutDevice(device)) => {
+            ("fence add", format!("{} agent={}", device.name, device.agent))
+        }
+        Command::Fence(FenceCommand::RemoveDevice(name)) => ("fence remove", name.clone()),
+        Command::Fence(FenceCommand::Begin { node, purpose, replaces: None, .. })
+            if *purpose != FencePurpose::Automatic =>
+        {
+            ("node fence", format!("{} {}", state.name_of(*node), purpose.as_str()))
+        }
+        _ => return None,
+    };
+    Some(Act::new(verb, target))
+}

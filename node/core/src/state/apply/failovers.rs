@@ -1,0 +1,148 @@
+//! Keeps the records of failovers up to date, and starts drills.
+
+use std::sync::Arc;
+
+use super::{Applied, Effect};
+use crate::command::Observation;
+use crate::event::{Event, EventKind};
+use crate::id::{NodeId, Revision, SessionId, SlotId};
+use crate::plan::Target;
+use crate::refusal::Refusal;
+use crate::spec::Mode;
+use crate::state::failover::{DrillCommand, FailoverCause, FailoverRecord};
+use crate::state::slot::{InstanceState, Placement, Slot};
+use crate::state::{State, features};
+use crate::time::Timestamp;
+
+/// The circumstances under which a failover begins.
+#[derive(Clone, Copy)]
+pub(super) struct Outage {
+    pub(super) cause: FailoverCause,
+    pub(super) drill: Option<Revision>,
+    pub(super) last_heartbeat: Option<Timestamp>,
+}
+
+impl State {
+    /// Opens a record for an instance that was lost on `from`. A further loss before it is healthy continues the record.
+    pub(super) fn open_failover(&mut self, slot: &SlotId, from: NodeId, outage: Outage) {
+        if !self.has_features(features::LEVEL_9_FAILOVER_RECORDS) || !self.wants(slot) {
+            return;
+        }
+        let (Some(service), Some(name)) = (self.services.get(&slot.service), self.node_name(from)) else {
+            return;
+        };
+        let runs_elsewhere = |p: &Placement| p.node != from && p.is_running();
+        let is_served = self.slots.get(slot).is_some_and(|slot| slot.placements.iter().any(runs_elsewhere));
+        if service.spec.mode == Mode::Everywhere || is_served || self.failovers.open.contains_key(slot) {
+            return;
+        }
+        let record = FailoverRecord {
+            revision: self.revision,
+            slot: slot.clone(),
+            cause: outage.cause,
+            drill: outage.drill,
+            from: name,
+            to: None,
+            rto: service.spec.rto,
+            last_heartbeat: outage.last_heartbeat.map(|at| at.min(self.now)),
+            detected: self.now,
+            placed: None,
+            started: None,
+            healthy: None,
+        };
+        self.failovers.open.insert(slot.clone(), Arc::new(record));
+    }
+
+    pub(super) fn record_placement(&mut self, slot: &SlotId, node: NodeId) {
+        let (to, now) = (self.node_name(node), self.now);
+        if let Some(record) = self.failovers.open.get_mut(slot).map(Arc::make_mut) {
+            (record.to, record.placed, record.started) = (to, Some(now), None);
+        }
+    }
+
+    pub(super) fn record_observation(&mut self, seen: &Observation, events: &mut Vec<Event>) {
+        let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
+        let counts = placement.is_some_and(|placement| !placement.is_revoking());
+        let is_up =
+            matches!(seen.state, InstanceState::Starting | InstanceState::Running | InstanceState::Unhealthy);
+        let (to, now) = (self.node_name(seen.node), self.now);
+        if !counts || !is_up || !self.failovers.open.contains_key(&seen.slot) {
+            return;
+        }
+        if let Some(record) = self.failovers.open.get_mut(&seen.slot).map(Arc::make_mut) {
+            (record.to, record.started) = (to, record.started.or(Some(now)));
+        }
+        if seen.state == InstanceState::Running
+            && let Some(record) = self.failovers.finish(&seen.slot, Some(now))
+        {
+            events.push(self.recovery_event(&record, seen.node));
+        }
+    }
+
+    fn recovery_event(&self, record: &FailoverRecord, node: NodeId) -> Event {
+        let took_ms = record.duration().unwrap_or_default().as_millis();
+        let missed = record.rto.filter(|_| record.missed_rto());
+        let missed = missed.map(|rto| format!(", which exceeds its rto of {} ms", rto.as_millis()));
+        let (slot, name) = (&record.slot, self.name_of(node));
+        let message =
+            format!("instance {slot} recovered on {name} in {took_ms} ms{}", missed.unwrap_or_default());
+        self.instance_event(EventKind::InstanceRecovered, slot, node, message)
+            .with("cause", record.cause.as_str())
+            .with("from", &record.from)
+            .with("duration_ms", took_ms)
+            .with("rto_missed", record.missed_rto())
+    }
+
+    /// Ends the records of instances that are no longer wanted.
+    pub(super) fn abandon_unwanted_failovers(&mut self) {
+        for slot in self.failovers.open.clone().keys() {
+            if !self.wants(slot) {
+                self.failovers.finish(slot, None);
+            }
+        }
+    }
+
+    pub(super) fn start_drill(&mut self, command: &DrillCommand, events: &mut Vec<Event>) -> Applied {
+        let is_drilling =
+            self.failovers.drilled.is_some() || self.failovers.open.values().any(|r| r.drill.is_some());
+        let objection = match () {
+            () if self.pause.is_some() => Some("the cluster is paused"),
+            () if self.is_held() => Some("a disaster recovery is not finished"),
+            () if is_drilling => Some("another drill is not finished"),
+            () => None,
+        };
+        if let Some(why) = objection {
+            return Err(Refusal::Drill(why.to_owned()));
+        }
+        match command {
+            DrillCommand::Node(session) => self.drill_node(*session, events),
+            DrillCommand::Instance { slot, to } => self.drill_instance(slot, *to, events),
+        }
+    }
+
+    fn drill_node(&mut self, id: SessionId, events: &mut Vec<Event>) -> Applied {
+        let node = self.sessions.get(&id).ok_or(Refusal::NoSuchSession(id))?.node;
+        self.failovers.drilled = Some((id, self.revision));
+        let message = format!("drill: the voters ignore the heartbeats of node {}", self.name_of(node));
+        events.push(self.node_event(EventKind::DrillStarted, node, message).with("session", id));
+        Ok(Effect::CHANGED)
+    }
+
+    fn drill_instance(&mut self, slot: &SlotId, to: NodeId, events: &mut Vec<Event>) -> Applied {
+        let running = self.slots.get(slot).filter(|slot| slot.placements.len() == 1).and_then(Slot::current);
+        let running = running.filter(|placement| placement.is_running() && placement.node != to);
+        let is_everywhere = self.existing_service(&slot.service)?.spec.mode == Mode::Everywhere;
+        let Some((from, generation)) = running.filter(|_| !is_everywhere).map(|p| (p.node, p.generation))
+        else {
+            return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
+        };
+        let target = Target { node: to, session: self.existing_node(to)?.session };
+        self.revoke(slot, generation, Some(target), "a drill killed it", events)
+            .map_err(|why| Refusal::Drill(why.into_owned()))?;
+        let outage = Outage { cause: FailoverCause::Drill, drill: Some(self.revision), last_heartbeat: None };
+        self.open_failover(slot, from, outage);
+        let message = format!("drill: instance {slot} is killed on {}", self.name_of(from));
+        events.push(self.instance_event(EventKind::DrillStarted, slot, from, message));
+        Ok(Effect::TOPOLOGY)
+    }
+}

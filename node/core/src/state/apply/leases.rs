@@ -1,0 +1,105 @@
+//! Commands that change the lease terms of open sessions (LEASES.md R15, R16).
+
+use super::{Applied, Effect};
+use crate::event::{Event, EventKind};
+use crate::id::{Epoch, SessionId};
+use crate::lease::rules::Sound;
+use crate::lease::terms::{LeaseTiming, MAX_LEASE_MS, PauseWindow};
+use crate::refusal::Refusal;
+use crate::scheduler::span;
+use crate::state::State;
+use crate::state::pause::{LeaseCommand, MAX_REASON_BYTES, Pause};
+use crate::time::Timestamp;
+
+impl State {
+    pub(super) fn change_leases(&mut self, command: &LeaseCommand, events: &mut Vec<Event>) -> Applied {
+        match command {
+            LeaseCommand::Pause { length_ms, reason } => self.start_pause(*length_ms, reason, events),
+            LeaseCommand::Resume { expired } => Ok(self.resume(*expired, events)),
+            LeaseCommand::Retime(sessions) => Ok(self.retime(sessions, events)),
+            LeaseCommand::Settle(confirmed) => Ok(self.settle(confirmed)),
+        }
+    }
+
+    fn start_pause(&mut self, length_ms: u32, reason: &str, events: &mut Vec<Event>) -> Applied {
+        let objection = match length_ms {
+            0 => Some("its length is zero"),
+            _ if length_ms > MAX_LEASE_MS => Some("the maximum length is one hour; pause again to extend it"),
+            _ if reason.len() > MAX_REASON_BYTES => Some("the reason is longer than 256 bytes"),
+            _ if self.membership.is_joint() => Some("the voters are changing; try again in a few seconds"),
+            _ => None,
+        };
+        if let Some(why) = objection {
+            return Err(Refusal::Pause(why.to_owned()));
+        }
+        let length = std::time::Duration::from_millis(length_ms.into());
+        let window = PauseWindow { until: self.now.plus(length), length_ms };
+        let since = self.pause.as_ref().map_or(self.now, |pause| pause.since);
+        self.pause = Some(Pause { since, window, reason: reason.to_owned() });
+        self.raise_all_epochs();
+        let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+        let event =
+            self.event(EventKind::ClusterPaused, format!("the cluster is paused for {}{why}", span(length)));
+        events.push(event.with("until_ms", window.until.0).with("reason", reason));
+        Ok(Effect::TOPOLOGY)
+    }
+
+    fn resume(&mut self, expired: Option<Timestamp>, events: &mut Vec<Event>) -> Effect {
+        if self.pause.take_if(|pause| expired.is_none_or(|until| until == pause.window.until)).is_none() {
+            return Effect::NONE;
+        }
+        self.raise_all_epochs();
+        let (cause, how) = if expired.is_some() { ("expired", "expired") } else { ("operator", "was ended") };
+        events.push(self.event(EventKind::ClusterResumed, format!("the pause {how}")).with("cause", cause));
+        Effect::TOPOLOGY
+    }
+
+    fn retime(&mut self, sessions: &[SessionId], events: &mut Vec<Event>) -> Effect {
+        let Some(cluster) = self.cluster.as_ref().map(|cluster| cluster.timing) else { return Effect::NONE };
+        let timing = LeaseTiming::from(cluster);
+        let mut changed = 0_usize;
+        for id in sessions {
+            if self.sessions.get(id).is_some_and(|session| session.current_terms().timing != timing) {
+                self.raise_epoch(*id, Some(timing));
+                changed += 1;
+            }
+        }
+        if changed == 0 {
+            return Effect::NONE;
+        }
+        let message =
+            format!("{changed} of {} open sessions changed to the timing {cluster}", self.sessions.len());
+        events.push(self.event(EventKind::LeasesChanged, message).with("lease_ttl_ms", timing.ttl_ms));
+        Effect::TOPOLOGY
+    }
+
+    fn settle(&mut self, confirmed: &[(SessionId, Epoch)]) -> Effect {
+        let mut effect = Effect::NONE;
+        for (id, epoch) in confirmed {
+            let terms =
+                self.sessions.get(id).and_then(|session| session.terms).filter(|terms| !terms.is_settled());
+            if let Some(settled) = terms.and_then(|terms| terms.settled::<Sound>(*epoch))
+                && let Some(session) = self.sessions.get_mut(id)
+            {
+                session.terms = Some(settled);
+                effect = Effect::TOPOLOGY;
+            }
+        }
+        effect
+    }
+
+    pub(super) fn raise_all_epochs(&mut self) {
+        for id in self.sessions.clone().keys() {
+            self.raise_epoch(*id, None);
+        }
+    }
+
+    /// Starts a new epoch of one session under the pause in effect, with new timing or with its current one.
+    pub(super) fn raise_epoch(&mut self, id: SessionId, timing: Option<LeaseTiming>) {
+        let (epoch, pause) = (Epoch(self.revision.0), self.pause.as_ref().map(|pause| pause.window));
+        if let Some(session) = self.sessions.get_mut(&id) {
+            let terms = session.current_terms();
+            session.terms = Some(terms.raised::<Sound>(epoch, timing.unwrap_or(terms.timing), pause));
+        }
+    }
+}

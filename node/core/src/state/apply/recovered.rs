@@ -1,0 +1,194 @@
+//! Builds the state of a recovered cluster from a backup or from a surviving member's state (LEASES.md R17).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::command::{NewAuthority, NodeDescription, Role};
+use crate::id::{CertificateId, ClusterId, Incarnation, MembershipId, NodeId, NodeName, Revision};
+use crate::lease::membership::Membership;
+use crate::refusal::Refusal;
+use crate::state::backup::Backups;
+use crate::state::failover::Failovers;
+use crate::state::fence::Fencing;
+use crate::state::node::LostCause;
+use crate::state::restore::{MAX_BASE, OldHost, OldHostStatus, Restore};
+use crate::state::trust::Certificates;
+use crate::state::voting::{Pin, Voting};
+use crate::state::{State, features};
+use crate::time::Timestamp;
+
+/// The inputs of [`State::recovered`].
+#[derive(Clone, Debug)]
+pub struct RecoveryInputs {
+    /// The revision of the new state and the new incarnation. It must be above every index that the old cluster may have used.
+    pub base: Revision,
+    /// The wall clock.
+    pub now: Timestamp,
+    /// The name of this host, which becomes the only voter.
+    pub name: NodeName,
+    /// Its description.
+    pub description: NodeDescription,
+    /// Whether this host had the source's node of that name and has retired its data. If not, that node may still exist
+    /// elsewhere and has to be confirmed off.
+    pub is_same_host: bool,
+    /// The new CA. It must not be introduced by the old one.
+    pub authority: NewAuthority,
+    /// A description of the source.
+    pub source: String,
+    /// The notice for old hosts, signed by the old CA.
+    pub notice: Arc<[u8]>,
+    /// The new cluster ID of a rehearsal copy. The caller has to encrypt the secrets again for it.
+    pub copy: Option<ClusterId>,
+}
+
+impl State {
+    /// Returns the recovered state and the ID of its only voter. That node's certificate has the ID `base`.
+    ///
+    /// # Errors
+    /// [`Refusal::Restore`] if the base is not above the source, or the host cannot become a voter.
+    pub fn recovered(mut self, inputs: RecoveryInputs) -> Result<(Self, NodeId), Refusal> {
+        let cluster = self.cluster.clone().ok_or(Refusal::NoCluster)?;
+        if inputs.base <= self.revision || inputs.base.0 <= cluster.incarnation.0 || inputs.base.0 >= MAX_BASE
+        {
+            return Err(Refusal::Restore(format!(
+                "the new log base {} must be above the source's revision {} and below 2^53",
+                inputs.base, self.revision
+            )));
+        }
+        let restore = self.begin_restore(&inputs);
+        (self.revision, self.now) = (inputs.base, inputs.now);
+        (self.topology, self.observed, self.addresses) = (inputs.base, inputs.base, inputs.base);
+        let id = inputs.copy.unwrap_or(cluster.id);
+        self.cluster = Some(crate::state::Cluster { id, incarnation: Incarnation(inputs.base.0), ..cluster });
+        self.end_old_sessions()?;
+        let me = self.become_only_voter(&inputs)?;
+        self.replace_trust(me, &inputs.authority)?;
+        if inputs.copy.is_some() {
+            self.isolate_copy(me)?;
+        } else if inputs.is_same_host {
+            self.release_holds_of(me, "the host was recovered", &mut Vec::new());
+        }
+        self.restore = Some(Arc::new(restore));
+        self.failovers.abandon_all();
+        self.restart_future_timers();
+        self.mark_all_modified();
+        Ok((self, me))
+    }
+
+    fn begin_restore(&self, inputs: &RecoveryInputs) -> Restore {
+        let hosts = self.nodes.values().map(|node| {
+            let is_me = inputs.is_same_host && node.name == inputs.name;
+            let status = if is_me { OldHostStatus::Followed } else { OldHostStatus::Unknown };
+            (node.name.clone(), OldHost { addresses: node.description.addresses.clone(), status })
+        });
+        let names = |voters: &BTreeSet<NodeId>| voters.iter().filter_map(|id| self.node_name(*id)).collect();
+        let mut restore = Restore {
+            base: inputs.base,
+            since: inputs.now,
+            source: inputs.source.clone(),
+            source_revision: self.revision,
+            source_time: self.now,
+            is_copy: inputs.copy.is_some(),
+            hosts: hosts.collect(),
+            old_voters: self.membership.configs.iter().map(names).collect(),
+            longest_lease_ms: self.sessions.values().map(|s| s.current_terms().bound_ms).max().unwrap_or(0),
+            notice: Arc::clone(&inputs.notice),
+            finished: None,
+        };
+        // The source may itself be an unfinished recovery, whose unknown hosts and old voters still count.
+        if let Some(earlier) = self.restore.as_ref().filter(|earlier| earlier.finished.is_none()) {
+            for name in earlier.unknown_hosts() {
+                restore.hosts.entry(name.clone()).or_insert_with(|| earlier.hosts[name].clone());
+            }
+            restore.old_voters.extend(earlier.old_voters.iter().cloned());
+        }
+        if restore.is_copy {
+            (restore.hosts, restore.old_voters, restore.notice) = Default::default();
+            restore.finished = Some(inputs.now);
+        }
+        restore
+    }
+
+    fn end_old_sessions(&mut self) -> Result<(), Refusal> {
+        // A host needs this version to follow, whichever version it last reported.
+        for id in self.nodes.clone().keys() {
+            self.edit_node(*id, |node| {
+                node.description.features.1 = node.description.features.1.max(features::LEVEL_9_BACKUPS);
+                (node.boot, node.report) = (None, Arc::default());
+            });
+        }
+        self.raise_features(features::LEVEL_9_BACKUPS, &mut Vec::new())?;
+        for session in self.sessions.clone().keys() {
+            self.close_session(*session, LostCause::Silent, None, &mut Vec::new());
+        }
+        (self.pause, self.fencing.attempts) = Default::default();
+        Ok(())
+    }
+
+    fn become_only_voter(&mut self, inputs: &RecoveryInputs) -> Result<NodeId, Refusal> {
+        let known = self.node_named(inputs.name.as_str()).map(|node| node.id);
+        if known.is_some() && !inputs.is_same_host && inputs.copy.is_none() {
+            // This host takes the place of the old one, whose instances it does not run.
+            self.forget_placements_on(known.into_iter());
+        }
+        let me = known.unwrap_or(NodeId(inputs.base.0));
+        if known.is_none() {
+            self.insert_node(
+                me,
+                inputs.name.clone(),
+                Role::Auto,
+                inputs.description.clone(),
+                &mut Vec::new(),
+            );
+        }
+        self.describe_node(me, &inputs.description, &mut Vec::new())?;
+        self.edit_node(me, |node| {
+            if node.role == Role::Worker {
+                node.role = Role::Auto;
+            }
+        });
+        if self.voting.pins.get(&me) == Some(&Pin::NonVoter) {
+            self.voting.pins.remove(&me);
+        }
+        self.membership = Membership::uniform(MembershipId(inputs.base.0), [me]);
+        self.standbys.clear();
+        self.secret_keys.retain(|key| key.counts);
+        for key in &mut self.secret_keys {
+            key.holders = imbl::OrdSet::unit(me);
+        }
+        Ok(me)
+    }
+
+    /// Nobody knows which certificates were revoked after the source ended, so none remains valid.
+    fn replace_trust(&mut self, me: NodeId, authority: &NewAuthority) -> Result<(), Refusal> {
+        let id = CertificateId(self.revision.0);
+        let (none, own) =
+            (Certificates::first(id, self.now), Certificates::first(id, self.end_of_node_certificate()));
+        for node in self.nodes.clone().keys() {
+            self.edit_node(*node, |node| node.certificates = if node.id == me { own } else { none });
+        }
+        for name in self.users.clone().keys() {
+            self.users.get_mut(name).into_iter().for_each(|user| user.certificates = none);
+        }
+        self.tokens.clear();
+        self.authorities.clear();
+        self.add_authority(authority, &mut Vec::new()).map(drop)
+    }
+
+    /// A copy must not touch production: it has no other hosts, running services, fence devices or backup schedule.
+    fn isolate_copy(&mut self, me: NodeId) -> Result<(), Refusal> {
+        let nodes = self.nodes.clone();
+        self.forget_placements_on(nodes.keys().copied());
+        for name in self.services.clone().keys() {
+            if self.services.get(name).is_some_and(|service| service.wanted) {
+                self.set_wanted(name, false, &mut Vec::new())?;
+            }
+        }
+        for id in nodes.keys().filter(|id| **id != me) {
+            self.remove_node(*id, true, &mut Vec::new())?;
+        }
+        (self.fencing, self.backups) = (Fencing::default(), Backups::default());
+        (self.voting, self.failovers) = (Voting::default(), Failovers::default());
+        Ok(())
+    }
+}

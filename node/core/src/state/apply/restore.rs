@@ -1,0 +1,170 @@
+//! Commands of a disaster recovery: hosts follow or are confirmed off, then the hold is lifted (LEASES.md R18, R19).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Applied, Effect, ReplyValue};
+use crate::command::AddNode;
+use crate::event::{Event, EventKind};
+use crate::id::{CertificateId, NodeId, NodeName};
+use crate::lease::membership::MAX_VOTERS;
+use crate::lease::message::MAX_ADDRESSES;
+use crate::refusal::Refusal;
+use crate::state::State;
+use crate::state::restore::{
+    MAX_OLD_VOTER_SETS, MAX_RESTORE_HOSTS, OldHost, OldHostStatus, Restore, RestoreCommand,
+};
+use crate::state::trust::Certificates;
+
+/// The maximum length of an address that a follower reports.
+const MAX_ADDRESS_BYTES: usize = 300;
+/// The maximum number of hosts that a refusal names.
+const HOSTS_NAMED: usize = 20;
+
+impl State {
+    pub(super) fn change_restore(&mut self, command: &RestoreCommand, events: &mut Vec<Event>) -> Applied {
+        let restore = self.restore.as_deref().filter(|restore| !restore.is_copy).cloned();
+        let restore = restore.ok_or_else(|| Refusal::Restore("this cluster was not recovered".to_owned()))?;
+        match command {
+            RestoreCommand::Follow { add, hosts, voters } => self.follow(restore, add, hosts, voters, events),
+            RestoreCommand::ConfirmOff(names) => self.confirm_off(restore, names, events),
+            RestoreCommand::Finish { waited } => self.finish_restore(restore, *waited, events),
+        }
+    }
+
+    fn follow(
+        &mut self,
+        mut restore: Restore,
+        add: &AddNode,
+        hosts: &BTreeMap<NodeName, Vec<String>>,
+        voters: &[BTreeSet<NodeName>],
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        if restore.finished.is_none() {
+            restore.learn(hosts, voters)?;
+        }
+        let id = match self.vacated_node(&add.name) {
+            Some(id) => self.take_over_node(id, add, events)?,
+            None => self.add_new_node(add, events)?,
+        };
+        let addresses = add.description.addresses.clone();
+        restore.hosts.insert(add.name.clone(), OldHost { addresses, status: OldHostStatus::Followed });
+        self.restore = Some(Arc::new(restore));
+        self.release_holds_of(id, "its previous host followed the recovered cluster", events);
+        let message = format!("host {} followed the recovered cluster", add.name);
+        events.push(self.node_event(EventKind::RestoreProgressed, id, message).with("status", "followed"));
+        Ok(Effect::TOPOLOGY.with(ReplyValue::Node(id)))
+    }
+
+    /// The node of that name, if no host has run as that node since the recovery.
+    pub(super) fn vacated_node(&self, name: &NodeName) -> Option<NodeId> {
+        let (restore, node) = (self.restore.as_ref()?, self.node_named(name.as_str())?);
+        let never_ran = node.id.0 < restore.base.0 && node.boot.is_none() && node.session.is_none();
+        let is_lost_since = node.lost.is_some_and(|lost| lost.since <= restore.since);
+        (never_ran && is_lost_since && !self.is_in_raft(node.id)).then_some(node.id)
+    }
+
+    /// Gives a vacated node to the joining host, with a new certificate.
+    pub(super) fn take_over_node(
+        &mut self,
+        id: NodeId,
+        add: &AddNode,
+        events: &mut Vec<Event>,
+    ) -> Result<NodeId, Refusal> {
+        let token = self.usable_token(&add.token_hash)?.clone();
+        self.describe_node(id, &add.description, events)?;
+        self.use_token(&token.id);
+        let certificates =
+            Certificates::first(CertificateId(self.revision.0), self.end_of_node_certificate());
+        self.edit_node(id, |node| {
+            node.certificates = certificates;
+            // A token for a worker never yields a node that may vote.
+            if token.role != crate::command::Role::Auto {
+                node.role = token.role;
+            }
+        });
+        Ok(id)
+    }
+
+    fn confirm_off(&mut self, mut restore: Restore, names: &[NodeName], events: &mut Vec<Event>) -> Applied {
+        let mut confirmed = Vec::new();
+        for name in names {
+            let host = restore.hosts.get_mut(name).ok_or_else(|| Refusal::NoSuchNode(name.to_string()))?;
+            if host.status == OldHostStatus::Unknown {
+                host.status = OldHostStatus::ConfirmedOff;
+                confirmed.push(name);
+            }
+        }
+        self.restore = Some(Arc::new(restore));
+        for name in &confirmed {
+            self.forget_placements_on(self.vacated_node(name).into_iter());
+            if let Some(node) = self.node_named(name.as_str()).map(|node| node.id) {
+                self.release_holds_of(node, "its previous host was confirmed to be off", events);
+            }
+            let event =
+                self.event(EventKind::RestoreProgressed, format!("host {name} was confirmed to be off"));
+            events.push(Event { node: Some((*name).clone()), ..event }.with("status", "confirmed-off"));
+        }
+        self.finish_removals(events);
+        Ok(if confirmed.is_empty() { Effect::NONE } else { Effect::TOPOLOGY })
+    }
+
+    fn finish_restore(&mut self, restore: Restore, waited: bool, events: &mut Vec<Event>) -> Applied {
+        if restore.finished.is_some() {
+            return Ok(Effect::NONE);
+        }
+        let unknown: Vec<&str> = restore.unknown_hosts().map(NodeName::as_str).take(HOSTS_NAMED).collect();
+        if !(unknown.is_empty() || waited && restore.old_majority_is_gone()) {
+            return Err(Refusal::Restore(format!(
+                "these hosts may still run services of the old cluster: {}; run 'muster recover --follow' on them, or \
+                 power them off and confirm that",
+                unknown.join(", ")
+            )));
+        }
+        self.restore = Some(Arc::new(Restore { finished: Some(self.now), ..restore }));
+        events.push(self.event(EventKind::RestoreFinished, "the disaster recovery is finished".to_owned()));
+        Ok(Effect::TOPOLOGY)
+    }
+
+    pub(super) fn forget_placements_on(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        for node in nodes {
+            let left: Vec<_> =
+                self.placements_on(node).map(|(slot, p)| (slot.clone(), p.generation)).collect();
+            for (slot, generation) in left {
+                self.forget_placement(&slot, generation);
+            }
+        }
+    }
+}
+
+impl Restore {
+    /// Adds the hosts and voter sets that only a follower knows.
+    fn learn(
+        &mut self,
+        hosts: &BTreeMap<NodeName, Vec<String>>,
+        voters: &[BTreeSet<NodeName>],
+    ) -> Result<(), Refusal> {
+        let no_addresses = Vec::new();
+        for (name, addresses) in hosts.iter().chain(voters.iter().flatten().map(|name| (name, &no_addresses)))
+        {
+            let addresses = addresses.iter().filter(|address| address.len() <= MAX_ADDRESS_BYTES);
+            let addresses = addresses.take(MAX_ADDRESSES).cloned().collect();
+            self.hosts.entry(name.clone()).or_insert(OldHost { addresses, status: OldHostStatus::Unknown });
+        }
+        for set in voters.iter().filter(|set| (1..=MAX_VOTERS).contains(&set.len())) {
+            if !self.old_voters.contains(set) && self.old_voters.len() <= MAX_OLD_VOTER_SETS {
+                self.old_voters.push(set.clone());
+            }
+        }
+        if self.hosts.len() > MAX_RESTORE_HOSTS {
+            return Err(Refusal::Limit { what: "hosts in a disaster recovery", limit: MAX_RESTORE_HOSTS });
+        }
+        if self.old_voters.len() > MAX_OLD_VOTER_SETS {
+            return Err(Refusal::Limit {
+                what: "old voter sets in a disaster recovery",
+                limit: MAX_OLD_VOTER_SETS,
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,28 @@
+//! Detects that this agent's Raft timeouts keep the cluster from shortening its leases (LEASES.md R15).
+
+use muster_core::problem::{Problem, kind};
+
+use super::{Findings, Monitor, Probe, TICK, record};
+
+impl Monitor {
+    pub(super) async fn watch_timing(&self, findings: &Findings) {
+        loop {
+            let (state, in_use_ms) = (self.state(), self.raft.election_max_ms());
+            let timing = state
+                .cluster
+                .as_ref()
+                .map(|cluster| cluster.timing)
+                .filter(|_| state.membership.contains(self.me));
+            let problem = timing.filter(|timing| !timing.outlasts_election(in_use_ms)).map(|timing| {
+                let message = format!(
+                    "the agent of {} still uses election timeouts of up to {in_use_ms} ms, too long for a lease of {} ms; \
+                     restart it with 'systemctl restart muster', one voter at a time (services keep running)",
+                    self.name, timing.lease_ttl_ms
+                );
+                Problem::new(kind::LEASE_PENDING, message)
+            });
+            record(findings, Probe::Timing, problem.into_iter().collect());
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}

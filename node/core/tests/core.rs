@@ -10,18 +10,26 @@ mod apply;
 mod audit;
 #[path = "core/control_plane.rs"]
 mod control_plane;
+#[path = "core/failovers.rs"]
+mod failovers;
 #[path = "core/features.rs"]
 mod features;
+#[path = "core/fence.rs"]
+mod fence;
 #[path = "core/forged.rs"]
 mod forged;
 #[path = "core/late.rs"]
 mod late;
+#[path = "core/leases.rs"]
+mod leases;
 #[path = "core/lifecycle.rs"]
 mod lifecycle;
 #[path = "core/losses.rs"]
 mod losses;
 #[path = "core/quorum.rs"]
 mod quorum;
+#[path = "core/restore.rs"]
+mod restore;
 #[path = "core/secrets.rs"]
 mod secrets;
 #[path = "core/trust.rs"]

@@ -205,7 +205,8 @@ fn beat(socket: &UdpSocket, workers: &[Arc<Worker>], voters: &[SocketAddr], is_o
                 wait::pass(early.max(STEP));
             }
             let Some(&tenure) = worker.tenure.get() else { continue };
-            let heartbeat = FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present: true });
+            let heartbeat =
+                FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present: true, lease: None });
             let length = datagram::encode_from_guard(&heartbeat, &SessionKey(KEY), &mut buffer);
             for voter in voters {
                 let _lost = socket.send_to(&buffer[..length], voter);

@@ -148,7 +148,7 @@ fn lose(cluster: &mut Cluster, name: &str) -> Vec<String> {
     let plan = scheduler::plan_after_loss(&cluster.state, session, cluster.now);
     let without = cluster.state.without_session(session);
     let told = show::plan(cluster, &without, &plan);
-    cluster.must(Command::Fenced { session, plan });
+    cluster.must(Command::Fenced { session, plan, last_heartbeat: None });
     told
 }
 

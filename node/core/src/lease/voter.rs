@@ -309,8 +309,12 @@ impl<R: Rules> VoterLease<R> {
                 if is_new {
                     record_heartbeat::<R>(known, now, self.wall, heartbeat);
                 }
+                // A late heartbeat from before the guard's upgrade would get the first TTL, which the wait may not cover.
+                if heartbeat.lease.is_none() && known.granted.is_some() {
+                    return Err(NoAnswer::Replayed);
+                }
                 // A duplicate does not extend the wait, so it gets no more than was granted already.
-                (is_new, votes && known.release, known.granted.filter(|_| heartbeat.lease.is_some()))
+                (is_new, votes && known.release, known.granted)
             }
             None if R::UNKNOWN_IS_NOT_OPEN => return Err(NoAnswer::NotNow),
             None => (true, false, None),

@@ -78,7 +78,7 @@ fn what_is_named_is_named_as_it_was_before_the_change() {
     let node = *world.state.nodes.keys().next_back().unwrap();
     let session = world.state.session_of(node).unwrap().id;
     let plan = muster_core::plan::Plan { base: world.state.topology, actions: Vec::new() };
-    world.must(Command::Fenced { session, plan });
+    world.must(Command::Fenced { session, plan, last_heartbeat: None });
     let name = world.state.name_of(node);
     let outcome =
         by(&mut world, alice(), RequestId::default(), Command::RemoveNode { node, host_is_off: false });

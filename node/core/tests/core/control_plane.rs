@@ -1,13 +1,17 @@
-//! The control plane's membership: 1, then 3 voters; replaced when lost; never below a majority of the old ones.
+//! The control plane's membership: it follows the settings and replaces lost voters, in steps that every guard can adopt.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::command::{Command, DrainOptions, NodeChange};
-use muster_core::control_plane::{Facts, MembershipChange, next_change, removal_step};
-use muster_core::id::{BootId, NodeId, Revision};
+use muster_core::control_plane::{
+    Facts, MembershipChange, is_safe_step, next_change, redundancy, removal_step,
+};
+use muster_core::id::{BootId, NodeId, Revision, SecretKeyId};
 use muster_core::lease::membership::majority_of;
 use muster_core::state::State;
+use muster_core::state::pause::LeaseCommand;
+use muster_core::state::voting::{Pin, VoterCount, VotingCommand};
 use proptest::prelude::*;
 
 use super::world::World;
@@ -23,6 +27,8 @@ fn facts(world: &World) -> Facts {
         reachable,
         outdated: BTreeSet::new(),
         sessions_in_time: true,
+        guards_adopted: true,
+        leader: None,
         now: world.now,
     }
 }
@@ -51,9 +57,20 @@ fn carry_out(world: &mut World, change: &MembershipChange) {
         }
         MembershipChange::SetVoters(voters) => {
             let old = world.state.membership.voters();
-            let kept = old.intersection(voters).count();
-            assert!(kept >= majority_of(old.len()), "{old:?} -> {voters:?} keeps no majority");
-            world.set_voters(voters.clone());
+            let up = facts(world).reachable;
+            for set in [&old, voters] {
+                assert!(
+                    set.intersection(&up).count() >= majority_of(set.len()),
+                    "{old:?} -> {voters:?} with {up:?} up"
+                );
+            }
+            assert!(
+                old.symmetric_difference(voters).count() <= 2,
+                "{old:?} -> {voters:?} is more than one step"
+            );
+            let members = old.iter().chain(&world.state.standbys);
+            let (at, standbys) = (world.next(), members.filter(|id| !voters.contains(id)).copied().collect());
+            world.state.apply_membership(at, vec![voters.clone()], standbys);
         }
         MembershipChange::UpdatePeer(_) => {}
     }
@@ -193,6 +210,9 @@ fn a_removed_voter_gives_its_vote_away_or_leaves_two() {
     let step = removal_step(&world.state, &facts(&world), gone).unwrap();
     assert_eq!(step, MembershipChange::SetVoters(ids(&world)[..2].iter().copied().collect()));
     carry_out(&mut world, &step);
+    let step = removal_step(&world.state, &facts(&world), gone).unwrap();
+    assert_eq!(step, MembershipChange::RemoveStandby(gone));
+    carry_out(&mut world, &step);
     assert_eq!(removal_step(&world.state, &facts(&world), gone), None);
     world.must(Command::RemoveNode { node: gone, host_is_off: true });
     let next = world.add_node();
@@ -230,8 +250,173 @@ fn changed_addresses_reach_raft() {
     assert_eq!(next_change(&world.state, &facts), Some(MembershipChange::UpdatePeer(ids(&world)[1])));
 }
 
+fn set_count(world: &mut World, count: &str) {
+    world.must(Command::Voting(VotingCommand::SetCount(VoterCount::parse(count).unwrap())));
+}
+
+fn pin(world: &mut World, node: NodeId, pin: Option<Pin>) -> Result<(), String> {
+    world
+        .apply(Command::Voting(VotingCommand::Pin { node, pin }))
+        .reply
+        .map(drop)
+        .map_err(|refusal| refusal.to_string())
+}
+
+/// The sizes through which the voters go until nothing changes.
+fn sizes(world: &mut World) -> Vec<usize> {
+    let size =
+        |change| if let MembershipChange::SetVoters(voters) = change { Some(voters.len()) } else { None };
+    settle(world).into_iter().filter_map(size).collect()
+}
+
+#[test]
+fn the_number_of_voters_changes_by_two_in_each_step() {
+    let mut world = World::new(8, 3);
+    assert_eq!(sizes(&mut world), [], "an existing cluster keeps three");
+    set_count(&mut world, "7");
+    assert_eq!(sizes(&mut world), [5, 7]);
+    set_count(&mut world, "1");
+    assert_eq!(sizes(&mut world), [5, 3, 1]);
+    assert!(world.state.standbys.is_empty());
+    assert_eq!(["0", "2", "4", "9", "five", ""].map(VoterCount::parse), [None; 6]);
+    assert!(world.apply(Command::Voting(VotingCommand::SetCount(VoterCount::Fixed(4)))).reply.is_err());
+}
+
+#[test]
+fn auto_chooses_five_from_seven_nodes_on_and_a_loss_does_not_lower_it() {
+    let mut world = World::new(6, 3);
+    set_count(&mut world, "auto");
+    assert_eq!(sizes(&mut world), []);
+    let seventh = add_in_zone(&mut world, "east");
+    assert_eq!(sizes(&mut world), [5]);
+    lose(&mut world, seventh);
+    world.wait(Duration::from_secs(60));
+    settle(&mut world);
+    world.must(Command::RemoveNode { node: seventh, host_is_off: true });
+    assert_eq!((sizes(&mut world), world.state.membership.voters().len()), (vec![], 5));
+}
+
+#[test]
+fn older_outgoing_voters_cannot_vouch_for_the_remaining_ones() {
+    for (level, is_safe) in [(8, false), (9, true)] {
+        let mut world = World::with_features(5, 5, level);
+        let all = ids(&world);
+        lose(&mut world, all[2]);
+        assert_eq!(
+            is_safe_step(&world.state, &facts(&world), &all[..3].iter().copied().collect()),
+            is_safe,
+            "level {level}"
+        );
+    }
+}
+
+#[test]
+fn a_step_waits_for_guards_and_for_the_end_of_a_pause() {
+    let mut world = World::new(5, 5);
+    set_count(&mut world, "3");
+    let step = next_change(&world.state, &facts(&world)).unwrap();
+    carry_out(&mut world, &step);
+    let behind = Facts { guards_adopted: false, ..facts(&world) };
+    let outgoing = *world.state.standbys.get_min().unwrap();
+    assert_eq!(
+        (next_change(&world.state, &behind), removal_step(&world.state, &behind, outgoing)),
+        (None, None)
+    );
+    assert!(matches!(next_change(&world.state, &facts(&world)), Some(MembershipChange::RemoveStandby(_))));
+    world.must(Command::Lease(LeaseCommand::Pause { length_ms: 60_000, reason: String::new() }));
+    assert_eq!(settle(&mut world), []);
+    world.must(Command::Lease(LeaseCommand::Resume { expired: None }));
+    assert_eq!(settle(&mut world), [], "no guard has confirmed its shorter lease");
+}
+
+#[test]
+fn a_majority_of_the_new_voters_holds_the_keys_of_the_secrets() {
+    let mut world = World::new(5, 5);
+    let (all, key) = (ids(&world), SecretKeyId([7; 16]));
+    world.must(Command::OfferSecretKey { key });
+    for node in &all[2..] {
+        world.must(Command::HoldSecretKey { node: *node, key });
+    }
+    let step =
+        |voters: &[NodeId]| is_safe_step(&world.state, &facts(&world), &voters.iter().copied().collect());
+    assert_eq!((step(&all[..3]), step(&all[1..4])), (false, true));
+}
+
+#[test]
+fn unreachable_voters_are_the_first_to_go() {
+    let mut world = World::new(5, 5);
+    let all = ids(&world);
+    lose(&mut world, all[0]);
+    lose(&mut world, all[1]);
+    set_count(&mut world, "3");
+    settle(&mut world);
+    assert_eq!(world.state.membership.voters(), all[2..].iter().copied().collect());
+}
+
+#[test]
+fn pins_move_votes_and_impossible_ones_are_refused() {
+    let mut world = World::new(4, 3);
+    let (all, worker) = (ids(&world), world.add_worker());
+    assert!(pin(&mut world, worker, Some(Pin::Voter)).unwrap_err().contains("joined as a worker"));
+    pin(&mut world, all[0], Some(Pin::NonVoter)).unwrap();
+    settle(&mut world);
+    assert_eq!(world.state.membership.voters(), all[1..].iter().copied().collect());
+    assert!(
+        pin(&mut world, all[1], Some(Pin::NonVoter)).unwrap_err().contains("no other node can take the vote")
+    );
+    for node in &all[..3] {
+        pin(&mut world, *node, Some(Pin::Voter)).unwrap();
+    }
+    assert!(pin(&mut world, all[3], Some(Pin::Voter)).unwrap_err().contains("4 nodes would be pinned"));
+    assert!(world.apply(Command::Voting(VotingCommand::SetCount(VoterCount::Fixed(1)))).reply.is_err());
+    settle(&mut world);
+    assert_eq!(world.state.membership.voters(), all[..3].iter().copied().collect());
+}
+
+#[test]
+fn setting_the_number_spreads_the_voters_over_zones() {
+    let mut world = World::new(1, 1);
+    add_in_zone(&mut world, "east");
+    add_in_zone(&mut world, "east");
+    settle(&mut world);
+    add_in_zone(&mut world, "west");
+    assert_eq!(settle(&mut world), [], "votes do not move until an operator asks");
+    assert_eq!(redundancy(&world.state, |_| true).critical_zones, ["east".to_owned()].into());
+    set_count(&mut world, "3");
+    assert_eq!(sizes(&mut world), [3]);
+    assert!(redundancy(&world.state, |_| true).survives_any_zone);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// Whatever is set, pinned, lost and returns: each step is safe, and the voters end up as configured.
+    #[test]
+    fn the_voters_converge_on_any_settings(script in proptest::collection::vec((0..7_u8, 0..9_usize), 0..40)) {
+        let mut world = World::new(9, 3);
+        for (what, pick) in script {
+            let id = ids(&world)[pick];
+            match what {
+                0 if world.state.nodes[&id].session.is_some() => lose(&mut world, id),
+                0 | 1 => { world.open(id, Vec::new()); }
+                2 => world.wait(Duration::from_secs(31)),
+                3 => { world.apply(Command::Voting(VotingCommand::SetCount(VoterCount::Fixed([1, 3, 5, 7][pick % 4])))); }
+                _ => drop(pin(&mut world, id, [None, Some(Pin::Voter), Some(Pin::NonVoter)][usize::from(what) % 3])),
+            }
+            if let Some(step) = next_change(&world.state, &facts(&world)) {
+                carry_out(&mut world, &step);
+            }
+        }
+        for id in ids(&world) {
+            world.open(id, Vec::new());
+        }
+        settle(&mut world);
+        let (state, voters) = (&world.state, world.state.membership.voters());
+        if state.nodes.values().filter(|node| state.is_eligible_voter(node)).count() >= state.target_voters() {
+            prop_assert_eq!(voters.len(), state.target_voters());
+            prop_assert!(state.voting.pins.iter().all(|(id, pin)| voters.contains(id) == (*pin == Pin::Voter)), "{voters:?}");
+        }
+    }
 
     /// Whatever is lost, drained and returns: each step keeps a majority, and it comes to rest.
     #[test]

@@ -57,6 +57,7 @@ fn sound(world: &World, session: SessionId, promises: usize) -> CloseSession {
         reopens: world.state.sessions[&session].reopens,
         promises: voters.iter().take(promises).map(promise).collect(),
         plan: muster_core::scheduler::plan_after_loss(&world.state, session, world.now),
+        last_heartbeat: None,
     }
 }
 

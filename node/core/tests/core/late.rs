@@ -174,7 +174,7 @@ fn room_is_made_only_as_long_as_it_is_missing() {
     assert!(world.apply(Command::ApplyPlan(late.clone())).reply.is_err());
     // Nor when the plan comes with the loss of a host.
     let session = world.state.nodes[&node].session.unwrap();
-    world.must(Command::Fenced { session, plan: late });
+    world.must(Command::Fenced { session, plan: late, last_heartbeat: None });
     assert!(["a", "b"].iter().all(|service| !current(&world, &slot(service, 0)).is_revoking()));
 }
 
@@ -249,6 +249,7 @@ fn what_is_wanted_is_stopped_only_by_a_plan_that_is_in_time() {
     lost.must(Command::Fenced {
         session: world.target(free).session.unwrap(),
         plan: world.step(&id, &stops),
+        last_heartbeat: None,
     });
     assert!(current(&lost, &id).is_revoking());
     world.must(Command::SetServiceWanted { service: name("web"), wanted: false });
@@ -258,7 +259,11 @@ fn what_is_wanted_is_stopped_only_by_a_plan_that_is_in_time() {
 #[test]
 fn a_lost_replica_is_replaced_late_while_the_brake_is_off() {
     let (mut world, id, free) = at_rest();
-    world.must(Command::Fenced { session: current(&world, &id).session.unwrap(), plan: Plan::default() });
+    world.must(Command::Fenced {
+        session: current(&world, &id).session.unwrap(),
+        plan: Plan::default(),
+        last_heartbeat: None,
+    });
     world.wait(std::time::Duration::from_secs(600));
     assert!(is_taken_late(&world, &id, &ActionKind::Assign(world.target(free))));
 }

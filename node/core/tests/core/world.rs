@@ -193,7 +193,7 @@ impl World {
 
     pub fn close(&mut self, session: SessionId) {
         let plan = scheduler::plan_after_loss(&self.state, session, self.now);
-        let outcome = self.must(Command::Fenced { session, plan });
+        let outcome = self.must(Command::Fenced { session, plan, last_heartbeat: None });
         let refused = outcome.events.iter().find(|e| e.kind == EventKind::PlanRefused);
         assert_eq!(refused, None);
     }

@@ -1,9 +1,100 @@
-//! pause
+//! Timing changes and pauses under a running service.
+
+use std::time::Duration;
 
 use libtest_mimic::Trial;
+use muster_harness::wait::{self, Moment};
+use muster_harness::{Cluster, HarnessError};
+use muster_test_support::length;
 
-use crate::stage::Stage;
+use crate::expect::{comes_to_say, says};
+use crate::scene::{START_TIMEOUT, Scene};
+use crate::stage::{Played, Stage};
 
-pub fn trials(_stage: &Stage) -> Vec<Trial> {
-    Vec::new()
+/// A network outage that the default lease of one second does not survive, and that of the profile `cloud` does.
+const SHORT_OUTAGE: Duration = Duration::from_millis(1500);
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.own("pause::no_service_stops_while_the_whole_network_is_down", 3, network_maintenance),
+        stage.own("pause::new_timing_applies_to_open_sessions", 3, new_timing),
+    ]
+}
+
+/// Cuts every host off for so long.
+fn outage(cluster: &mut Cluster, length: Duration) -> Played {
+    let hosts = cluster.others(&[]);
+    hosts.iter().try_for_each(|host| cluster.network().cut(host))?;
+    wait::pass(length);
+    hosts.iter().try_for_each(|host| cluster.network().heal(host))?;
+    cluster.whole()
+}
+
+fn network_maintenance(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let scene = Scene::open(cluster, "orders")?;
+    let run = scene.run()?;
+    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "2h"])?, 107, &["one hour"])?;
+    let paused = scene.cluster.musterctl(&["cluster", "pause", "--for", "15m", "--reason", "core switch"])?;
+    says(&paused, 0, &["3 of 3 hosts covered"])?;
+    says(&scene.cluster.musterctl(&["check"])?, 2, &["paused until", "core switch"])?;
+    outage(scene.cluster, Duration::from_secs(length::number("MUSTER_OUTAGE_SECONDS", 4, 90)))?;
+    scene.cluster.stamps().untouched("orders", &run)?;
+
+    // After the pause, a failover takes the usual time again.
+    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &["3 of 3 hosts hold the new lease"])?;
+    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &["not paused"])?;
+    scene.cluster.network().cut(&run.node)?;
+    let run = scene.failed_over(&run, "cut off after a pause", Moment::now())?;
+    scene.cluster.others(&[]).iter().try_for_each(|host| scene.cluster.network().heal(host))?;
+    scene.cluster.whole()?;
+
+    // A host that never hears of the resume keeps its long lease, and the restarted voters still wait for it.
+    let (length, began) = (Duration::from_secs(8), Moment::now());
+    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "8s"])?, 0, &["3 of 3 hosts covered"])?;
+    scene.cluster.network().cut(&run.node)?;
+    let restarted = scene.cluster.others(&[&run.node]).swap_remove(0);
+    scene.cluster.host(&restarted)?.kill_agent()?;
+    scene.cluster.host(&restarted)?.start()?;
+    says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &[])?;
+    let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT + length)?;
+    if Moment(next.first_ns).since(began) < length {
+        return Err(HarnessError::broken(
+            "the service was replaced before the pause would have ended".to_owned(),
+        ));
+    }
+    scene.close()
+}
+
+fn new_timing(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let scene = Scene::open(cluster, "orders")?;
+    let run = scene.run()?;
+    let set = |cluster: &Cluster, profile: &str, more: &[&str]| {
+        cluster.musterctl(&[&["cluster", "set", &format!("timing.profile={profile}")], more].concat())
+    };
+    says(&set(scene.cluster, "cloud", &[])?, 0, &["3 of 3 hosts hold the new lease"])?;
+    outage(scene.cluster, SHORT_OUTAGE)?;
+
+    // An agent that starts now uses the long election timeouts of this profile, which the default lease does not outlast.
+    let voter = scene.cluster.others(&[&scene.cluster.api().leader()?]).swap_remove(0);
+    let restart = |cluster: &mut Cluster| {
+        cluster.host(&voter)?.stop_agent()?;
+        cluster.host(&voter)?.start()?;
+        cluster.whole()
+    };
+    restart(scene.cluster)?;
+    says(&set(scene.cluster, "lan", &["--detach"])?, 0, &[])?;
+    let advice = format!("the agent of {voter} still uses election timeouts");
+    comes_to_say(START_TIMEOUT, &[&advice, "do not hold the configured lease"], || {
+        scene.cluster.musterctl(&["status"])
+    })?;
+    restart(scene.cluster)?;
+    says(&set(scene.cluster, "lan", &[])?, 0, &["3 of 3 hosts hold the new lease"])?;
+    scene.cluster.stamps().untouched("orders", &run)?;
+
+    let fault = Moment::now();
+    scene.cluster.host(&run.node)?.crash()?;
+    scene.failed_over(&run, "crashed after two timing changes", fault)?;
+    scene.close()
 }

@@ -1,9 +1,79 @@
-//! voters
+//! The number of voters changes under a running service.
 
 use libtest_mimic::Trial;
+use muster_harness::wait::Moment;
+use muster_harness::{Cluster, HarnessError};
+use muster_test_support::length;
 
-use crate::stage::Stage;
+use crate::expect::says;
+use crate::scene::{START_TIMEOUT, Scene};
+use crate::stage::{Played, Stage};
 
-pub fn trials(_stage: &Stage) -> Vec<Trial> {
-    Vec::new()
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![stage.own("voters::five_survive_two_crashes_and_no_change_stops_a_service", 5, five_voters)]
+}
+
+fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {
+    cluster
+        .api()
+        .until(START_TIMEOUT, "the voters", |status| Ok(status.voting.clone().unwrap_or_default().voters))
+}
+
+fn set(cluster: &Cluster, count: usize) -> Played {
+    says(
+        &cluster.musterctl(&["cluster", "set", &format!("voters={count}"), "--yes"])?,
+        0,
+        &["the voters are"],
+    )?;
+    match voters(cluster)? {
+        voters if voters.len() == count => Ok(()),
+        voters => {
+            Err(HarnessError::broken(format!("voters={count} returned while the voters were {voters:?}")))
+        }
+    }
+}
+
+fn five_voters(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let scene = Scene::open(cluster, "orders")?;
+    let run = scene.run()?;
+    says(&scene.cluster.musterctl(&["cluster", "set", "voters=4"])?, 64, &["even number"])?;
+    for _ in 0..length::number("MUSTER_VOTER_ROUNDS", 1, 10) {
+        pins(scene.cluster)?;
+        for count in [5, 1, 3] {
+            set(scene.cluster, count)?;
+        }
+    }
+    set(scene.cluster, 5)?;
+    says(&scene.cluster.musterctl(&["cluster", "show"])?, 0, &["the loss of 2 hosts, or of any one zone"])?;
+    scene.cluster.stamps().untouched("orders", &run)?;
+
+    // The service's host and the leader crash together.
+    scene.lead(&run.node, false)?;
+    let (leader, fault) = (scene.cluster.api().leader()?, Moment::now());
+    for host in [&run.node, &leader] {
+        scene.cluster.host(host)?.crash()?;
+    }
+    let moved = scene.failed_over(&run, "two of five voters crashed", fault)?;
+
+    // With both still down, the three that are up remain.
+    set(scene.cluster, 3)?;
+    says(&scene.cluster.musterctl(&["status"])?, 0, &["quorum 3/3"])?;
+    scene.cluster.stamps().untouched("orders", &moved)?;
+    scene.close()
+}
+
+/// The leader is demoted, then promoted again.
+fn pins(cluster: &Cluster) -> Played {
+    let leader = cluster.api().leader()?;
+    for (verb, votes) in [("demote", false), ("promote", true), ("unpin", true)] {
+        says(&cluster.musterctl(&["node", verb, &leader])?, 0, &["the voters are"])?;
+        let voters = voters(cluster)?;
+        if voters.len() != 3 || voters.contains(&leader) != votes {
+            return Err(HarnessError::broken(format!(
+                "after 'node {verb} {leader}' the voters are {voters:?}"
+            )));
+        }
+    }
+    Ok(())
 }

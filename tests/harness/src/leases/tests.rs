@@ -35,8 +35,13 @@ fn packet(datagram: &[u8]) -> Vec<u8> {
 #[test]
 fn datagrams_are_read_as_they_are_written() {
     let (key, mut buffer) = (SessionKey([7; 32]), [0; DATAGRAM_BYTES_MAX]);
-    let heartbeat =
-        Heartbeat { tenure: SESSION_IDENTITY, seq: 17, list: ListVersion::default(), agent_present: true };
+    let heartbeat = Heartbeat {
+        tenure: SESSION_IDENTITY,
+        seq: 17,
+        list: ListVersion::default(),
+        agent_present: true,
+        lease: None,
+    };
     let length = datagram::encode_from_guard(&FromGuard::Heartbeat(heartbeat), &key, &mut buffer);
     let expected = Datagram::Heartbeat { session: 4, seq: 17 };
     assert_eq!(read(&packet(&buffer[..length])), Some(expected));
@@ -48,6 +53,7 @@ fn datagrams_are_read_as_they_are_written() {
         list_version: ListVersion::default(),
         list: None,
         release: false,
+        terms: None,
     };
     let length = datagram::encode_answer(&Answer::Ack(ack), &key, &mut buffer);
     let expected = Datagram::Ack { session: 4, voter: 5, seq: 17 };

@@ -81,7 +81,7 @@ fn lose(cluster: &Cluster, nodes: &[NodeId]) -> f64 {
     let mut losses = scheduler::Losses::new(&cluster.state, &lost, cluster.now);
     let plans: Vec<_> = sessions.into_iter().map(|session| (session, losses.plan(session))).collect();
     for (session, plan) in plans {
-        after.must(Command::Fenced { session, plan });
+        after.must(Command::Fenced { session, plan, last_heartbeat: None });
     }
     black_box(scheduler::plan(&after.state, after.now));
     let closed = processor_time();

@@ -40,7 +40,7 @@ impl View<'_> {
         for id in &self.state.standbys {
             if let Some(node) = ideal.nodes.get_mut(id).filter(|node| node.session.is_some()) {
                 node.boot.get_or_insert_default();
-                ideal.secret_keys.iter_mut().for_each(|key| drop(key.holders.insert(*id)));
+                ideal.secret_keys.iter_mut().for_each(|key| key.holders.extend([*id]));
                 caught_up.insert(*id);
             }
         }

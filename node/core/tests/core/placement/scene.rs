@@ -66,7 +66,7 @@ impl Scene {
 
     pub fn close(&mut self) {
         if let Some((session, plan)) = self.closes.pop_front() {
-            self.apply(Command::Fenced { session, plan });
+            self.apply(Command::Fenced { session, plan, last_heartbeat: None });
         }
     }
 

@@ -22,7 +22,7 @@ fn lose_both(world: &mut World, change: fn(&mut ServiceSpec)) -> [Option<NodeId>
     let plans = sessions.map(|session| scheduler::plan_after_loss(&world.state, session, world.now));
     let mut refused = 0;
     for (session, plan) in sessions.into_iter().zip(plans) {
-        let events = world.must(Command::Fenced { session, plan }).events;
+        let events = world.must(Command::Fenced { session, plan, last_heartbeat: None }).events;
         refused += events.iter().filter(|e| e.kind == EventKind::PlanRefused).count();
     }
     let found = homes(world);
@@ -74,7 +74,7 @@ fn gets_two_new_hosts(world: &mut World, lost: [SessionId; 2], order: [usize; 2]
     let plans = lost.map(|session| losses.plan(session));
     for at in order {
         let (session, plan) = (lost[at], plans[at].clone());
-        let events = world.must(Command::Fenced { session, plan }).events;
+        let events = world.must(Command::Fenced { session, plan, last_heartbeat: None }).events;
         assert!(events.iter().all(|event| event.kind != EventKind::PlanRefused), "{events:?}");
     }
     let [a, b] = homes(world);
@@ -130,7 +130,7 @@ fn nobody_is_stopped_because_a_host_is_silent() {
     let plan = losses().beside_silent(&[silent].into()).plan(session);
     assert_eq!(plan.actions, []);
     assert_eq!(losses().plan(session).actions.len(), 1, "it takes the free one");
-    world.must(Command::Fenced { session, plan });
+    world.must(Command::Fenced { session, plan, last_heartbeat: None });
     world.schedule();
     assert_eq!(homes(&world), [Some(free), Some(full)]);
 }

@@ -45,7 +45,7 @@ pub fn measure(report: &mut Report) {
     let close = || Losses::new(&cluster.state, &[session].into(), cluster.now).plan(session);
     let (plan, took_ms): (Plan, f64) = timed(close);
     change(&mut cluster, changes);
-    cluster.must(Command::Fenced { session, plan });
+    cluster.must(Command::Fenced { session, plan, last_heartbeat: None });
     assert!(lost.iter().all(|slot| is_placed(&cluster, slot)), "a failover is one commit");
     report.amount(what("a host is closed with its plan"), took_ms, "ms", Some(LOST_HOST_MS));
 }

@@ -1,0 +1,108 @@
+//! Timing changes and pauses in the replicated state (LEASES.md R15, R16).
+
+use std::time::Duration;
+
+use muster_core::command::Command;
+use muster_core::id::{Epoch, SessionId};
+use muster_core::lease::Terms;
+use muster_core::lease::terms::MAX_LEASE_MS;
+use muster_core::state::pause::LeaseCommand;
+use muster_core::time::{Timestamp, Timing};
+
+use super::world::World;
+
+fn pause(length_ms: u32) -> Command {
+    Command::Lease(LeaseCommand::Pause { length_ms, reason: "test".to_owned() })
+}
+
+fn first(world: &World) -> (SessionId, Terms) {
+    let session = world.state.sessions.values().next().unwrap();
+    (session.id, session.current_terms())
+}
+
+fn settle(world: &mut World, epoch: Epoch) -> bool {
+    let command = LeaseCommand::Settle(vec![(first(world).0, epoch)]);
+    world.must(Command::Lease(command)).reply.unwrap().changed
+}
+
+#[test]
+fn the_bound_falls_only_when_the_current_epoch_is_confirmed() {
+    let mut world = World::new(3, 3);
+    world.must(pause(60_000));
+    world.must(Command::Lease(LeaseCommand::Resume { expired: None }));
+    let resumed = first(&world).1;
+    assert_eq!((resumed.limit_ms(), resumed.bound_ms), (1000, 60_000));
+    world.must(pause(30_000));
+    assert!(!settle(&mut world, resumed.epoch), "a late confirmation");
+    assert_eq!(first(&world).1.bound_ms, 60_000);
+    let current = first(&world).1.epoch;
+    assert!(settle(&mut world, current));
+    assert_eq!(first(&world).1.bound_ms, 30_000);
+}
+
+#[test]
+fn grants_count_down_to_the_ttl_whatever_the_wall_clock_shows() {
+    let mut world = World::new(1, 1);
+    world.must(pause(60_000));
+    let grant = |wall_ms| first(&world).1.grant(Timestamp(wall_ms)).grant_ms;
+    let now = world.now.0;
+    assert_eq!(
+        [0, now, now + 45_000, now + 59_500, u64::MAX].map(grant),
+        [60_000, 60_000, 15_000, 1000, 1000]
+    );
+}
+
+#[test]
+fn an_expiry_does_not_end_a_pause_that_was_extended() {
+    let mut world = World::new(1, 1);
+    world.must(pause(1000));
+    let expired = world.state.pause.as_ref().map(|pause| pause.window.until);
+    world.wait(Duration::from_secs(1));
+    world.must(pause(1000));
+    world.must(Command::Lease(LeaseCommand::Resume { expired }));
+    assert!(world.state.pause.is_some());
+}
+
+#[test]
+fn a_session_opened_during_a_pause_is_covered() {
+    let mut world = World::new(3, 3);
+    world.must(pause(60_000));
+    let node = world.add_node();
+    world.open(node, Vec::new());
+    assert_eq!(world.state.session_of(node).unwrap().current_terms().bound_ms, 60_000);
+}
+
+#[test]
+fn new_timing_reaches_only_the_named_sessions_and_keeps_a_pause() {
+    let mut world = World::new(3, 3);
+    world.must(pause(60_000));
+    world.must(Command::SetTiming(Timing::CLOUD));
+    let id = first(&world).0;
+    world.must(Command::Lease(LeaseCommand::Retime(vec![id])));
+    let terms: Vec<_> = world
+        .state
+        .sessions
+        .values()
+        .map(|s| s.current_terms())
+        .map(|t| (t.timing.ttl_ms, t.limit_ms()))
+        .collect();
+    assert_eq!(terms, [(3000, 60_000), (1000, 60_000), (1000, 60_000)]);
+}
+
+#[test]
+fn a_corrected_clock_does_not_prolong_a_pause() {
+    let mut world = World::new(1, 1);
+    world.must(pause(60_000));
+    world.must(Command::CorrectClock { to: Timestamp(1000) });
+    assert_eq!(first(&world).1.pause.unwrap().until, Timestamp(61_000));
+}
+
+#[test]
+fn leases_above_one_hour_and_older_agents_are_refused() {
+    let code = |world: &mut World, command| world.apply(command).reply.unwrap_err().code().to_owned();
+    assert_eq!(code(&mut World::new(1, 1), pause(MAX_LEASE_MS + 1)), "MU1072");
+    assert_eq!(code(&mut World::with_features(3, 3, 8), pause(1000)), "MU1035");
+    assert!(Timing { lease_ttl_ms: MAX_LEASE_MS + 1, ..Timing::WAN }.feasible().is_err());
+    assert!(!Timing::FAST.outlasts_election(Timing::LAN.raft_election_max_ms));
+    assert!(Timing::PROFILES.iter().all(|(_, timing)| timing.outlasts_election(timing.raft_election_max_ms)));
+}

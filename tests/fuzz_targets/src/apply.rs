@@ -181,6 +181,7 @@ fn commands() -> Vec<(&'static str, Vec<Command>)> {
         reopens: Reopens(0),
         promises,
         plan: plan.clone(),
+        last_heartbeat: None,
     };
     let open = OpenSession {
         node,
@@ -208,7 +209,10 @@ fn commands() -> Vec<(&'static str, Vec<Command>)> {
         ("close", vec![Command::CloseSession(close), Command::OpenSession(open)]),
         (
             "fenced",
-            vec![Command::Reopen { session: lost, to: Reopens(1) }, Command::Fenced { session: lost, plan }],
+            vec![
+                Command::Reopen { session: lost, to: Reopens(1) },
+                Command::Fenced { session: lost, plan, last_heartbeat: None },
+            ],
         ),
         ("observe", vec![Command::Observe(seen), Command::Stopped(stopped(failed))]),
         (

@@ -161,6 +161,7 @@ fn ack(voter: u64, seq: u64) -> Ack {
         list_version: ListVersion { membership: MembershipId(1), addresses: Revision(1) },
         list: None,
         release: false,
+        terms: None,
     }
 }
 

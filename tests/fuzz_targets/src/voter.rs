@@ -110,6 +110,7 @@ impl Scene {
             node: NodeId(session),
             ttl_ms: TTL_MS,
             reopens: Reopens(0),
+            terms: None,
         };
         let applied = Applied {
             revision: Revision(SESSIONS),
@@ -185,10 +186,13 @@ impl Scene {
                     node: NodeId(session.0),
                     ttl_ms: TTL_MS,
                     reopens: Reopens(0),
+                    terms: None,
                 };
                 self.lease.session_opened(self.now, open);
             }
-            Step::Close => self.lease.session_closed(session),
+            Step::Close => {
+                self.lease.session_closed(session);
+            }
             Step::Reopen => {
                 let reopens = Reopens(u64::from(input.byte()) % 4);
                 self.lease.session_reopened(self.now, session, reopens);
@@ -239,7 +243,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         node: NodeId(1),
         session: SessionId(1),
     };
-    let heartbeat = Heartbeat { tenure, seq: 5, list, agent_present: true };
+    let heartbeat = Heartbeat { tenure, seq: 5, list, agent_present: true, lease: None };
     let sealed = |message: FromGuard| {
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         let length = datagram::encode_from_guard(&message, &key(), &mut buffer);

@@ -76,15 +76,22 @@ async fn fresh(
     let (number, mut rpc) = client.client()?;
     let call = async {
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED);
-        let answers = rpc.append(client.request(ReceiverStream::new(queue))).await?.into_inner();
-        exchange(Line { number, requests, answers }, message).await
+        // The request is sent with the headers. Waiting for the stream first would take a second round trip, and on a
+        // slow link no heartbeat would ever be answered in time.
+        requests.send(message).await.map_err(|_| closed())?;
+        let mut answers = rpc.append(client.request(ReceiverStream::new(queue))).await?.into_inner();
+        let response = answers.message().await?.ok_or_else(closed)?;
+        Ok((Line { number, requests, answers }, response))
     };
     client.within(option.soft_ttl(), RPCTypes::AppendEntries, number, call).await
 }
 
 async fn exchange(mut line: Line, message: v1::AppendRequest) -> Result<(Line, v1::AppendResponse), Status> {
-    let ended = || Status::unavailable("the stream was closed");
-    line.requests.send(message).await.map_err(|_| ended())?;
-    let response = line.answers.message().await?.ok_or_else(ended)?;
+    line.requests.send(message).await.map_err(|_| closed())?;
+    let response = line.answers.message().await?.ok_or_else(closed)?;
     Ok((line, response))
+}
+
+fn closed() -> Status {
+    Status::unavailable("the stream was closed")
 }

@@ -43,6 +43,7 @@ mutants *ARGS:
 
 # The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root.
 soak MINUTES="60" *ARGS:
+    MUSTER_LONG=1 cargo test --workspace --test real members::upgrade
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 

@@ -7,7 +7,7 @@
 //! | `lease_model` | one configuration with a voter that lies | four, and three weakened rules more |
 //! | `fullstack` | 20 seeds | 200 |
 //! | `campaign` | 8 faults | 20 |
-//! | `real`, `members::upgrade` | a rolling upgrade | also snapshots between the two versions |
+//! | `real`, `members::upgrade` | three hosts, 20 writes per stage | five hosts, 500 writes; snapshots between the two versions |
 //!
 //! `just soak` goes on for as long as one likes.
 

@@ -92,6 +92,8 @@ impl Relay {
             let (stop, rng) = (Arc::clone(&relay.stop), Rng::new(weather.seed.wrapping_add(number)));
             let carried = Arc::clone(&relay.carried);
             relay.threads.push(std::thread::spawn(move || {
+                // On a busy machine, waiting for a CPU would add to the delay.
+                muster_guard::priority::raise_this_thread();
                 let frames = carry(from, to, weather, rng, &stop);
                 carried.fetch_add(frames, Ordering::Relaxed);
             }));

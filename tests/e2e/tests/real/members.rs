@@ -1,6 +1,7 @@
 //! Hosts come and go: workers, leaving, removal of what is lost, a drain without a way out.
 
 mod upgrade;
+mod witness;
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.own("members::a_replaced_voter_comes_back_as_a_worker_under_another_leader", 3, replaced_voter),
     ];
     trials.extend(upgrade::trials(stage));
+    trials.extend(witness::trials(stage));
     trials
 }
 

@@ -76,7 +76,9 @@ impl Obstacle {
         match self {
             Self::OverdueSession => "a node's heartbeats are overdue",
             Self::Paused => "the cluster is paused",
-            Self::UnsettledSession => "a node has not confirmed its shorter lease",
+            Self::UnsettledSession => {
+                "a node has not confirmed its shorter lease; 'musterctl check' names it"
+            }
             Self::GuardBehind => "a node has not adopted the current voters",
         }
     }

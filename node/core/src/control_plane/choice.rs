@@ -56,7 +56,9 @@ impl<'a> Choice<'a> {
         let ready = self.state.nodes.values().filter(|candidate| self.is_ready(candidate.id));
         let replacement = self.best(ready.collect(), 1, &new);
         new.extend(replacement);
-        is_safe_step(self.state, self.facts, &new).then_some(new)
+        // Going down to a single voter takes an explicit `voters = 1`.
+        let is_allowed = new.len() > 1 || self.state.target_voters() == 1;
+        (is_allowed && is_safe_step(self.state, self.facts, &new)).then_some(new)
     }
 
     /// A node that should vote and does not follow the log yet.

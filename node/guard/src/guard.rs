@@ -14,6 +14,7 @@ mod clean_up;
 mod client;
 mod crash_recovery;
 mod ending;
+mod epochs;
 pub(crate) mod handover;
 mod leftovers;
 mod network;
@@ -173,6 +174,8 @@ impl Guard {
                 .stopping
                 .is_some()
                 .then(|| self.tasks.with_cleaners().any(tasks::Task::has_time_to_stop));
+            let lease = self.session.as_mut().map(|session| session.lease.remaining(now));
+            self.watchdog_ping.outlast(lease.unwrap_or_default());
             self.watchdog_ping.beat(now.boottime_ns, stops);
             self.forget_gone_clients();
             self.list_sources();
@@ -233,6 +236,7 @@ impl Guard {
 
     /// Sends what is due, and acts on the lease's end. Cheap enough for every turn; allocates nothing.
     fn keep_lease(&mut self, now: HostInstant) {
+        self.confirm_epoch(now);
         let agent_present = self.clients.iter().any(Client::is_agent);
         let Some(session) = &mut self.session else { return };
         let timers_are_old = session.send_due(now, agent_present, &self.network);

@@ -4,14 +4,15 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 use crate::clock;
 use crate::report::report;
 
 /// The environment variable in which systemd says where to.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
-/// How long systemd lets a guard say nothing before it kills it, in microseconds: longer than any lease of a named
-/// profile, since nothing exclusive is left to be lost then, and longer than a machine is usually paused.
+/// How long systemd lets a guard say nothing before it kills it, in microseconds: longer than a machine is usually
+/// paused. A longer lease raises it; see [`WatchdogPing::outlast`].
 const SILENCE_US: u64 = 60_000_000;
 /// How often the guard says something, in nanoseconds.
 const PING_INTERVAL_NS: u64 = 20_000_000_000;
@@ -47,11 +48,15 @@ type HasTime = bool;
 pub(crate) struct WatchdogPing {
     is_wanted: bool,
     next_ns: u64,
+    /// The watchdog timeout that systemd has, in microseconds.
+    timeout_us: u64,
+    /// The timeout to send with the next ping.
+    wanted_timeout_us: u64,
 }
 
 impl Default for WatchdogPing {
     fn default() -> Self {
-        Self { is_wanted: is_wanted(), next_ns: 0 }
+        Self { is_wanted: is_wanted(), next_ns: 0, timeout_us: SILENCE_US, wanted_timeout_us: SILENCE_US }
     }
 }
 
@@ -59,6 +64,17 @@ impl WatchdogPing {
     /// When something is to be said, by `CLOCK_BOOTTIME`.
     pub(crate) fn due_at_ns(&self) -> Option<u64> {
         self.is_wanted.then_some(self.next_ns)
+    }
+
+    /// Keeps systemd's timeout above the remaining lease, so that a stall during a pause stops no task early. The timeout is
+    /// raised at once and lowered with the next regular ping.
+    pub(crate) fn outlast(&mut self, lease: Duration) {
+        let lease_us = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
+        let steps = lease_us.saturating_add(PING_INTERVAL_NS / 1000).div_ceil(SILENCE_US);
+        self.wanted_timeout_us = steps.saturating_mul(SILENCE_US);
+        if self.wanted_timeout_us > self.timeout_us {
+            self.next_ns = 0;
+        }
     }
 
     /// Says that the guard turns, if it is time to. One that stops says that it goes on while tasks have their time to end;
@@ -75,7 +91,10 @@ impl WatchdogPing {
         }
         self.next_ns =
             now_ns + if stops == Some(false) { STOPPING_PING_INTERVAL_NS } else { PING_INTERVAL_NS };
+        let timeout_us = self.wanted_timeout_us;
+        let is_new = std::mem::replace(&mut self.timeout_us, timeout_us) != timeout_us;
         match stops {
+            None if is_new => Some(format!("WATCHDOG=1\nWATCHDOG_USEC={timeout_us}")),
             None => Some("WATCHDOG=1".to_owned()),
             Some(has_time) => has_time.then(|| format!("EXTEND_TIMEOUT_USEC={SILENCE_US}")),
         }
@@ -114,8 +133,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_timeout_outlasts_a_long_lease() {
+        let mut ping = WatchdogPing { is_wanted: true, ..WatchdogPing::default() };
+        let mut message = |now_ns, lease_s| {
+            ping.outlast(Duration::from_secs(lease_s));
+            ping.message(now_ns, None)
+        };
+        assert_eq!(message(1, 10).as_deref(), Some("WATCHDOG=1"));
+        assert_eq!(message(2, 900).as_deref(), Some("WATCHDOG=1\nWATCHDOG_USEC=960000000"));
+        assert_eq!([message(3, 900), message(4, 1)], [None, None]);
+        assert_eq!(message(2 + PING_INTERVAL_NS, 1).as_deref(), Some("WATCHDOG=1\nWATCHDOG_USEC=60000000"));
+    }
+
+    #[test]
     fn systemd_hears_of_the_guard_thrice_in_the_time_that_it_waits() {
-        let mut watchdog_ping = WatchdogPing { is_wanted: true, next_ns: 0 };
+        let mut watchdog_ping = WatchdogPing { is_wanted: true, ..WatchdogPing::default() };
         assert_eq!(watchdog_ping.message(1, None).as_deref(), Some("WATCHDOG=1"));
         assert_eq!(watchdog_ping.message(PING_INTERVAL_NS, None), None);
         assert_eq!(
@@ -126,7 +158,7 @@ mod tests {
         let soon_ns = 2 * PING_INTERVAL_NS + 1 + STOPPING_PING_INTERVAL_NS;
         assert!(watchdog_ping.message(soon_ns, Some(true)).is_some(), "the next task's time has begun");
         const { assert!(3 * PING_INTERVAL_NS / 1000 <= SILENCE_US) };
-        let mut unwanted = WatchdogPing { is_wanted: false, next_ns: 0 };
+        let mut unwanted = WatchdogPing { is_wanted: false, ..WatchdogPing::default() };
         assert_eq!((unwanted.due_at_ns(), unwanted.message(1, None)), (None, None));
     }
 }

@@ -361,7 +361,7 @@ pub struct LeaseStatus {
     pub phase: LeasePhase,
     /// Time until the deadline (0 unless valid).
     pub remaining_ms: u64,
-    /// Smallest time until the kill that was seen just before a renewal, since the session began.
+    /// Smallest time until the kill that was seen just before a renewal, since the session or its current epoch began.
     pub headroom_ms: u64,
     /// The membership that the lease counts by.
     pub membership: MembershipId,

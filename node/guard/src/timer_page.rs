@@ -72,8 +72,8 @@ impl TimerPage {
         self.set(PASSED_NS);
     }
 
-    /// After the guard has executed another binary over itself the page is mapped anew. Where that fails the inits go
-    /// by what they know, and kill too early rather than too late.
+    /// After the guard has executed another binary over itself the page is mapped anew. Where that fails the inits keep
+    /// the last value. If the lease is shortened afterwards, the shim's timer kills them.
     fn page(&self) -> Option<&Page> {
         if self.page.get().is_none() {
             let page = Page::map(self.file.as_fd(), ProtFlags::PROT_WRITE).ok()?;

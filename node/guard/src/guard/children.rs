@@ -300,7 +300,7 @@ impl Guard {
         let Some(shim) = self.shims.all.iter_mut().find(|shim| shim.number == number) else { return };
         match link::receive(&shim.wire, false) {
             Ok(Some(_)) => {
-                let asked = shim.confirm_to.take().map(|(client, request)| Asked { client, request });
+                let asked = shim.take_reply().map(|(client, request)| Asked { client, request });
                 self.answer(asked, Ok(Reply::Ok));
             }
             Err(Errno::EAGAIN | Errno::EINTR) => {}

@@ -19,6 +19,7 @@ use super::tasks::{Asked, Task};
 use super::watch::Watch;
 use crate::clock;
 use crate::kernel::{self, Fork};
+use crate::notify::WatchdogPing;
 use crate::priority;
 use crate::process::Process;
 use crate::protocol::{Refusal, Reply};
@@ -27,7 +28,8 @@ use crate::report::report;
 /// The forms of the saved state that this binary knows; one that doesn't know the form fails `--check-handover`, and
 /// nothing happens. Form 2: inits look at pages with deadlines, which a guard of form 1 would leave as they are, so
 /// that they killed under a valid lease. Form 3: tasks have to be cleaned up after, which a guard of form 2 would not do.
-const FORMS: std::ops::RangeInclusive<u32> = 1..=3;
+/// Form 4: the session has an epoch (R15), whose limit a guard of form 3 would not enforce.
+const FORMS: std::ops::RangeInclusive<u32> = 1..=4;
 /// How long the new binary may take to say that it understands the state, in nanoseconds.
 const TRY_NS: u64 = 10_000_000_000;
 /// Where a tried binary finds the state.
@@ -40,6 +42,9 @@ pub(crate) struct Reload {
     asked: Option<Asked>,
     pid: i32,
     pub(crate) give_up_at_ns: u64,
+    /// The form of the state with which the binary is tried.
+    #[serde(default)]
+    form: u32,
 }
 
 impl Reload {
@@ -106,7 +111,8 @@ impl Guard {
             }
             Fork::Parent(pid) => {
                 let give_up_at_ns = clock::now().boottime_ns + TRY_NS;
-                self.reload = Some(Reload { exe, asked, pid: pid.as_raw(), give_up_at_ns });
+                self.reload =
+                    Some(Reload { exe, asked, pid: pid.as_raw(), give_up_at_ns, form: self.form() });
                 Ok(())
             }
         }
@@ -136,6 +142,13 @@ impl Guard {
         if !well {
             return self.no_upgrade(reload, "it cannot read this guard's state");
         }
+        if self.form() > reload.form {
+            // The state has changed during the trial. A binary that failed to read it after the exec would end all tasks.
+            if let Err(refusal) = self.begin_reload(reload.exe, reload.asked) {
+                self.answer(reload.asked, Err(refusal));
+            }
+            return;
+        }
         crate::notify::reloading();
         let exe = reload.exe.clone();
         self.options.exe.clone_from(&exe);
@@ -143,6 +156,7 @@ impl Guard {
         self.reload = Some(reload);
         let failure = self.execute_over_itself(&exe);
         crate::notify::ready();
+        self.watchdog_ping = WatchdogPing::default();
         if let Some(reload) = self.reload.take() {
             self.no_upgrade(reload, &failure.to_string());
         }
@@ -173,16 +187,24 @@ impl Guard {
         }
     }
 
+    /// The oldest form that holds the whole state, so that an older binary can take over as long as it is able to.
+    fn form(&self) -> u32 {
+        let has_epoch = self.session.as_ref().is_some_and(|session| session.lease.epoch().is_some());
+        let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
+        if has_epoch || self.shims.await_epoch() {
+            4
+        } else if self.tasks.all.iter().any(has_clean_up) {
+            3
+        } else if self.shims.have_timer_pages() {
+            2
+        } else {
+            1
+        }
+    }
+
     fn save(&self) -> std::io::Result<OwnedFd> {
         let mut file = File::from(memfd_create(c"guard", MFdFlags::MFD_CLOEXEC)?);
-        // The oldest form that says all, so that an older binary can take over as long as it is able to.
-        let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
-        let form = match (self.tasks.all.iter().any(has_clean_up), self.shims.have_timer_pages()) {
-            (true, _) => 3,
-            (false, true) => 2,
-            (false, false) => 1,
-        };
-        file.write_all(&serde_json::to_vec(&Saved { form, guard: self })?)?;
+        file.write_all(&serde_json::to_vec(&Saved { form: self.form(), guard: self })?)?;
         file.rewind()?;
         Ok(file.into())
     }
@@ -260,7 +282,7 @@ mod tests {
         let (_directory, mut guard) = tests::guard();
         let pid = crate::fixture::idle(0);
         let exe = PathBuf::from("/bin/false");
-        guard.reload = Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000 });
+        guard.reload = Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, form: 1 });
         guard.tend_reload(HostInstant::both(999));
         assert!(guard.reload.is_some());
         guard.tend_reload(HostInstant::both(1000));

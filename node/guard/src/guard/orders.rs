@@ -187,6 +187,7 @@ impl Guard {
         let Some(PreparedKey(key)) = self.prepared.take() else { return bad("no key was prepared for it") };
         report!("session {wanted} opened, TTL {ttl_ms} ms");
         self.session = Some(Session::new(now, grant, key));
+        self.shims.forget_epochs();
         self.awaits_clean_up = false;
         self.crash_recovery.settle();
         self.keep_lease(now);

@@ -12,6 +12,7 @@ use crate::clock;
 use crate::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard, Header, Rejection, Rejections};
 use crate::key::SessionKey;
 use crate::protocol::{LeasePhase, SessionGrant};
+use crate::report::report;
 
 /// A session, from its grant until the next one.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,6 +23,7 @@ pub(crate) struct Session {
     key: SessionKey,
     /// The phase that the clients know.
     pub(crate) told: LeasePhase,
+    /// The heartbeat period in effect. Older guards require the field.
     pub(crate) heartbeat_ms: u32,
     /// The controller asks for an orderly stop.
     pub(crate) release: bool,
@@ -29,7 +31,7 @@ pub(crate) struct Session {
     pub(crate) acked: u64,
     #[serde(default)]
     pub(crate) rejections: Rejections,
-    /// Smallest time until the kill that was seen just before a renewal.
+    /// Smallest time until the kill that was seen just before a renewal, in the current epoch.
     pub(crate) headroom_ms: u64,
     /// The value of `CLOCK_BOOTTIME` that the shims' timers were last armed for.
     #[serde(default)]
@@ -37,6 +39,9 @@ pub(crate) struct Session {
     /// Since the last heartbeat the lease was renewed, and with it the shims' timers.
     #[serde(default)]
     renewed: bool,
+    /// The deadline dates from the previous epoch, so the next renewal does not count for the headroom.
+    #[serde(skip)]
+    has_old_deadline: bool,
     #[serde(skip, default = "empty_buffer")]
     buffer: Box<Buffer>,
 }
@@ -59,6 +64,7 @@ impl Session {
             headroom_ms: u64::MAX,
             timer_boottime_ns: None,
             renewed: false,
+            has_old_deadline: false,
             buffer: empty_buffer(),
         }
     }
@@ -152,12 +158,21 @@ impl Session {
 
     fn take(&mut self, now: HostInstant, answer: &Answer) -> HostEffect {
         let left = self.lease.kill_at().map(|kill_at| kill_at.shortest_since(now));
+        let epoch = self.lease.epoch().map(|held| held.epoch);
         let effect = self.lease.on_answer(now, answer);
+        self.heartbeat_ms = self.lease.heartbeat_ms();
+        if let Some(held) = self.lease.epoch().filter(|held| Some(held.epoch) != epoch) {
+            report!("session {}: epoch {}, lease of up to {} ms", self.id(), held.epoch.0, held.limit_ms);
+            (self.headroom_ms, self.has_old_deadline) = (u64::MAX, true);
+        }
         if matches!(answer, Answer::Ack(_)) {
             self.acked += 1;
         }
         self.renewed |= effect.renewed;
-        if let (true, Some(left)) = (effect.renewed, left) {
+        if effect.renewed
+            && !std::mem::take(&mut self.has_old_deadline)
+            && let Some(left) = left
+        {
             self.headroom_ms = self.headroom_ms.min(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
         }
         effect

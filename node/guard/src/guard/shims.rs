@@ -2,7 +2,7 @@
 
 use std::os::fd::AsFd;
 
-use muster_core::id::SlotId;
+use muster_core::id::{Epoch, SlotId};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -68,6 +68,12 @@ pub(crate) struct Shim {
     /// The protocol version of the guard that forked it: its inits know no more than that.
     #[serde(default)]
     version: u32,
+    /// The epoch for which it was asked to re-arm and has not replied yet. That reply precedes the one for `confirm_to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    requested_epoch: Option<Epoch>,
+    /// The newest epoch of the current session for which it has confirmed its timer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    armed_epoch: Option<Epoch>,
 }
 
 impl Shim {
@@ -108,6 +114,30 @@ impl Shim {
         }
         link::send_bytes(self.wire.as_fd(), &ToShim::Arm { boottime_ns, confirm }.encode())?;
         Ok(set())
+    }
+
+    /// Whether its timer may still be armed for a later time than `epoch` allows.
+    pub(crate) fn may_outlast(&self, epoch: Epoch) -> bool {
+        self.is_bound() && !self.dead && self.armed_epoch < Some(epoch)
+    }
+
+    /// Whether a confirmation is outstanding. Replies carry no ID, so an epoch is requested only while none is.
+    pub(crate) fn owes_reply(&self) -> bool {
+        self.requested_epoch.is_some() || self.confirm_to.is_some()
+    }
+
+    /// Like [`Self::arm`], for a value that was computed while `epoch` was held. The shim confirms it.
+    pub(crate) fn arm_for_epoch(&mut self, boottime_ns: u64, epoch: Epoch) -> nix::Result<bool> {
+        let is_earlier = self.arm(boottime_ns, true)?;
+        self.requested_epoch = Some(epoch);
+        Ok(is_earlier)
+    }
+
+    /// Handles one confirmation. Returns the client and request that it answers, unless it was for an epoch.
+    pub(crate) fn take_reply(&mut self) -> Option<(u64, u64)> {
+        let Some(epoch) = self.requested_epoch.take() else { return self.confirm_to.take() };
+        self.armed_epoch = Some(epoch);
+        None
     }
 
     /// Ends it with everything under it: its inits kill what they hold, and have a moment for that.
@@ -181,6 +211,8 @@ impl Shims {
                     timer_page,
                     kill_shim_at_ns: None,
                     version: PROTOCOL_HIGHEST,
+                    requested_epoch: None,
+                    armed_epoch: None,
                 });
                 self.all.len() - 1
             }
@@ -206,6 +238,18 @@ impl Shims {
     /// Whether there are inits that go by a page of this guard's.
     pub(crate) fn have_timer_pages(&self) -> bool {
         self.all.iter().any(|shim| shim.timer_page.is_some())
+    }
+
+    /// A new session begins: confirmations for the epochs of the previous one, including outstanding ones, no longer count.
+    pub(crate) fn forget_epochs(&mut self) {
+        for shim in &mut self.all {
+            (shim.requested_epoch, shim.armed_epoch) = (shim.requested_epoch.map(|_| Epoch(0)), None);
+        }
+    }
+
+    /// Whether a shim still has to confirm an epoch.
+    pub(crate) fn await_epoch(&self) -> bool {
+        self.all.iter().any(|shim| !shim.dead && shim.requested_epoch.is_some())
     }
 
     /// Whether all bound shims are gone, with everything that was ever under them.

@@ -9,6 +9,7 @@ mod crash_recovery;
 mod crowd;
 mod disk;
 mod ending;
+mod epochs;
 mod exec_session;
 mod harness;
 mod holding;
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
         starting::trials(),
         stopping::trials(),
         ending::trials(),
+        epochs::trials(),
         exec_session::trials(),
         calls::trials(),
         checks::trials(),

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use muster_core::id::{BootId, MembershipId, NodeId, Revision, SessionId};
+use muster_core::lease::terms::{AckTerms, LeaseReport};
 use muster_core::lease::{Ack, Answer, Closed, Membership, VoterAddresses, VoterList};
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::SessionKey;
@@ -23,6 +24,8 @@ pub struct Voter {
     pub fenced: Arc<AtomicU64>,
     pub agent_present: Arc<AtomicBool>,
     pub keys: Arc<Mutex<BTreeMap<SessionId, SessionKey>>>,
+    terms: Arc<Mutex<Option<AckTerms>>>,
+    report: Arc<Mutex<Option<LeaseReport>>>,
     end: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -41,6 +44,8 @@ impl Voter {
             fenced: Arc::default(),
             agent_present: flag(false),
             keys: Arc::default(),
+            terms: Arc::default(),
+            report: Arc::default(),
             end: flag(false),
             thread: None,
         };
@@ -59,6 +64,8 @@ impl Voter {
             fenced: Arc::clone(&self.fenced),
             agent_present: Arc::clone(&self.agent_present),
             keys: Arc::clone(&self.keys),
+            terms: Arc::clone(&self.terms),
+            report: Arc::clone(&self.report),
             end: Arc::clone(&self.end),
             thread: None,
         }
@@ -74,6 +81,7 @@ impl Voter {
             let Some(key) = key else { continue };
             let answer = match datagram::open_from_guard(datagram, &key).expect("the key is right") {
                 FromGuard::Heartbeat(heartbeat) => {
+                    *self.report.lock().expect("not poisoned") = heartbeat.lease;
                     self.heartbeats.fetch_add(1, Ordering::Relaxed);
                     self.agent_present.store(heartbeat.agent_present, Ordering::Relaxed);
                     if self.closed.load(Ordering::Relaxed) {
@@ -87,6 +95,7 @@ impl Voter {
                             list_version: self.list().version(),
                             list: None,
                             release: self.release.load(Ordering::Relaxed),
+                            terms: *self.terms.lock().expect("not poisoned"),
                         })
                     } else {
                         continue;
@@ -104,6 +113,16 @@ impl Voter {
             let length = datagram::encode_answer(&answer, &key, &mut reply);
             socket.send_to(&reply[..length], from).expect("loopback");
         }
+    }
+
+    /// Sends these terms with every further ack.
+    pub fn grant(&self, terms: AckTerms) {
+        *self.terms.lock().expect("not poisoned") = Some(terms);
+    }
+
+    /// Returns the lease report of the newest heartbeat.
+    pub fn report(&self) -> Option<LeaseReport> {
+        *self.report.lock().expect("not poisoned")
     }
 
     pub fn list(&self) -> VoterList {

@@ -14,6 +14,8 @@ pub(in crate::guard) fn shim(kind: ShimKind, pid: i32) -> Shim {
         timer_page: Some(TimerPage::new().expect("a page")),
         kill_shim_at_ns: None,
         version: PROTOCOL_HIGHEST,
+        requested_epoch: None,
+        armed_epoch: None,
     }
 }
 
@@ -84,4 +86,20 @@ fn inits_are_woken_when_the_timer_comes_nearer() {
     let (wire, _shims) = link::pair().unwrap();
     let shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, i32::MAX) };
     assert_eq!([100, 200, 150, 0].map(|at_ns| shim.arm(at_ns, false).unwrap()), [true, false, true, false]);
+}
+
+#[test]
+fn replies_for_an_epoch_and_for_a_role_change_are_told_apart() {
+    let (wire, _shims) = link::pair().unwrap();
+    let mut shim = Shim { wire: wire.into(), ..shim(ShimKind::Leased, i32::MAX) };
+    shim.arm_for_epoch(100, Epoch(3)).unwrap();
+    shim.confirm_to = Some((1, 2));
+    assert!(shim.may_outlast(Epoch(3)));
+    assert_eq!([shim.take_reply(), shim.take_reply()], [None, Some((1, 2))]);
+    assert_eq!([3, 4].map(|epoch| shim.may_outlast(Epoch(epoch))), [false, true]);
+    shim.arm_for_epoch(100, Epoch(4)).unwrap();
+    let mut shims = Shims { all: vec![shim], made: 1 };
+    shims.forget_epochs();
+    shims.all[0].take_reply();
+    assert!(shims.all[0].may_outlast(Epoch(1)), "the reply was for the previous session");
 }

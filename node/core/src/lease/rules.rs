@@ -78,6 +78,8 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     const SETTLED_NEEDS_CURRENT_EPOCH: bool = true;
     /// R15: a voter waits for the longest of its grants, not for the last one.
     const WAIT_COVERS_EVERY_GRANT: bool = true;
+    /// R15: until a guard has confirmed a shorter lease, a voter waits at least for the session's first TTL.
+    const UNSETTLED_COVERS_FIRST_TTL: bool = true;
     /// R15: after a restart or a membership change a voter waits for the bound, not for the current limit.
     const RESET_WAITS_FOR_BOUND: bool = true;
     /// R15: a guard shortens its lease to the limit of a new epoch before it confirms that epoch.

@@ -473,7 +473,9 @@ fn record_heartbeat<R: Rules>(known: &mut Tracked, now: HostInstant, wall: Times
     known.guard = Some(GuardReport { membership: heartbeat.list.membership, lease: heartbeat.lease });
     // A guard without epochs takes every ack for the TTL with which its session was opened.
     known.granted = known.terms.filter(|_| heartbeat.lease.is_some()).map(|terms| terms.grant(wall));
-    known.cover::<R>(now, known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms));
+    // Until the session settles, the ack may reach a guard that was rolled back to such a version.
+    let first_ms = if R::UNSETTLED_COVERS_FIRST_TTL { known.ttl_ms.min(known.bound_ms()) } else { 0 };
+    known.cover::<R>(now, known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms.max(first_ms)));
     known.agent.hear(now, heartbeat.agent_present);
     // An agent that is back ends the reason for a release. A voter that the leader can't reach would otherwise ask for it
     // for ever, and the agent's next restart would be taken for its end.

@@ -5,6 +5,7 @@ use crate::id::{BootId, ClusterId, Incarnation, MembershipId, Revision, SessionI
 use crate::lease::membership::Membership;
 use crate::lease::message::Ack;
 use crate::lease::message::{Closed, ListVersion, VoterAddresses};
+use crate::lease::terms::AckTerms;
 use crate::time::Timing;
 use std::sync::Arc;
 
@@ -242,4 +243,49 @@ fn a_wish_for_release_is_passed_on() {
     let mut lease = active();
     let Answer::Ack(plain) = ack(3, 1, 5) else { panic!("an ack") };
     assert!(lease.on_answer(at(30), &Answer::Ack(Ack { release: true, ..plain })).release);
+}
+
+/// An ack under membership 5 that grants the whole TTL of `timing`.
+fn granting(voter: u64, seq: u64, epoch: u64, timing: Timing) -> Answer {
+    let Answer::Ack(plain) = ack(voter, seq, 5) else { unreachable!("it is an ack") };
+    let Timing { lease_ttl_ms: limit_ms, heartbeat_ms, kill_budget_ms, .. } = timing;
+    let terms = AckTerms { epoch: Epoch(epoch), grant_ms: limit_ms, limit_ms, heartbeat_ms, kill_budget_ms };
+    Answer::Ack(Ack { terms: Some(terms), ..plain })
+}
+
+/// A lease that was renewed at 0 under `wan`, in epoch 30.
+fn lengthened() -> HostLease {
+    let mut lease = lease(uniform(5, &[1, 2, 3]));
+    lease.heartbeat(at(0), true);
+    lease.on_answer(at(0), &granting(1, 1, 30, Timing::WAN));
+    assert_eq!(lease.heartbeat_ms(), 50, "a longer period waits for a lease that has room for it");
+    lease.on_answer(at(0), &granting(2, 1, 30, Timing::WAN));
+    assert_eq!((lease.kill_at(), lease.heartbeat_ms()), (Some(at(9750)), 250));
+    lease
+}
+
+fn reported(lease: &mut HostLease, now_ms: u64) -> Option<Epoch> {
+    Some(lease.heartbeat(at(now_ms), true)?.lease?.epoch)
+}
+
+#[test]
+fn a_shorter_lease_is_reported_only_after_it_was_confirmed_even_across_a_handover() {
+    let mut lease = lengthened();
+    assert!(lease.on_answer(at(10), &granting(3, 1, 40, Timing::FAST)).shortened);
+    assert_eq!((lease.deadline(), lease.heartbeat_ms()), (Some(at(410)), 25));
+    let mut lease: HostLease = HostLease::restore(at(20), lease.save());
+    assert_eq!(reported(&mut lease, 20), Some(Epoch(30)));
+    assert_eq!(lease.unconfirmed_epoch(), Some(Epoch(40)));
+    lease.confirm_epoch(Epoch(40));
+    assert_eq!(reported(&mut lease, 30), Some(Epoch(40)));
+}
+
+#[test]
+fn acks_of_an_older_epoch_count_for_the_smallest_limit() {
+    let mut lease = lengthened();
+    lease.on_answer(at(10), &granting(3, 1, 40, Timing::FAST));
+    lease.heartbeat(at(100), true);
+    lease.on_answer(at(100), &granting(3, 2, 50, Timing::WAN));
+    lease.on_answer(at(100), &granting(1, 2, 30, Timing::WAN));
+    assert_eq!(lease.deadline(), Some(at(500)));
 }

@@ -1,8 +1,11 @@
 //! Rule by rule; the whole is tested in the simulation.
 
 use super::*;
+use crate::id::Epoch;
 use crate::lease::membership::Membership;
 use crate::lease::message::ListVersion;
+use crate::lease::terms::{LeaseReport, PauseWindow};
+use crate::time::Timing;
 
 const SESSION: SessionId = SessionId(20);
 const BOOT: BootId = BootId(77);
@@ -276,4 +279,62 @@ fn a_copy_of_a_heartbeat_is_answered_shortly_and_changes_nothing() {
         Some(Duration::from_millis(10)),
         "none of them makes anything younger"
     );
+}
+
+/// A heartbeat of a guard that supports epochs.
+fn reporting(seq: u64) -> Heartbeat {
+    Heartbeat { lease: Some(LeaseReport::default()), ..beat(SESSION, seq) }
+}
+
+fn grant_ms(answer: Option<Answer>) -> Option<u32> {
+    let Some(Answer::Ack(ack)) = answer else { panic!("no ack") };
+    ack.terms.map(|terms| terms.grant_ms)
+}
+
+fn wait_ms(voter: &mut VoterLease, now_ms: u64) -> u128 {
+    voter.promise_possible_in(at(now_ms), SESSION).expect("the session is open").as_millis()
+}
+
+/// The terms after a change from `lan` to `fast`, whose W is 419 ms.
+fn shortened() -> Terms {
+    Terms::initial(Timing::LAN.into()).raised::<Sound>(Epoch(31), Timing::FAST.into(), None)
+}
+
+#[test]
+fn a_shorter_grant_is_covered_for_the_first_ttl_until_the_session_settles() {
+    let mut voter = voter();
+    voter.terms_applied(at(0), SESSION, shortened());
+    pass(&mut voter, 0, 900);
+    assert_eq!(grant_ms(voter.on_heartbeat(at(900), &reporting(1))), Some(400));
+    assert_eq!(wait_ms(&mut voter, 900), W_MS.into(), "a guard that was rolled back counts the first TTL");
+    let settled = shortened().settled::<Sound>(Epoch(31)).expect("the epoch is current");
+    voter.terms_applied(at(900), SESSION, settled);
+    assert_eq!(grant_ms(voter.on_heartbeat(at(910), &reporting(2))), Some(400));
+    assert_eq!(wait_ms(&mut voter, 910), 419);
+}
+
+#[test]
+fn a_late_heartbeat_from_before_a_guard_upgrade_is_not_answered() {
+    let mut voter = voter();
+    voter.terms_applied(at(0), SESSION, shortened());
+    assert_eq!(grant_ms(voter.on_heartbeat(at(10), &beat(SESSION, 1))), None);
+    assert_eq!(grant_ms(voter.on_heartbeat(at(20), &reporting(3))), Some(400));
+    assert_eq!(voter.validate_heartbeat(at(30), &beat(SESSION, 2)), Err(NoAnswer::Replayed));
+}
+
+#[test]
+fn the_wall_clock_chooses_the_grant_and_never_shortens_the_wait() {
+    let mut voter = voter();
+    let pause = PauseWindow { until: Timestamp(100_000), length_ms: 10_000 };
+    let timing = Timing::LAN.into();
+    voter.terms_applied(
+        at(0),
+        SESSION,
+        Terms::initial(timing).raised::<Sound>(Epoch(31), timing, Some(pause)),
+    );
+    for (seq, wall, expected) in [(1, 0, 10_000), (2, 96_000, 4000), (3, 200_000, 1000)] {
+        voter.set_wall_clock(Timestamp(wall));
+        assert_eq!(grant_ms(voter.on_heartbeat(at(0), &reporting(seq))), Some(expected));
+        assert_eq!(wait_ms(&mut voter, 0), 10_213);
+    }
 }

@@ -43,6 +43,7 @@ impl Adversary {
                 | Entry::Open { .. }
                 | Entry::Close { .. }
                 | Entry::Stopped { .. }
+                | Entry::Settle { .. }
         );
         if again && !self.proposals.contains(entry) {
             self.proposals.push(Arc::clone(entry));
@@ -103,8 +104,7 @@ impl World {
 
     /// The leader of the newest term, and a host's session as it knows it.
     fn session_at_leader(&self, host: NodeId) -> Option<(&Replica, OpenSession)> {
-        let leaders = self.replicas.values().filter(|replica| replica.up && replica.leading.is_some());
-        let leader = leaders.max_by_key(|replica| replica.term)?;
+        let leader = self.leader()?;
         Some((leader, leader.ledger.session_of(host)?.open))
     }
 

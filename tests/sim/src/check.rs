@@ -6,7 +6,7 @@ use std::fmt;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::lease::Phase;
 
-use super::ledger::Slot;
+use super::ledger::{Session, Slot};
 use super::world::World;
 
 /// A broken promise.
@@ -25,6 +25,10 @@ pub enum Violation {
     NotUndone { slot: Slot, host: NodeId },
     /// The product's state machine says something else than the simulation's after this entry.
     Disagreement { index: u64, what: String },
+    /// A task was killed for its lease during a confirmed pause, or during a voter change without faults.
+    KilledWithoutCause { host: NodeId, slot: Slot },
+    /// A session was unsettled, or its guard lacked the current terms, although everything had been healed for a while.
+    NotSettled { session: SessionId },
     /// A slot did not run although everything had been healed for a while.
     NotRunning { slot: Slot },
 }
@@ -40,14 +44,16 @@ impl Violation {
             Self::RenewedAfterClose { .. } => "renewed after the close",
             Self::NotUndone { .. } => "not cleaned up",
             Self::Disagreement { .. } => "state machines disagree",
+            Self::KilledWithoutCause { .. } => "killed without cause",
+            Self::NotSettled { .. } => "not settled",
             Self::NotRunning { .. } => "not running",
         }
     }
 
-    /// Whether safety was broken; otherwise something only took too long.
+    /// Whether a guarantee was broken; otherwise something only took too long.
     #[must_use]
     pub fn is_unsafe(&self) -> bool {
-        !matches!(self, Self::NotRunning { .. })
+        !matches!(self, Self::NotRunning { .. } | Self::NotSettled { .. })
     }
 }
 
@@ -73,6 +79,15 @@ impl fmt::Display for Violation {
                     "after entry {index} the product's state machine and the simulation's disagree: {what}"
                 )
             }
+            Self::KilledWithoutCause { host, slot } => {
+                write!(f, "host {host} killed slot {slot} although its lease should have lasted")
+            }
+            Self::NotSettled { session } => {
+                write!(
+                    f,
+                    "session {session} is not settled on the cluster's timing although everything is healed"
+                )
+            }
             Self::NotRunning { slot } => write!(f, "slot {slot} does not run although everything is healed"),
         }
     }
@@ -95,6 +110,8 @@ impl World {
         let lease = known.guard.as_ref().and_then(|guard| guard.lease.as_ref());
         let lease = lease.filter(|lease| lease.tenure().session == session);
         let Some(deadline) = lease.and_then(|lease| lease.deadline()) else { return };
+        let former = known.guard.as_ref().and_then(|guard| guard.former_deadline);
+        let deadline = former.map_or(deadline, |former| former.latest(deadline));
         let late = now.boottime_ns > deadline.boottime_ns || now.raw_ns > deadline.raw_ns;
         // A machine that was stopped executes nothing; its overdue timers fire before anything else does.
         if late && known.thawed_at != self.now {
@@ -123,6 +140,20 @@ impl World {
         }
         if let Some(host) = leased {
             self.violated(Violation::ClosedWhileLeased { session, host });
+        }
+    }
+
+    /// Liveness: every session is settled on the cluster's timing, and its guard holds that epoch.
+    pub(super) fn check_settled(&mut self) {
+        let Some(ledger) = self.leader().map(|leader| &leader.ledger) else { return };
+        let is_behind = |known: &&Session| {
+            let terms = known.terms();
+            let held =
+                self.hosts[known.open.node].lease().and_then(|lease| lease.epoch()).unwrap_or_default();
+            !terms.is_settled() || terms.limit_ms() != ledger.ttl_ms || held != terms.epoch
+        };
+        if let Some(session) = ledger.sessions.values().find(is_behind).map(|known| known.open.session) {
+            self.violated(Violation::NotSettled { session });
         }
     }
 

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use muster_core::detector::{Detector, Request};
 use muster_core::id::{BootId, NodeId, SessionId};
 use muster_core::lease::voter::FencedEffect;
-use muster_core::lease::{Answer, Membership, VoterList};
+use muster_core::lease::{Answer, Membership};
+use muster_core::time::Timestamp;
 
 use super::check::Violation;
 use super::clocks::{MS, Time};
+use super::episodes::Theme;
 use super::events::Event;
-use super::ledger::{Effect, Entry, Slot};
+use super::ledger::{Effect, Entry, Ledger, Slot};
 use super::network::Message;
 use super::world::{World, tell};
 
@@ -91,7 +93,13 @@ impl World {
                 if known.is_some_and(|session| session.key != *key) {
                     return;
                 }
-                let liar = replica.liar;
+                let (liar, habits) = (replica.liar, self.protocol.habits);
+                if !habits.standbys_vouch && !replica.ledger.list.membership.contains(id) {
+                    return;
+                }
+                // For a voter whose wall clock shows the end of time, nothing remains of any pause.
+                let wall = if habits.pause_extends_grants { replica.wall(at) } else { Timestamp(u64::MAX) };
+                replica.voter.set_wall_clock(wall);
                 if let Some(answer) = replica.voter.on_heartbeat(now, beat) {
                     let answer = if liar { lie(answer, id) } else { answer };
                     self.send(id, from, Message::Answer(answer));
@@ -170,7 +178,7 @@ impl World {
             let Some(replica) = self.replicas.get_mut(&id) else { return };
             let Some((index, effect)) = replica.apply_next(at, &protocol) else { return };
             if let (Some(leading), Some(effect)) = (&mut replica.leading, &effect) {
-                inform(&mut leading.detector, effect, &replica.ledger.list);
+                inform(&mut leading.detector, effect, &replica.ledger);
             }
             if index > self.applied {
                 self.applied = index;
@@ -180,6 +188,7 @@ impl World {
                     Some(Effect::Opened(_)) => self.tally.opened += 1,
                     Some(Effect::Closed(_, true)) => self.tally.closed_by_promises += 1,
                     Some(Effect::Closed(_, false)) => self.tally.closed_by_fenced += 1,
+                    Some(Effect::Terms(change)) => self.tally.terms_changed(*change),
                     _ => {}
                 }
                 if let Some(Effect::Closed(session, by_promises)) = effect {
@@ -220,6 +229,9 @@ impl World {
         self.ask(id);
         self.place(id);
         self.change_membership(id);
+        if self.has_terms {
+            self.look_after_terms(id);
+        }
     }
 
     /// Does what the detector wishes.
@@ -292,8 +304,10 @@ impl World {
         if id.0.is_multiple_of(2) && !leading.detector.membership_change_allowed(replica.now(at)) {
             return;
         }
+        let is_careful = self.theme == Theme::Resizing || (self.has_terms && id.0.is_multiple_of(2));
         let next = match applied.configs.as_slice() {
             [_, new] => vec![new.clone()],
+            [_] if is_careful && !may_change_voters(&leading.detector, &replica.ledger) => return,
             [old] if *old != self.wanted_voters => vec![old.clone(), self.wanted_voters.clone()],
             _ => return,
         };
@@ -301,13 +315,23 @@ impl World {
     }
 }
 
-fn inform(detector: &mut Detector, effect: &Effect, list: &VoterList) {
+/// R14: the conditions for the next step, on which only liveness depends.
+fn may_change_voters(detector: &Detector, ledger: &Ledger) -> bool {
+    ledger.pause.is_none()
+        && ledger.sessions.values().all(|session| session.terms().is_settled())
+        && detector.guards_adopted_membership()
+}
+
+fn inform(detector: &mut Detector, effect: &Effect, ledger: &Ledger) {
     match effect {
-        Effect::Listed => detector.membership_applied(list.membership.clone()),
+        Effect::Listed => detector.membership_applied(ledger.list.membership.clone()),
         Effect::Up(voter, boot) => detector.voter_up_applied(*voter, *boot),
         Effect::Opened(open) => detector.session_opened(*open),
         Effect::Closed(session, _) => detector.session_closed(*session),
         Effect::Reopened(session, reopens) => detector.session_reopened(*session, *reopens),
+        Effect::Terms(_) => {
+            ledger.sessions.values().for_each(|session| detector.session_opened(session.open))
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! What happens, and the queue of what is still to happen.
 
-use muster_core::id::{Generation, NodeId, SessionId};
+use muster_core::id::{Epoch, Generation, NodeId, SessionId};
 
 use super::clocks::Time;
 use super::ledger::Slot;
 use super::network::Message;
+use super::terms::TermsStep;
 
 /// Something that happens at a time.
 #[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
@@ -14,8 +15,9 @@ pub enum Event {
     Deliver { to: NodeId, from: NodeId, message: Message },
     /// The guard looks at its lease.
     Guard { host: NodeId, epoch: u64 },
-    /// The guard arms the shim's timer: the absolute value, and what was left when it was computed.
-    Arm { host: NodeId, epoch: u64, value: u64, left: u64 },
+    /// The guard arms the shim's timer: the absolute value, what was left when it was computed, and the lease epoch
+    /// that the guard then confirms.
+    Arm { host: NodeId, epoch: u64, value: u64, left: u64, confirms: Option<Epoch> },
     /// The shim's timer may be due.
     Timer { host: NodeId, number: u64 },
     /// A killed task ends.
@@ -38,6 +40,8 @@ pub enum Event {
     Fault,
     /// A step of a fault that has several.
     Step(Step),
+    /// A step of a script about lease terms.
+    Terms(TermsStep),
     /// The adversary's turn.
     Adversary,
     /// All faults end.

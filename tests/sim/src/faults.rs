@@ -18,13 +18,21 @@ impl World {
         if self.healed {
             return;
         }
+        match self.theme {
+            Theme::Shortening => return self.shortening(),
+            Theme::Handover => return self.handover(),
+            Theme::Outage => return self.outage(),
+            Theme::Resizing => return self.resizing(),
+            Theme::Anything | Theme::Voters | Theme::Turns if self.has_terms => self.disturb_terms(),
+            Theme::Anything | Theme::Voters | Theme::Turns => {}
+        }
         if self.theme != Theme::Anything {
             let next = self.rng.between(self.ttl(), 5 * self.ttl());
             self.after(next, Event::Fault);
             match self.theme {
                 Theme::Voters if self.rng.percent(80) => self.storm_against_the_host(),
                 Theme::Voters => self.choose_voters(),
-                Theme::Turns | Theme::Anything => self.rotation(),
+                _ => self.rotation(),
             }
             return;
         }
@@ -54,17 +62,17 @@ impl World {
         }
     }
 
-    fn a_while(&mut self) -> Time {
+    pub(super) fn a_while(&mut self) -> Time {
         let most = self.rng.pick(&[self.ttl() / 4, self.ttl(), 3 * self.ttl()]).unwrap_or(MS);
         self.rng.between(MS, most)
     }
 
-    fn a_replica(&mut self) -> NodeId {
+    pub(super) fn a_replica(&mut self) -> NodeId {
         let ids: Vec<NodeId> = self.replicas.ids().collect();
         self.rng.pick(&ids).unwrap_or(NodeId(1))
     }
 
-    fn a_host(&mut self) -> NodeId {
+    pub(super) fn a_host(&mut self) -> NodeId {
         let ids: Vec<NodeId> = self.hosts.ids().collect();
         self.rng.pick(&ids).unwrap_or(NodeId(101))
     }
@@ -225,6 +233,9 @@ impl World {
 
     /// Wishes for other voters: one more, one less, one swapped, or two more or less; a majority of the old stays.
     fn choose_voters(&mut self) {
+        if self.has_terms {
+            return self.step_voters();
+        }
         let all: Vec<NodeId> = self.replicas.ids().collect();
         let mut wanted: Vec<NodeId> = self.wanted_voters.iter().copied().collect();
         let spare: Vec<NodeId> = all.iter().copied().filter(|id| !self.wanted_voters.contains(id)).collect();
@@ -306,7 +317,9 @@ impl World {
                 }
             }
         }
+        // A voter with a false list must not become the only voter, which it can in runs that include R14.
         if self.rng.percent(40)
+            && !self.has_terms
             && self.wanted_voters.len() > 1
             && let Some(id) = self.rng.pick(&ids)
             && !self.replicas.values().any(|replica| replica.liar)

@@ -1,7 +1,8 @@
 //! What guards and agents do: heartbeats, kills, starts, stops, and asking for sessions (R1, R3, R4, R10, R11).
 
 use muster_core::id::{ClusterId, Generation, Incarnation, NodeId, SessionId};
-use muster_core::lease::{Answer, Fenced, Grant, Phase, SessionIdentity};
+use muster_core::lease::{Ack, Answer, Fenced, Grant, Phase, SessionIdentity};
+use muster_core::time::HostInstant;
 
 use super::check::Violation;
 use super::clocks::{MS, Time};
@@ -77,7 +78,10 @@ impl World {
             due = lease.send_due_in(now).and_then(|due| Time::try_from(due.as_nanos()).ok());
             lease.phase(now) == Phase::Killing
         }) && !nothing_runs;
-        if let Some(message) = out {
+        if let Some(mut message) = out {
+            if let Message::Beat(beat, _) = &mut message {
+                self.note_report(id, beat);
+            }
             self.send_to_voters(id, &message);
         }
         if timer_is_old {
@@ -98,7 +102,26 @@ impl World {
         let Some(guard) = &mut host.guard else { return };
         let Some(lease) = &mut guard.lease else { return };
         let session = lease.tenure().session;
-        let effect = lease.on_answer(now, answer);
+        let before = lease.deadline();
+        let effect = match answer {
+            Answer::Ack(ack) if host.lacks_epochs => {
+                lease.on_answer(now, &Answer::Ack(Ack { terms: None, ..ack.clone() }))
+            }
+            _ => lease.on_answer(now, answer),
+        };
+        if effect.shortened {
+            guard.former_deadline =
+                guard.former_deadline.into_iter().chain(before).reduce(HostInstant::latest);
+            if let Some(stall) = host.stall_when_shortened.take() {
+                host.stall_before_arming = Some((stall, 0));
+            }
+            if let Some(epoch) = lease.epoch().filter(|_| !self.protocol.habits.arms_before_confirming) {
+                // The timer is armed after the next heartbeat.
+                lease.confirm_epoch(epoch);
+                guard.renewed = false;
+                return;
+            }
+        }
         guard.renewed |= effect.renewed;
         if effect.kill {
             tell!(self, "host {id}: session {session} is closed; killing");
@@ -324,7 +347,7 @@ impl World {
             Some((host, _)) if host != id => self.tally.moves += 1,
             _ => {}
         }
-        if !self.healed && self.rng.percent(5) {
+        if !self.healed && !self.theme.is_gentle() && self.rng.percent(5) {
             // A young guard has seen little of its clocks.
             self.tally.fault("guard stopped after it starts something");
             let stall = (0, self.rng.between(self.ttl() / 2, 2 * self.ttl()));

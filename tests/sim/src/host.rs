@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_core::id::{Generation, NodeId, SessionId};
+use muster_core::id::{Epoch, Generation, NodeId, SessionId};
 use muster_core::lease::SessionIdentity;
 use muster_core::time::HostInstant;
 
@@ -52,6 +52,8 @@ pub struct Guard {
     pub lease: Option<Box<dyn HostHalf>>,
     /// The lease, and with it the timer, was renewed since the last heartbeat.
     pub renewed: bool,
+    /// The deadline before a new epoch shortened the lease. It holds until a heartbeat has confirmed that epoch (R15).
+    pub former_deadline: Option<HostInstant>,
     /// The session's key, made with the request.
     pub key: u64,
     /// The request that asks for a session.
@@ -82,6 +84,16 @@ pub struct Host {
     pub thawed_at: Time,
     /// Stops the guard between its next reading of the clocks and the arming of the timer, and again after it.
     pub stall_before_arming: Option<(Time, Time)>,
+    /// The guard's binary does not support epochs: it sends no lease report and ignores the terms in acks.
+    pub lacks_epochs: bool,
+    /// The guard is stopped for so long when it next arms the timer after its lease was shortened.
+    pub stall_when_shortened: Option<Time>,
+    /// Heartbeats that are sent before the first time arrive at the second.
+    pub heartbeats_delayed: (Time, Time),
+    /// The same for acks to this host.
+    pub acks_delayed: (Time, Time),
+    /// Every epoch that a heartbeat has confirmed, oldest first.
+    pub confirmed: Vec<(SessionId, Epoch)>,
     /// The shim's timer: a value of `CLOCK_BOOTTIME` and a number that makes former ones void.
     pub timer: Option<(u64, u64)>,
     /// The timer has fired: the shim is dead.
@@ -107,6 +119,11 @@ impl Host {
             machine_frozen_until: 0,
             thawed_at: 0,
             stall_before_arming: None,
+            lacks_epochs: false,
+            stall_when_shortened: None,
+            heartbeats_delayed: (0, 0),
+            acks_delayed: (0, 0),
+            confirmed: Vec::new(),
             timer: None,
             shim_dead: false,
             predecessor: None,
@@ -138,6 +155,12 @@ impl Host {
     #[must_use]
     pub fn is_idle(&self, slot: Slot) -> bool {
         !self.tasks.contains_key(&slot) && !self.left.contains_key(&slot)
+    }
+
+    /// The lease of its guard.
+    #[must_use]
+    pub fn lease(&self) -> Option<&dyn HostHalf> {
+        self.guard.as_ref()?.lease.as_deref()
     }
 
     /// The session that its guard holds or is winding up.

@@ -1,16 +1,18 @@
 //! A small replicated state: sessions, slots, voters. What the state machine of `muster-core` keeps for people is
-//! left out; what LEASES.md judges at apply is here, with the core's own judgements (R7 to R11).
+//! left out; what LEASES.md judges at apply is here, with the core's own judgements (R7 to R11, R15, R16).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use muster_core::id::{BootId, Generation, MembershipId, NodeId, Reopens, Revision, SessionId};
+use muster_core::id::{BootId, Epoch, Generation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::close::{CloseSession, validate_reopen};
 use muster_core::lease::voter::{Applied, OpenSession};
-use muster_core::lease::{Membership, VoterAddresses, VoterList};
+use muster_core::lease::{LeaseTiming, Membership, PauseWindow, Terms, VoterAddresses, VoterList};
+use muster_core::time::Timestamp;
 
 use super::protocol::Protocol;
+use super::world::World;
 
 /// An exclusive slot.
 pub type Slot = u64;
@@ -39,8 +41,16 @@ pub enum Entry {
     Revoke { slot: Slot, generation: Generation, target: Option<SessionId> },
     /// R10; `guard` is the request with which the guard that says it asked for its session.
     Stopped { slot: Slot, session: SessionId, generation: Generation, guard: u64 },
-    /// For sessions opened from now on.
+    /// For sessions that are opened or retimed from now on.
     SetTtl { ttl_ms: u32 },
+    /// R16; `stamp` is the proposer's wall clock.
+    Pause { stamp: Timestamp, length_ms: u32 },
+    /// R16; with `expired`, only the pause that ends then.
+    Resume { expired: Option<Timestamp> },
+    /// R15: the session gets the cluster's timing.
+    Retime { session: SessionId },
+    /// R15: the session's guard has confirmed this epoch.
+    Settle { session: SessionId, epoch: Epoch },
 }
 
 /// What an entry did, for the voter's half and the detector.
@@ -56,6 +66,21 @@ pub enum Effect {
     Closed(SessionId, bool),
     /// R9; told for a duplicate too.
     Reopened(SessionId, Reopens),
+    /// R15, R16: the terms of any session may have changed.
+    Terms(TermsChange),
+}
+
+/// Why terms changed.
+#[derive(Clone, Copy, Debug)]
+pub enum TermsChange {
+    /// A pause began or was replaced.
+    Paused,
+    /// A pause ended.
+    Resumed,
+    /// A session got the cluster's timing.
+    Retimed,
+    /// The bound of a session fell.
+    Settled,
 }
 
 /// An open session.
@@ -67,6 +92,14 @@ pub struct Session {
     pub request: u64,
     /// The guard's key.
     pub key: u64,
+}
+
+impl Session {
+    /// Its terms, in epoch 0 too.
+    #[must_use]
+    pub fn terms(&self) -> Terms {
+        self.open.terms.unwrap_or_else(|| Terms::initial(World::timing(self.open.ttl_ms).into()))
+    }
 }
 
 /// Who holds a slot.
@@ -97,6 +130,10 @@ pub struct Ledger {
     pub slots: BTreeMap<Slot, Option<Placement>>,
     /// TTL of new sessions.
     pub ttl_ms: u32,
+    /// The pause in effect.
+    pub pause: Option<PauseWindow>,
+    /// The latest stamp of any entry.
+    pub now: Timestamp,
     requests: BTreeSet<u64>,
 }
 
@@ -125,7 +162,9 @@ impl Ledger {
                     Effect::Up(*voter, *boot)
                 })
             }
-            Entry::Open { node, request, key } => self.open(SessionId(index), *node, *request, *key),
+            Entry::Open { node, request, key } => {
+                self.open(SessionId(index), *node, *request, *key, protocol)
+            }
             Entry::Close { close, plan } => {
                 let open = self.sessions.get(&close.session).map(|session| session.open.reopens);
                 let newest = |node| self.boots.get(&node).copied();
@@ -156,14 +195,8 @@ impl Ledger {
             }
             Entry::Stopped { slot, session, generation, guard } => {
                 let holder = self.sessions.get(session).map(|session| session.request);
-                let is_its_guard = holder == Some(*guard) || !protocol.habits.stopped_names_guard;
-                let held = self.placement(*slot).filter(|_| is_its_guard);
-                let held = held.filter(|held| held.session == *session && held.generation == *generation);
-                if let Some(held) = held {
-                    self.slots.insert(*slot, None);
-                    if let Some(target) = held.revoking.flatten() {
-                        self.assign(*slot, target, protocol);
-                    }
+                if holder == Some(*guard) || !protocol.habits.stopped_names_guard {
+                    self.release(*slot, *session, *generation, protocol);
                 }
                 None
             }
@@ -171,6 +204,10 @@ impl Ledger {
                 self.ttl_ms = *ttl_ms;
                 None
             }
+            Entry::Pause { stamp, length_ms } => self.start_pause(*stamp, *length_ms, protocol),
+            Entry::Resume { expired } => self.resume(*expired, protocol),
+            Entry::Retime { session } => self.retime(*session, protocol),
+            Entry::Settle { session, epoch } => self.settle(*session, *epoch, protocol),
         }
     }
 
@@ -205,13 +242,76 @@ impl Ledger {
     }
 
     /// R11: refused while the node has an open session; a retry does nothing, whatever the answer was.
-    fn open(&mut self, session: SessionId, node: NodeId, request: u64, key: u64) -> Option<Effect> {
+    fn open(
+        &mut self,
+        session: SessionId,
+        node: NodeId,
+        request: u64,
+        key: u64,
+        protocol: &Protocol,
+    ) -> Option<Effect> {
         if !self.requests.insert(request) || self.session_of(node).is_some() {
             return None;
         }
         let open = OpenSession { session, node, ttl_ms: self.ttl_ms, reopens: Reopens(0), terms: None };
         self.sessions.insert(session, Session { open, request, key });
-        Some(Effect::Opened(open))
+        if self.pause.is_some() {
+            self.raise_epoch(session, None, protocol);
+        }
+        Some(Effect::Opened(self.sessions[&session].open))
+    }
+
+    fn release(&mut self, slot: Slot, session: SessionId, generation: Generation, protocol: &Protocol) {
+        let held =
+            self.placement(slot).filter(|held| held.session == session && held.generation == generation);
+        let Some(held) = held else { return };
+        self.slots.insert(slot, None);
+        if let Some(target) = held.revoking.flatten() {
+            self.assign(slot, target, protocol);
+        }
+    }
+
+    /// R16: refused while the voters change.
+    fn start_pause(&mut self, stamp: Timestamp, length_ms: u32, protocol: &Protocol) -> Option<Effect> {
+        self.now = self.now.max(stamp);
+        if self.list.membership.is_joint() {
+            return None;
+        }
+        self.pause = Some(PauseWindow { until: Timestamp(self.now.0 + u64::from(length_ms)), length_ms });
+        self.raise_all_epochs(protocol);
+        Some(Effect::Terms(TermsChange::Paused))
+    }
+
+    fn resume(&mut self, expired: Option<Timestamp>, protocol: &Protocol) -> Option<Effect> {
+        self.pause.take_if(|pause| expired.is_none_or(|until| until == pause.until))?;
+        self.raise_all_epochs(protocol);
+        Some(Effect::Terms(TermsChange::Resumed))
+    }
+
+    fn retime(&mut self, session: SessionId, protocol: &Protocol) -> Option<Effect> {
+        let timing = LeaseTiming::from(World::timing(self.ttl_ms));
+        self.sessions.get(&session).filter(|known| known.terms().timing != timing)?;
+        self.raise_epoch(session, Some(timing), protocol);
+        Some(Effect::Terms(TermsChange::Retimed))
+    }
+
+    fn settle(&mut self, session: SessionId, epoch: Epoch, protocol: &Protocol) -> Option<Effect> {
+        let terms =
+            self.sessions.get_mut(&session)?.open.terms.as_mut().filter(|terms| !terms.is_settled())?;
+        *terms = (protocol.settled)(terms, epoch)?;
+        Some(Effect::Terms(TermsChange::Settled))
+    }
+
+    fn raise_all_epochs(&mut self, protocol: &Protocol) {
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.raise_epoch(session, None, protocol);
+        }
+    }
+
+    fn raise_epoch(&mut self, session: SessionId, timing: Option<LeaseTiming>, protocol: &Protocol) {
+        let Some(known) = self.sessions.get_mut(&session) else { return };
+        let (terms, epoch) = (known.terms(), Epoch(self.revision));
+        known.open.terms = Some((protocol.raised)(&terms, epoch, timing.unwrap_or(terms.timing), self.pause));
     }
 
     fn close(&mut self, session: SessionId) {

@@ -10,6 +10,9 @@
 //! host has a lease of it; and after the faults that every slot runs again. The rules are a parameter: every mutant
 //! must be caught, or the simulation is blind. In one of [`world::TWIN_EVERY`] seeds of the sound protocol the product's
 //! own state machine gets the same log (`twin.rs`), and both must say the same.
+//!
+//! Seeds from [`FIRST_TERMS_SEED`] on add timing changes of open sessions, pauses, guards without epochs and up to seven
+//! voters (`terms.rs`, `scripts.rs`). They are a separate range, so that changing them leaves the other runs as they are.
 
 pub mod adversary;
 pub mod check;
@@ -29,7 +32,9 @@ mod raft;
 pub mod replica;
 pub mod rng;
 pub mod roster;
+mod scripts;
 pub mod tally;
+mod terms;
 mod timer;
 mod twin;
 pub mod world;
@@ -44,6 +49,11 @@ use self::check::Violation;
 use self::protocol::Protocol;
 use self::tally::Tally;
 use self::world::World;
+
+/// The first seed whose run includes R14 to R16.
+pub const FIRST_TERMS_SEED: u64 = 1_000_000_000_000_000_000;
+/// A survey adds one such run to this many others.
+const TERMS_EVERY: u64 = 8;
 
 /// How a run ended.
 #[derive(Debug)]
@@ -90,7 +100,8 @@ pub struct Survey {
     pub failures: Vec<(u64, Violation)>,
 }
 
-/// Runs the sound protocol with seed after seed on all processors, until `seeds` are used up or `enough` says so.
+/// Runs the sound protocol with seed after seed on all processors, until `seeds` are used up or `enough` says so. Every
+/// few seeds, it also runs one of the range that begins at [`FIRST_TERMS_SEED`].
 #[must_use]
 pub fn survey(seeds: Range<u64>, enough: impl Fn() -> bool + Sync) -> Survey {
     let next = AtomicU64::new(seeds.start);
@@ -101,9 +112,12 @@ pub fn survey(seeds: Range<u64>, enough: impl Fn() -> bool + Sync) -> Survey {
             if seed >= seeds.end {
                 break;
             }
-            let outcome = run(sound(), seed, false);
-            survey.tally.add(&outcome.tally);
-            survey.failures.extend(outcome.violation.map(|violation| (seed, violation)));
+            let with_terms = seed.is_multiple_of(TERMS_EVERY).then(|| FIRST_TERMS_SEED + seed / TERMS_EVERY);
+            for seed in std::iter::once(seed).chain(with_terms) {
+                let outcome = run(sound(), seed, false);
+                survey.tally.add(&outcome.tally);
+                survey.failures.extend(outcome.violation.map(|violation| (seed, violation)));
+            }
         }
         survey
     };

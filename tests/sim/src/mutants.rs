@@ -47,6 +47,13 @@ mutants! {
     "R8" LateVoterUpTaken { const VOTER_UP_NAMES_PREDECESSOR: bool = false; }
     "R9" ReopenVoidsNothing { const CLOSE_CHECKS_REOPENS: bool = false; }
     "R9" ReopenForgetsEveryPromise { const REOPEN_KEEPS_NEWER_PROMISES: bool = false; }
+    "R15" NewEpochLowersTheBound { const NEW_EPOCH_KEEPS_BOUND: bool = false; }
+    "R15" LateSettledCounts { const SETTLED_NEEDS_CURRENT_EPOCH: bool = false; }
+    "R15" WaitCoversTheLastGrant { const WAIT_COVERS_EVERY_GRANT: bool = false; }
+    "R15" WaitIgnoresRollbacks { const UNSETTLED_COVERS_FIRST_TTL: bool = false; }
+    "R15" ResetWaitsForTheLimit { const RESET_WAITS_FOR_BOUND: bool = false; }
+    "R15" NewEpochKeepsTheDeadline { const NEW_EPOCH_SHORTENS_LEASE: bool = false; }
+    "R15" OldAcksCountInFull { const OLD_ACKS_ARE_CAPPED: bool = false; }
 }
 
 /// Mutants of guard, shim and replicated state.
@@ -72,6 +79,9 @@ fn of_habits() -> Vec<Protocol> {
         with("R11", "TasksOutliveTheirGuard", |habits| habits.tasks_die_with_guard = false),
         with("R12", "ClocksStopInPauses", |habits| habits.clocks_survive_pauses = false),
         with("R12", "MachinesAreSuspended", |habits| habits.machines_stay_awake = false),
+        with("R14", "OutgoingVotersAreSilent", |habits| habits.standbys_vouch = false),
+        with("R15", "ConfirmsBeforeArming", |habits| habits.arms_before_confirming = false),
+        with("R16", "PauseExtendsNoGrant", |habits| habits.pause_extends_grants = false),
     ]
 }
 

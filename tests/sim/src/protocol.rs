@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::id::{BootId, MembershipId, NodeId, Reopens, Revision, SessionId};
+use muster_core::id::{BootId, Epoch, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::close::{CloseSession, validate_close, validate_voter_up};
 use muster_core::lease::voter::{
     AgeReports, Applied, CloseRequest, FencedEffect, OpenSession, Promise, Refusal, VoterIdentity,
 };
 use muster_core::lease::{
-    Answer, Fenced, Grant, Heartbeat, HostEffect, HostLease, Membership, Phase, Rules, SessionIdentity,
-    Target, VoterLease, VoterList,
+    Answer, Fenced, Grant, Heartbeat, HostEffect, HostLease, LeaseTiming, Membership, PauseWindow, Phase,
+    Rules, SessionIdentity, Target, Terms, VoterLease, VoterList,
 };
-use muster_core::time::HostInstant;
+use muster_core::time::{HostInstant, Timestamp};
 
 /// What guard, shim and replicated state do besides the two halves; each true in the sound protocol.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +46,12 @@ pub struct Habits {
     pub clocks_survive_pauses: bool,
     /// R12: no machine is suspended. Another limit: one clock stands still meanwhile, the other may have been slewed.
     pub machines_stay_awake: bool,
+    /// R14: an outgoing voter answers heartbeats, and so vouches for the new voter list.
+    pub standbys_vouch: bool,
+    /// R15: a guard confirms a shorter lease only after it has re-armed the kernel timer.
+    pub arms_before_confirming: bool,
+    /// R16: voters grant the remainder of a pause.
+    pub pause_extends_grants: bool,
 }
 
 impl Habits {
@@ -65,6 +71,9 @@ impl Habits {
         tasks_die_with_guard: true,
         clocks_survive_pauses: true,
         machines_stay_awake: true,
+        standbys_vouch: true,
+        arms_before_confirming: true,
+        pause_extends_grants: true,
     };
 }
 
@@ -96,6 +105,12 @@ pub trait HostHalf {
     fn nothing_left(&mut self, now: HostInstant);
     /// See [`HostLease::fenced`].
     fn fenced(&mut self, now: HostInstant) -> Option<Fenced>;
+    /// The epoch of [`HostLease::epoch`].
+    fn epoch(&self) -> Option<Epoch>;
+    /// See [`HostLease::unconfirmed_epoch`].
+    fn unconfirmed_epoch(&self) -> Option<Epoch>;
+    /// See [`HostLease::confirm_epoch`].
+    fn confirm_epoch(&mut self, epoch: Epoch);
     /// Through [`HostLease::save`] and [`HostLease::restore`]; without what was sent if the numbers don't go on.
     fn re_executed(&self, now: HostInstant, numbers_go_on: bool) -> Box<dyn HostHalf>;
 }
@@ -140,6 +155,15 @@ impl<R: Rules> HostHalf for HostLease<R> {
     fn fenced(&mut self, now: HostInstant) -> Option<Fenced> {
         Self::fenced(self, now)
     }
+    fn epoch(&self) -> Option<Epoch> {
+        Self::epoch(self).map(|held| held.epoch)
+    }
+    fn unconfirmed_epoch(&self) -> Option<Epoch> {
+        Self::unconfirmed_epoch(self)
+    }
+    fn confirm_epoch(&mut self, epoch: Epoch) {
+        Self::confirm_epoch(self, epoch);
+    }
     fn re_executed(&self, now: HostInstant, numbers_go_on: bool) -> Box<dyn HostHalf> {
         let mut state = self.save();
         if !numbers_go_on {
@@ -167,6 +191,10 @@ pub trait VoterHalf {
     fn session_closed(&mut self, session: SessionId);
     /// See [`VoterLease::session_reopened`].
     fn session_reopened(&mut self, now: HostInstant, session: SessionId, reopens: Reopens);
+    /// See [`VoterLease::terms_applied`].
+    fn terms_applied(&mut self, now: HostInstant, session: SessionId, terms: Terms);
+    /// See [`VoterLease::set_wall_clock`].
+    fn set_wall_clock(&mut self, wall: Timestamp);
     /// See [`VoterLease::applied_to`].
     fn applied_to(&mut self, revision: Revision);
     /// See [`VoterLease::snapshot_installed`].
@@ -204,6 +232,12 @@ impl<R: Rules> VoterHalf for VoterLease<R> {
     }
     fn session_reopened(&mut self, now: HostInstant, session: SessionId, reopens: Reopens) {
         Self::session_reopened(self, now, session, reopens);
+    }
+    fn terms_applied(&mut self, now: HostInstant, session: SessionId, terms: Terms) {
+        Self::terms_applied(self, now, session, terms);
+    }
+    fn set_wall_clock(&mut self, wall: Timestamp) {
+        Self::set_wall_clock(self, wall);
     }
     fn applied_to(&mut self, revision: Revision) {
         Self::applied_to(self, revision);
@@ -247,6 +281,10 @@ pub struct Protocol {
     pub validate_close: JudgeClose,
     /// R8.
     pub validate_voter_up: fn(BootId, BootId, BootId) -> bool,
+    /// R15: see [`Terms::raised`].
+    pub raised: fn(&Terms, Epoch, LeaseTiming, Option<PauseWindow>) -> Terms,
+    /// R15: see [`Terms::settled`].
+    pub settled: fn(&Terms, Epoch) -> Option<Terms>,
 }
 
 impl Protocol {
@@ -265,7 +303,15 @@ impl Protocol {
             validate_voter_up: |current, boot, replaces| {
                 validate_voter_up::<R>(current, boot, replaces).is_ok()
             },
+            raised: Terms::raised::<R>,
+            settled: Terms::settled::<R>,
         }
+    }
+
+    /// The first seed of the range in which this mutant is looked for.
+    #[must_use]
+    pub fn first_seed(&self) -> u64 {
+        if matches!(self.rule, "R14" | "R15" | "R16") { crate::FIRST_TERMS_SEED } else { 0 }
     }
 
     /// Whether nothing is removed or weakened.

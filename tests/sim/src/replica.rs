@@ -8,9 +8,9 @@ use muster_core::detector::Detector;
 use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId};
 use muster_core::lease::Membership;
 use muster_core::lease::voter::VoterIdentity;
-use muster_core::time::HostInstant;
+use muster_core::time::{HostInstant, Timestamp};
 
-use super::clocks::{Clocks, Time};
+use super::clocks::{Clocks, MS, Time};
 use super::ledger::{Effect, Entry, Ledger};
 use super::protocol::{Protocol, VoterHalf};
 
@@ -21,6 +21,9 @@ pub type LogEntry = (u64, Arc<Entry>);
 pub const CLUSTER: ClusterId = ClusterId(1);
 /// Its only incarnation.
 pub const INCARNATION: Incarnation = Incarnation(1);
+
+/// The time on a correct wall clock when a run begins. No wrong clock is further behind than this.
+const WALL_START_MS: u64 = 1_000_000;
 
 /// What a leader keeps.
 pub struct Leading {
@@ -48,6 +51,8 @@ pub struct Replica {
     pub liar: bool,
     /// Its clocks.
     pub clocks: Clocks,
+    /// How far its wall clock is ahead, in milliseconds.
+    pub wall_error_ms: i64,
     /// This start.
     pub boot: BootId,
     /// Counts starts, so that a former start's timers are ignored.
@@ -84,6 +89,7 @@ impl Replica {
             apply_stalled_until: 0,
             liar: false,
             clocks,
+            wall_error_ms: 0,
             boot,
             epoch: 0,
             term: 1,
@@ -118,6 +124,12 @@ impl Replica {
     #[must_use]
     pub fn now(&self, at: Time) -> HostInstant {
         self.clocks.read(at)
+    }
+
+    /// What its wall clock shows.
+    #[must_use]
+    pub fn wall(&self, at: Time) -> Timestamp {
+        Timestamp((WALL_START_MS + at / MS).saturating_add_signed(self.wall_error_ms))
     }
 
     /// The index of its last entry.
@@ -223,6 +235,13 @@ impl Replica {
             Some(Effect::Opened(open)) => self.voter.session_opened(now, *open),
             Some(Effect::Closed(session, _)) => self.voter.session_closed(*session),
             Some(Effect::Reopened(session, reopens)) => self.voter.session_reopened(now, *session, *reopens),
+            Some(Effect::Terms(_)) => {
+                for (id, terms) in
+                    self.ledger.sessions.iter().filter_map(|(id, known)| Some((*id, known.open.terms?)))
+                {
+                    self.voter.terms_applied(now, id, terms);
+                }
+            }
             None => {}
         }
         self.voter.applied_to(muster_core::id::Revision(index));

@@ -1,6 +1,6 @@
 //! Who takes part: a map whose keys are consecutive numbers. Every event looks somebody up several times.
 
-use std::ops::Index;
+use std::ops::{Index, IndexMut};
 
 use muster_core::id::NodeId;
 
@@ -67,5 +67,12 @@ impl<T> Index<NodeId> for Roster<T> {
 
     fn index(&self, id: NodeId) -> &T {
         &self.members[self.place(id)]
+    }
+}
+
+impl<T> IndexMut<NodeId> for Roster<T> {
+    fn index_mut(&mut self, id: NodeId) -> &mut T {
+        let place = self.place(id);
+        &mut self.members[place]
     }
 }

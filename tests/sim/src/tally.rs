@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::ledger::TermsChange;
+
 /// Counts of one run, or of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
@@ -30,6 +32,18 @@ pub struct Tally {
     pub moves: u64,
     /// Memberships applied.
     pub memberships: u64,
+    /// Pauses begun or replaced.
+    pub pauses: u64,
+    /// Pauses ended.
+    pub resumes: u64,
+    /// Timing changes of open sessions.
+    pub retimed: u64,
+    /// Bounds lowered by `Settled`.
+    pub settled: u64,
+    /// Outages of the whole network during a confirmed pause.
+    pub outages: u64,
+    /// Changes to 1, 3, 5 and 7 voters that were completed without other faults.
+    pub resized: [u64; 4],
     /// Entries that the product's own state machine was given too.
     pub twin_entries: u64,
     /// Violations.
@@ -40,6 +54,16 @@ impl Tally {
     /// Counts a fault.
     pub fn fault(&mut self, kind: &'static str) {
         *self.faults.entry(kind).or_default() += 1;
+    }
+
+    /// Counts a change of lease terms.
+    pub fn terms_changed(&mut self, change: TermsChange) {
+        *match change {
+            TermsChange::Paused => &mut self.pauses,
+            TermsChange::Resumed => &mut self.resumes,
+            TermsChange::Retimed => &mut self.retimed,
+            TermsChange::Settled => &mut self.settled,
+        } += 1;
     }
 
     /// Adds another run's counts.
@@ -59,10 +83,18 @@ impl Tally {
             (&mut self.failovers, other.failovers),
             (&mut self.moves, other.moves),
             (&mut self.memberships, other.memberships),
+            (&mut self.pauses, other.pauses),
+            (&mut self.resumes, other.resumes),
+            (&mut self.retimed, other.retimed),
+            (&mut self.settled, other.settled),
+            (&mut self.outages, other.outages),
             (&mut self.twin_entries, other.twin_entries),
             (&mut self.violations, other.violations),
         ];
-        pairs.into_iter().for_each(|(own, more)| *own += more);
+        pairs
+            .into_iter()
+            .chain(self.resized.iter_mut().zip(other.resized))
+            .for_each(|(own, more)| *own += more);
     }
 
     /// All counts with their names, in the order in which they are shown.
@@ -78,6 +110,15 @@ impl Tally {
             ("sessions closed with promises", self.closed_by_promises),
             ("sessions closed by Fenced", self.closed_by_fenced),
             ("changes of voters applied", self.memberships),
+            ("orderly changes to 1 voter", self.resized[0]),
+            ("orderly changes to 3 voters", self.resized[1]),
+            ("orderly changes to 5 voters", self.resized[2]),
+            ("orderly changes to 7 voters", self.resized[3]),
+            ("pauses", self.pauses),
+            ("pauses ended", self.resumes),
+            ("network outages during a confirmed pause", self.outages),
+            ("open sessions retimed", self.retimed),
+            ("sessions settled", self.settled),
             ("failovers", self.failovers),
             ("planned moves", self.moves),
             ("entries given to the product's state too", self.twin_entries),

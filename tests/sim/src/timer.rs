@@ -1,7 +1,7 @@
 //! The kernel's timer behind a lease: the guard arms it with every renewal, and with a heartbeat where there was none since
 //! the last one. It kills what a guard that stands still leaves alive (R4). A time daemon may slew its clock at any moment.
 
-use muster_core::id::NodeId;
+use muster_core::id::{Epoch, NodeId};
 use muster_core::lease::Phase;
 use muster_core::time::HostInstant;
 
@@ -25,16 +25,24 @@ impl World {
         let value = if assumes_worst { sound_value(host, now) } else { value_by_sight(host, now) };
         let Some(value) = value else { return };
         let epoch = host.epoch;
+        let confirms = host.lease().and_then(|lease| lease.unconfirmed_epoch());
         if let Some((first, _)) = host.stall_before_arming {
             host.guard_frozen_until = at + first;
             tell!(self, "host {id}: the guard stalls before it arms the timer");
         }
         let left = value.saturating_sub(now.boottime_ns);
-        self.after(MS / 50, Event::Arm { host: id, epoch, value, left });
+        self.after(MS / 50, Event::Arm { host: id, epoch, value, left, confirms });
     }
 
-    /// The guard arms the shim's timer.
-    pub(super) fn guard_arms(&mut self, id: NodeId, epoch: u64, value: u64, left: u64) {
+    /// The guard arms the shim's timer, and then confirms the epoch that it held when it computed the value (R15).
+    pub(super) fn guard_arms(
+        &mut self,
+        id: NodeId,
+        epoch: u64,
+        value: u64,
+        left: u64,
+        confirms: Option<Epoch>,
+    ) {
         let number = self.number();
         let absolute = self.protocol.habits.absolute_timer;
         let at = self.now;
@@ -44,6 +52,10 @@ impl World {
         };
         let value = if absolute { value } else { host.now(at).boottime_ns + left };
         host.timer = Some((value, number));
+        if let Some((lease, epoch)) = host.guard.as_mut().and_then(|guard| guard.lease.as_mut()).zip(confirms)
+        {
+            lease.confirm_epoch(epoch);
+        }
         let stall = host.stall_before_arming.take();
         if let Some((_, second)) = stall {
             host.guard_frozen_until = at + second;

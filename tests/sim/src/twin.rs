@@ -1,5 +1,5 @@
 //! The product's own state machine beside the simulation's small one: it gets the same log, and after every entry both
-//! must say the same of sessions, voters and slots. So what R7 to R11 judge at apply is judged by the code that runs in
+//! must say the same of sessions, their terms, voters and slots. So what R7 to R11, R15 and R16 judge at apply is judged by the code that runs in
 //! every agent, under everything that the simulation does to a log.
 
 use std::collections::BTreeSet;
@@ -13,6 +13,7 @@ use muster_core::id::{
 };
 use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::spec::{Driver, Enforcement, ExecSpec, Mode, ServiceSpec, TaskSpec};
+use muster_core::state::pause::LeaseCommand;
 use muster_core::state::slot::Phase;
 use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
@@ -93,7 +94,11 @@ impl Twin {
             entry => (0, self.command(entry)),
         };
         // A refusal is an answer like any other: what counts is the state after it.
-        let _answer = self.state.apply(at, &proposal(client, command)).reply;
+        let mut proposal = proposal(client, command);
+        if let Entry::Pause { stamp, .. } = entry {
+            proposal.stamp = *stamp;
+        }
+        let _answer = self.state.apply(at, &proposal).reply;
     }
 
     fn open(&self, node: NodeId, request: u64) -> Command {
@@ -134,6 +139,14 @@ impl Twin {
             Entry::Stopped { slot, session, generation, guard } => {
                 Command::Stopped(self.stopped(*slot, *session, *generation, BootId(*guard)))
             }
+            Entry::Pause { length_ms, .. } => {
+                Command::Lease(LeaseCommand::Pause { length_ms: *length_ms, reason: String::new() })
+            }
+            Entry::Resume { expired } => Command::Lease(LeaseCommand::Resume { expired: *expired }),
+            Entry::Retime { session } => Command::Lease(LeaseCommand::Retime(vec![*session])),
+            Entry::Settle { session, epoch } => {
+                Command::Lease(LeaseCommand::Settle(vec![(*session, *epoch)]))
+            }
             Entry::Blank | Entry::Membership(_) | Entry::Open { .. } | Entry::SetTtl { .. } => {
                 unreachable!("applied without a command of this kind")
             }
@@ -173,10 +186,12 @@ impl Twin {
         if membership.0 != membership.1 {
             return Some(format!("membership {membership:?}"));
         }
-        let here = self.state.sessions.values();
-        let here = here.map(|known| (known.id, known.node, known.timing.lease_ttl_ms, known.reopens));
+        let pause = (self.state.pause.as_ref().map(|pause| pause.window), ledger.pause);
+        if pause.0 != pause.1 {
+            return Some(format!("pause {pause:?}"));
+        }
+        let here = self.state.sessions.values().map(muster_core::state::session::Session::tracked);
         let there = ledger.sessions.values().map(|known| known.open);
-        let there = there.map(|open| (open.session, open.node, open.ttl_ms, open.reopens));
         let sessions: (Vec<_>, Vec<_>) = (here.collect(), there.collect());
         if sessions.0 != sessions.1 {
             return Some(format!("sessions {sessions:?}"));

@@ -7,6 +7,7 @@ use muster_core::id::{BootId, MembershipId, NodeId, SessionId};
 use muster_core::lease::Membership;
 use muster_core::time::Timing;
 
+use super::FIRST_TERMS_SEED;
 use super::adversary::Adversary;
 use super::check::Violation;
 use super::clocks::{Clocks, MS, Slew, Time};
@@ -48,6 +49,12 @@ pub struct World {
     pub worst_clocks: bool,
     /// Which faults this episode has.
     pub theme: Theme,
+    /// Whether the run includes R14 to R16.
+    pub has_terms: bool,
+    /// This episode has asked for an orderly voter change.
+    pub is_resizing: bool,
+    /// No lease may lapse before this time.
+    pub protected_until: Time,
     /// What the run consists of.
     pub episodes: Episodes,
     /// What happened, counted.
@@ -90,6 +97,11 @@ pub(super) use tell;
 /// One of so many seeds of the sound protocol has a [`Twin`]: it costs about as much as everything else.
 pub const TWIN_EVERY: u64 = 8;
 
+/// The same for runs that include R14 to R16, of which there are fewer.
+const TERMS_TWIN_EVERY: u64 = 2;
+
+/// The largest number of replicas, which is also that of voters.
+const MAX_REPLICAS: u64 = 7;
 /// The first replica's id.
 const FIRST_REPLICA: NodeId = NodeId(1);
 /// The first host's id.
@@ -102,7 +114,8 @@ impl World {
         let mut rng = Rng::new(seed);
         let profiles = [Timing::FASTEST, Timing::FAST, Timing::LAN, Timing::LAN, Timing::CLOUD, Timing::WAN];
         let ttl_ms = rng.pick(&profiles).unwrap_or(Timing::LAN).lease_ttl_ms;
-        let voters = rng.pick(&[3, 3, 3, 5, 5, 1]).unwrap_or(3);
+        let has_terms = seed >= FIRST_TERMS_SEED;
+        let voters = rng.pick(&[3, 3, 3, 5, if has_terms { 7 } else { 5 }, 1]).unwrap_or(3);
         let members: BTreeSet<NodeId> = (1..=voters).map(NodeId).collect();
         let mut initial = Ledger::new(rng.between(1, 2), ttl_ms);
         initial.revision = 1;
@@ -117,10 +130,13 @@ impl World {
             adversary: Adversary::default(),
             storm_voters: members.clone(),
             wanted_voters: members,
-            reopens: rng.percent(60),
+            reopens: rng.percent(60) || has_terms,
             worst_clocks: rng.percent(40),
             theme: Theme::default(),
-            episodes: Episodes::of(u64::from(ttl_ms) * MS),
+            has_terms,
+            is_resizing: false,
+            protected_until: 0,
+            episodes: Episodes::of(u64::from(ttl_ms) * MS, has_terms),
             tally: Tally { seeds: 1, ..Tally::default() },
             last_ran: BTreeMap::new(),
             healed: false,
@@ -136,27 +152,41 @@ impl World {
             next_number: 0,
             rng,
         };
-        for id in (1..=voters + 2).map(NodeId) {
-            let clocks = world.new_clocks(true);
-            let boot = BootId(world.number());
-            world.replicas.push(Replica::new(id, boot, clocks, &initial, &protocol));
-            world.after(0, Event::Replica { id, epoch: 0 });
-        }
-        let hosts = world.rng.between(2, 3);
-        for id in (FIRST_HOST.0..FIRST_HOST.0 + hosts).map(NodeId) {
-            let clocks = world.new_clocks(false);
-            world.hosts.push(Host::new(id, clocks));
-            world.after(0, Event::GuardStarts { host: id });
-            let first = world.rng.below(30 * MS);
-            world.after(first, Event::Agent { host: id });
-        }
-        if protocol.is_sound() && seed.is_multiple_of(TWIN_EVERY) {
+        world.populate(voters, &initial);
+        if protocol.is_sound() && seed.is_multiple_of(if has_terms { TERMS_TWIN_EVERY } else { TWIN_EVERY }) {
             let nodes = world.replicas.ids().chain(world.hosts.ids());
             world.twin = Some(Twin::of(&initial, nodes));
         }
         world.after(0, Event::Election);
         world.episode_begins();
         world
+    }
+
+    /// Adds the voters, at least two standbys unless there are seven voters, and the hosts.
+    fn populate(&mut self, voters: u64, initial: &Arc<Ledger>) {
+        let is_large = self.has_terms && self.rng.percent(25);
+        let replicas = if is_large { MAX_REPLICAS } else { MAX_REPLICAS.min(voters + 2) };
+        for id in (1..=replicas).map(NodeId) {
+            let clocks = self.new_clocks(true);
+            let boot = BootId(self.number());
+            self.replicas.push(Replica::new(id, boot, clocks, initial, &self.protocol));
+            self.after(0, Event::Replica { id, epoch: 0 });
+        }
+        let hosts = self.rng.between(2, 3);
+        for id in (FIRST_HOST.0..FIRST_HOST.0 + hosts).map(NodeId) {
+            let clocks = self.new_clocks(false);
+            self.hosts.push(Host::new(id, clocks));
+            self.after(0, Event::GuardStarts { host: id });
+            let first = self.rng.below(30 * MS);
+            self.after(first, Event::Agent { host: id });
+        }
+    }
+
+    /// The running leader with the newest term.
+    #[must_use]
+    pub fn leader(&self) -> Option<&Replica> {
+        let leaders = self.replicas.values().filter(|replica| replica.up && replica.leading.is_some());
+        leaders.max_by_key(|replica| replica.term)
     }
 
     /// Runs to the end, or to the first violation.
@@ -208,6 +238,14 @@ impl World {
 
     /// Sends a message.
     pub fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
+        let (delayed_until, arrival) = match message {
+            Message::Beat(..) => self.hosts[from].heartbeats_delayed,
+            Message::Answer(_) => self.hosts[to].acks_delayed,
+            _ => (0, 0),
+        };
+        if self.now < delayed_until {
+            return self.after(arrival - self.now, Event::Deliver { to, from, message });
+        }
         let datagram = matches!(message, Message::Beat(..) | Message::Answer(_) | Message::Fenced(..));
         let [first, second] = self.network.arrivals(from, to, datagram, self.now, &mut self.rng);
         if let Some(arrival) = second {
@@ -244,7 +282,9 @@ impl World {
         match *event {
             Event::Deliver { to, from, ref message } => self.deliver(to, from, message),
             Event::Guard { host, epoch } => self.guard_looks(host, epoch),
-            Event::Arm { host, epoch, value, left } => self.guard_arms(host, epoch, value, left),
+            Event::Arm { host, epoch, value, left, confirms } => {
+                self.guard_arms(host, epoch, value, left, confirms)
+            }
             Event::Timer { host, number } => self.timer_due(host, number),
             Event::Dies { host, slot, task } => self.task_dies(host, slot, task),
             Event::Agent { host } => self.agent_looks(host),
@@ -256,6 +296,7 @@ impl World {
             Event::Election => self.election_due(),
             Event::Fault => self.next_fault(),
             Event::Step(step) => self.take_step(step),
+            Event::Terms(step) => self.take_terms_step(step),
             Event::Adversary => self.adversary_acts(),
             Event::Heal => self.heal(),
             Event::EpisodeEnds => self.episode_ends(),
@@ -285,6 +326,7 @@ impl World {
             | Event::Election
             | Event::Fault
             | Event::Step(_)
+            | Event::Terms(_)
             | Event::Adversary
             | Event::Heal
             | Event::EpisodeEnds => 0,
@@ -320,5 +362,8 @@ impl World {
         task.dying.get_or_insert(why);
         let task = task.id;
         self.after(delay, Event::Dies { host, slot, task });
+        if why == Death::Lease && self.now < self.protected_until {
+            self.violated(Violation::KilledWithoutCause { host, slot });
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::thread;
 use crate::proof::{self, Section};
 use muster_sim::check::Violation;
 use muster_sim::protocol::Protocol;
-use muster_sim::{first_unsafe, mutants, run, sound, survey};
+use muster_sim::{FIRST_TERMS_SEED, first_unsafe, mutants, run, sound, survey};
 use muster_test_support::length;
 
 /// How many seeds the sound protocol survives: enough that everything that can happen does, and with each change.
@@ -52,7 +52,8 @@ fn caught(all: &[Protocol]) -> Vec<Option<(u64, Violation)>> {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             let Some(mutant) = all.get(at) else { return caught };
-            caught.push((at, first_unsafe(*mutant, 0..MUTANT_SEEDS)));
+            let first = mutant.first_seed();
+            caught.push((at, first_unsafe(*mutant, first..first + MUTANT_SEEDS)));
         }
     };
     let mut caught: Vec<(usize, Option<(u64, Violation)>)> = thread::scope(|scope| {
@@ -74,7 +75,12 @@ fn every_mutant_is_caught() {
     let row = |(mutant, seen): (&Protocol, &Option<(u64, Violation)>)| {
         let (seed, violation) = seen.as_ref()?;
         let name = format!("`{}`", mutant.name);
-        Some(vec![mutant.rule.to_owned(), name, (seed + 1).to_string(), violation.kind().to_owned()])
+        Some(vec![
+            mutant.rule.to_owned(),
+            name,
+            (seed - mutant.first_seed() + 1).to_string(),
+            violation.kind().to_owned(),
+        ])
     };
     let rows: Vec<Vec<String>> = all.iter().zip(&caught).filter_map(row).collect();
     let table = proof::table(&["rule", "mutant", "seeds needed", "first seen as"], &rows);
@@ -84,7 +90,7 @@ fn every_mutant_is_caught() {
 
 #[test]
 fn a_seed_is_a_whole_run() {
-    for seed in [1, 2, 3] {
+    for seed in [1, 2, 3, FIRST_TERMS_SEED + 1] {
         assert_eq!(run(sound(), seed, true).story, run(sound(), seed, true).story, "seed {seed}");
     }
 }

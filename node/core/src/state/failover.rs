@@ -2,6 +2,8 @@
 //!
 //! The times are stamps of log entries, which come from the leader's wall clock.
 
+pub mod drill;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +100,7 @@ pub struct FailoverRecord {
     pub last_heartbeat: Option<Timestamp>,
     /// When the session was closed, the instance was given up, or the drill killed it.
     pub detected: Timestamp,
-    /// When it was last placed.
+    /// When it was last placed. `None` in a recovered record: the original instance returned with its node.
     pub placed: Option<Timestamp>,
     /// When its new host first reported that it was starting it.
     pub started: Option<Timestamp>,

@@ -10,7 +10,7 @@ use crate::plan::Target;
 use crate::refusal::Refusal;
 use crate::spec::Mode;
 use crate::state::failover::{DrillCommand, FailoverCause, FailoverRecord};
-use crate::state::slot::{InstanceState, Placement, Slot};
+use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::state::{State, features};
 use crate::time::Timestamp;
 
@@ -53,24 +53,46 @@ impl State {
         self.failovers.open.insert(slot.clone(), Arc::new(record));
     }
 
+    /// Returns the open record of a slot. Its times are limited to the present, which a clock correction may have set back.
+    fn open_record(&mut self, slot: &SlotId) -> Option<&mut FailoverRecord> {
+        // `get_mut` would copy the shared nodes of the map even if the key is absent.
+        self.failovers.open.get(slot)?;
+        let (now, record) = (self.now, Arc::make_mut(self.failovers.open.get_mut(slot)?));
+        let optional = [&mut record.last_heartbeat, &mut record.placed, &mut record.started];
+        for time in optional.into_iter().flatten().chain([&mut record.detected]) {
+            *time = now.min(*time);
+        }
+        Some(record)
+    }
+
     pub(super) fn record_placement(&mut self, slot: &SlotId, node: NodeId) {
         let (to, now) = (self.node_name(node), self.now);
-        if let Some(record) = self.failovers.open.get_mut(slot).map(Arc::make_mut) {
+        if let Some(record) = self.open_record(slot) {
             (record.to, record.placed, record.started) = (to, Some(now), None);
         }
     }
 
     pub(super) fn record_observation(&mut self, seen: &Observation, events: &mut Vec<Event>) {
-        let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
-        let counts = placement.is_some_and(|placement| !placement.is_revoking());
         let is_up =
             matches!(seen.state, InstanceState::Starting | InstanceState::Running | InstanceState::Unhealthy);
-        let (to, now) = (self.node_name(seen.node), self.now);
-        if !counts || !is_up || !self.failovers.open.contains_key(&seen.slot) {
+        if !is_up || !self.failovers.open.contains_key(&seen.slot) {
             return;
         }
-        if let Some(record) = self.failovers.open.get_mut(&seen.slot).map(Arc::make_mut) {
-            (record.to, record.started) = (to, record.started.or(Some(now)));
+        let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
+        let Some(since) = placement.filter(|p| p.phase == Phase::Active).map(|p| p.since) else { return };
+        let (to, now) = (self.node_name(seen.node), self.now);
+        let Some(record) = self.open_record(&seen.slot) else { return };
+        if to.as_ref() == Some(&record.from) && seen.generation.0 < record.revision.0 {
+            // The original instance has returned with its node (R13). It counts only if it is healthy before a replacement.
+            if seen.state != InstanceState::Running {
+                return;
+            }
+            (record.to, record.placed, record.started) = (to, None, None);
+        } else {
+            let started = record.started.filter(|_| record.to == to).unwrap_or(now);
+            // A replacement may have been placed before the failure, for a planned move.
+            (record.to, record.placed, record.started) =
+                (to, Some(since.max(record.detected)), Some(started));
         }
         if seen.state == InstanceState::Running
             && let Some(record) = self.failovers.finish(&seen.slot, Some(now))
@@ -103,16 +125,8 @@ impl State {
     }
 
     pub(super) fn start_drill(&mut self, command: &DrillCommand, events: &mut Vec<Event>) -> Applied {
-        let is_drilling =
-            self.failovers.drilled.is_some() || self.failovers.open.values().any(|r| r.drill.is_some());
-        let objection = match () {
-            () if self.pause.is_some() => Some("the cluster is paused"),
-            () if self.is_held() => Some("a disaster recovery is not finished"),
-            () if is_drilling => Some("another drill is not finished"),
-            () => None,
-        };
-        if let Some(why) = objection {
-            return Err(Refusal::Drill(why.to_owned()));
+        if let Some(why) = self.drill_objection() {
+            return Err(Refusal::Drill(why));
         }
         match command {
             DrillCommand::Node(session) => self.drill_node(*session, events),
@@ -137,6 +151,9 @@ impl State {
             return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
         };
         let target = Target { node: to, session: self.existing_node(to)?.session };
+        if target.session.is_none() {
+            return Err(Refusal::Drill(format!("the target node {} is lost", self.name_of(to))));
+        }
         self.revoke(slot, generation, Some(target), "a drill killed it", events)
             .map_err(|why| Refusal::Drill(why.into_owned()))?;
         let outage = Outage { cause: FailoverCause::Drill, drill: Some(self.revision), last_heartbeat: None };

@@ -24,7 +24,8 @@ pub struct TopArgs {
   musterctl events --since 2026-01-01T12:00:00Z --service orders-db
   musterctl events --service orders-db web --follow
   musterctl events --since 4711            show events after revision 4711
-  musterctl events --follow -o json        print one JSON object per line")]
+  musterctl events --follow -o json        print one JSON object per line
+  musterctl events --after 4711.2 --follow resume after the event with that cursor")]
 pub struct EventsArgs {
     /// Stream new events as they occur
     #[arg(short, long)]
@@ -32,15 +33,24 @@ pub struct EventsArgs {
     /// Start point: a duration before now, a time (ISO 8601, UTC), or a revision (exclusive)
     #[arg(long, value_name = "SINCE")]
     pub since: Option<String>,
+    /// Show the events that follow this cursor (REVISION.SEQ, shown by -o json and -o wide), oldest first
+    #[arg(long, value_name = "CURSOR", conflicts_with = "since", value_parser = parse_cursor)]
+    pub after: Option<(u64, u32)>,
     /// Show only events for these services
     #[arg(long, value_name = "SERVICE", num_args = 1.., add = ArgValueCandidates::new(complete::services))]
     pub service: Vec<String>,
     /// Show only events for these nodes
     #[arg(long, value_name = "NODE", num_args = 1.., add = ArgValueCandidates::new(complete::nodes))]
     pub node: Vec<String>,
-    /// Maximum number of past events [default: 100; 10 with --follow; 10000 with --since]
+    /// Maximum number of past events: the newest, or with --after the oldest [default: 100; 10 with --follow; 10000 since a
+    /// time; all after a revision or cursor]
     #[arg(long, value_name = "N")]
     pub limit: Option<u32>,
+}
+
+fn parse_cursor(text: &str) -> Result<(u64, u32), String> {
+    let parsed = text.split_once('.').and_then(|(revision, seq)| revision.parse().ok().zip(seq.parse().ok()));
+    parsed.ok_or_else(|| "expected REVISION.SEQ, such as 4711.2; for a whole revision use --since".to_owned())
 }
 
 /// `audit …`

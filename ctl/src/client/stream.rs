@@ -128,11 +128,15 @@ impl EventStream {
 
     async fn resume(&mut self, client: &mut Client) -> Result<(), Failure> {
         if let Some((revision, _)) = self.last {
-            // The last revision once more: the stream may have broken off amid its events. Revision 0 would
-            // mean 'from now on'.
+            // The last revision is requested again as a whole, because older agents ignore `after_seq`. To them,
+            // revision 0 without a time means 'from now on'.
             self.request.since_revision = revision.saturating_sub(1);
             self.request.since_ms = (self.request.since_revision == 0).then_some(0);
-            self.request.limit = 0;
+            self.request.after_seq = Some(u32::MAX);
+        }
+        if self.last.is_some() || self.request.follow {
+            // Any limit would select the newest events and drop those that occurred before them during the outage.
+            self.request.limit = u32::MAX;
         }
         client.turn_to_the_next().await;
         self.stream = client.open_watch(&self.request).await?;

@@ -1,18 +1,18 @@
 //! `events`, and the history of one service.
 
 use muster_proto::v1 as pb;
-use muster_view::event::Event;
+use muster_view::event::{EVENTS_MISSING, Event};
 
 use super::{Run, each_once};
 use crate::cli::monitor::EventsArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::{clock, time_format};
+use crate::{clock, output, time_format};
 
 /// So many past events, where nothing is said.
 const LAST: u32 = 100;
 const LAST_BEFORE_FOLLOWING: u32 = 10;
-/// With a point to begin from, everything since then is meant.
+/// The default limit for events since a time.
 const SINCE: u32 = 10_000;
 
 /// Prints events.
@@ -20,28 +20,63 @@ const SINCE: u32 = 10_000;
 /// # Errors
 /// As of any call; a `--since` that cannot be read is wrong usage.
 pub async fn events(run: &mut Run, args: EventsArgs) -> Result<Exit, Failure> {
+    let request =
+        pb::WatchRequest { follow: args.follow, ..about(each_once(&args.service), each_once(&args.node)) };
+    let (request, window) = match args.after {
+        Some(cursor) => after_cursor(request, cursor, args.limit)?,
+        None => since(request, &args)?,
+    };
+    if print(run, request, window).await? == 0 {
+        run.out.note("no matching events");
+    }
+    Ok(Exit::Done)
+}
+
+/// The part of a stream that is printed.
+#[derive(Default)]
+struct Window {
+    /// Events up to this cursor are skipped.
+    after: Option<(u64, u32)>,
+    /// The stream is closed after this many events.
+    first: Option<u64>,
+    /// With this many events, the default limit may have cut off older ones.
+    truncated_at: Option<u64>,
+}
+
+/// Requests the cursor's whole revision and all later ones, which is also exact with agents that ignore `after_seq`.
+fn after_cursor(
+    request: pb::WatchRequest,
+    cursor: (u64, u32),
+    limit: Option<u32>,
+) -> Result<(pb::WatchRequest, Window), Failure> {
+    if request.follow && limit.is_some() {
+        return Err(Failure::Usage("--limit cannot be combined with both --after and --follow".to_owned()));
+    }
+    let request = pb::WatchRequest {
+        since_revision: cursor.0.saturating_sub(1),
+        // Without a time, older agents take revision 0 to mean 'from now on'.
+        since_ms: Some(0),
+        after_seq: Some(u32::MAX),
+        limit: u32::MAX,
+        ..request
+    };
+    let first = limit.filter(|limit| *limit > 0).map(u64::from);
+    Ok((request, Window { after: Some(cursor), first, truncated_at: None }))
+}
+
+fn since(request: pb::WatchRequest, args: &EventsArgs) -> Result<(pb::WatchRequest, Window), Failure> {
     let (since_revision, since_ms) = match &args.since {
         Some(since) => parse_since(since, clock::wall_ms())?,
         None => (0, Some(0)),
     };
-    let limit = match (args.limit, &args.since, args.follow) {
-        (Some(limit), _, _) => limit,
-        (None, Some(_), _) => SINCE,
-        (None, None, true) => LAST_BEFORE_FOLLOWING,
-        (None, None, false) => LAST,
+    let (limit, after_seq, truncated_at) = match (args.limit, &args.since) {
+        (Some(limit), _) => (limit, None, None),
+        (None, Some(_)) if since_revision > 0 => (u32::MAX, Some(u32::MAX), None),
+        (None, Some(_)) => (SINCE, None, Some(SINCE.into()).filter(|_| !args.follow)),
+        (None, None) => (if args.follow { LAST_BEFORE_FOLLOWING } else { LAST }, None, None),
     };
-    let request = pb::WatchRequest {
-        since_revision,
-        since_ms,
-        follow: args.follow,
-        limit,
-        ..about(each_once(&args.service), each_once(&args.node))
-    };
-    let printed = print(run, request).await?;
-    if printed == 0 {
-        run.out.note("no matching events");
-    }
-    Ok(Exit::Done)
+    let request = pb::WatchRequest { since_revision, since_ms, after_seq, limit, ..request };
+    Ok((request, Window { truncated_at, ..Window::default() }))
 }
 
 /// Asks for events about one of these services, on one of these nodes; none: about all.
@@ -55,7 +90,7 @@ fn about(services: Vec<String>, nodes: Vec<String>) -> pb::WatchRequest {
     pb::WatchRequest { service, services, node, nodes, ..Default::default() }
 }
 
-async fn print(run: &mut Run, request: pb::WatchRequest) -> Result<u64, Failure> {
+async fn print(run: &mut Run, request: pb::WatchRequest, window: Window) -> Result<u64, Failure> {
     let follow = request.follow;
     let (services, nodes) = (request.services.clone(), request.nodes.clone());
     let is_one_of = |names: &[String], name: &String| names.is_empty() || names.contains(name);
@@ -63,11 +98,22 @@ async fn print(run: &mut Run, request: pb::WatchRequest) -> Result<u64, Failure>
     let mut printed = 0;
     while let Some(event) = next(run, &mut stream, follow).await? {
         // Those agents tell of all when there are several.
-        if !is_one_of(&services, &event.service) || !is_one_of(&nodes, &event.node) {
+        let matches = is_one_of(&services, &event.service) && is_one_of(&nodes, &event.node);
+        let is_new = window.after.is_none_or(|cursor| (event.revision, event.seq) > cursor);
+        if !is_new || !(matches || event.kind == EVENTS_MISSING) {
             continue;
         }
         run.out.show_item(&Event::from(event))?;
         printed += 1;
+        if window.first == Some(printed) {
+            break;
+        }
+    }
+    if window.truncated_at == Some(printed) {
+        // Also with -o json: standard output stays one object per line.
+        output::tell(&format!(
+            "warning: only the newest {printed} events are shown; raise --limit to see older ones\n"
+        ));
     }
     Ok(printed)
 }

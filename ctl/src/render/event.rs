@@ -1,6 +1,6 @@
 //! Events and log lines as text.
 
-use muster_view::event::{Event, LogLine};
+use muster_view::event::{EVENTS_MISSING, Event, LogLine};
 
 use super::change;
 use crate::output::plain::{log_line, one_line};
@@ -16,7 +16,8 @@ pub fn short(event: &Event, screen: &Screen) -> String {
 fn paint(event: &Event) -> Paint {
     match event.kind.as_str() {
         "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PlanRefused" => Paint::Bad,
-        "NodeAlive" | "AgentBack" | "InstanceRunning" => Paint::Good,
+        EVENTS_MISSING | "BackupFailed" => Paint::Bad,
+        "NodeAlive" | "AgentBack" | "InstanceRunning" | "InstanceRecovered" => Paint::Good,
         _ => Paint::Plain,
     }
 }
@@ -25,7 +26,8 @@ impl View for Event {
     fn table(&self, screen: &Screen) -> String {
         let time = Paint::Dim.on(&self.time, screen);
         let kind = paint(self).on(&format!("{:<17}", self.kind), screen);
-        let mut text = format!("{time}  {kind}  {}\n", one_line(&self.message));
+        let cursor = if screen.wide { format!("{:<10}  ", self.cursor) } else { String::new() };
+        let mut text = format!("{cursor}{time}  {kind}  {}\n", one_line(&self.message));
         for line in self.changes.iter().flat_map(change::lines) {
             let paint = if line.starts_with('+') { Paint::Good } else { Paint::Bad };
             text.push_str(&format!("    {}\n", paint.on(&line, screen)));

@@ -153,6 +153,7 @@ impl NodeReplica {
 
     /// Replaces the state.
     pub fn replace(&mut self, state: State) {
+        self.history.skip(self.state.revision.0, state.revision.0);
         self.state = state;
         self.lease_voter.snapshot_installed(&self.state);
         self.entries.clear();
@@ -285,6 +286,7 @@ impl Replica for NodeReplica {
     }
 
     fn freeze(&self) -> Box<dyn Frozen> {
+        self.history.checkpoint(self.state.revision.0);
         Box::new(FrozenState(self.state.clone()))
     }
 

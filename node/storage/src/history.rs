@@ -2,11 +2,12 @@
 //!
 //! The history may be lost. Nothing waits for it, and its failure affects nothing else. When the writer cannot keep up,
 //! events are dropped and counted. When the store is missing, empty or unreadable, or panics, it is moved aside and a
-//! new one is started.
+//! new one is started. Every such loss is recorded as a [`Gap`], so that readers can be told.
 //!
 //! **Architecture invariant:** sled appears only here. Its thread is the only one on which a panic is not fatal.
 
 mod audit;
+mod gaps;
 mod store;
 mod subjects;
 
@@ -20,9 +21,11 @@ use std::time::Duration;
 use muster_core::audit::AuditRecord as Line;
 use muster_proto::v1::AuditRecord;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+pub use self::gaps::Gap;
+use self::gaps::{Coverage, Losses};
 use self::store::Store;
 use muster_base::clock;
 
@@ -34,6 +37,8 @@ const SLED_THREAD_NAMES: [&str; 2] = ["sled-io-", "log flusher"];
 pub const KEPT_EVENTS: u64 = 100_000;
 /// How many events wait for the writer: some seconds' worth in a bad hour, at about 1 KiB each.
 const QUEUE_EVENTS: usize = 4_096;
+/// The number of events in a [`Page`]. It limits how long a reader delays the writer.
+pub const PAGE_EVENTS: usize = 500;
 /// How many lines of the audit trail wait for the writer, at about 300 bytes each.
 const WAITING_LINES: usize = 8_192;
 /// With so many waiting, the writer does not let them wait longer.
@@ -58,6 +63,18 @@ pub struct Event {
     pub service: Option<String>,
     /// What else there is to say.
     pub detail: serde_json::Value,
+}
+
+/// The position of an event: its revision, and its number among the events of that revision.
+pub type Cursor = (u64, u32);
+
+/// The events that directly follow a cursor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// At most [`PAGE_EVENTS`] events, oldest first. A page with fewer is the last one.
+    pub events: Vec<Event>,
+    /// All gaps that end after the cursor, in the order of their ends.
+    pub gaps: Vec<Gap>,
 }
 
 /// What to read.
@@ -119,6 +136,8 @@ enum Request {
     LinesWait,
     QueryAudit(AuditQuery, oneshot::Sender<(Vec<AuditRecord>, u64)>),
     Query(Query, oneshot::Sender<Vec<Event>>),
+    ReadAfter(Cursor, oneshot::Sender<Page>),
+    Checkpoint(u64),
     Stop,
 }
 
@@ -135,6 +154,9 @@ struct Inner {
     requests: SyncSender<Request>,
     waiting: Waiting,
     dropped: Arc<AtomicU64>,
+    losses: Losses,
+    /// Notifies readers of each [`History::skip`].
+    skips: watch::Sender<()>,
     writer: Option<JoinHandle<()>>,
 }
 
@@ -152,7 +174,10 @@ impl History {
         let (requests, queue) = sync_channel(QUEUE_EVENTS);
         let dropped = Arc::new(AtomicU64::new(0));
         let waiting = Waiting::default();
+        let (losses, skips) = (Losses::default(), watch::Sender::new(()));
         let writer = Writer {
+            losses: losses.clone(),
+            coverage: Coverage::default(),
             directory: directory.to_owned(),
             kept_events,
             waiting: Arc::clone(&waiting),
@@ -168,23 +193,58 @@ impl History {
                 None
             }
         };
-        Self { inner: Arc::new(Inner { requests, waiting, dropped, writer }) }
+        Self { inner: Arc::new(Inner { requests, waiting, dropped, losses, skips, writer }) }
     }
 
     /// A history that keeps nothing, as when its thread can't be started: events are counted as dropped.
     #[must_use]
     pub fn nowhere() -> Self {
         let (requests, _nobody) = sync_channel(1);
-        let inner = Inner { requests, waiting: Waiting::default(), dropped: Arc::default(), writer: None };
+        let (waiting, dropped, losses) = Default::default();
+        let inner = Inner { requests, waiting, dropped, losses, skips: watch::Sender::new(()), writer: None };
         Self { inner: Arc::new(inner) }
     }
 
     /// Takes an event. Never waits: when the queue is full the event is dropped and counted.
     pub fn append(&self, event: Event) {
-        if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) =
-            self.inner.requests.try_send(Request::Append(event))
-        {
+        let revision = event.revision;
+        if self.inner.requests.try_send(Request::Append(event)).is_err() {
             self.inner.dropped.fetch_add(1, Ordering::Relaxed);
+            self.inner.losses.dropped(revision);
+        }
+    }
+
+    /// Records that the state went from revision `from` to `to` through a snapshot, which produces no events. Revisions that
+    /// the history covered before a restart are not a gap.
+    pub fn skip(&self, from: u64, to: u64) {
+        if from < to {
+            self.inner.losses.skipped(Gap { first: from + 1, last: to });
+            self.checkpoint(to);
+            self.inner.skips.send_replace(());
+        }
+    }
+
+    /// Records that the events up to `revision` were appended, so that loading a snapshot of it after a restart is not a gap.
+    pub fn checkpoint(&self, revision: u64) {
+        // A lost checkpoint can only cause a gap to be reported where there is none.
+        let _queued = self.inner.requests.try_send(Request::Checkpoint(revision));
+    }
+
+    /// Returns a receiver that is notified of each later [`Self::skip`].
+    #[must_use]
+    pub fn skips(&self) -> watch::Receiver<()> {
+        self.inner.skips.subscribe()
+    }
+
+    /// Returns the events that follow a cursor, or `None` if the history is overloaded or has just failed.
+    pub async fn read_after(&self, cursor: Cursor) -> Option<Page> {
+        let (reply, page) = oneshot::channel();
+        match self.inner.requests.try_send(Request::ReadAfter(cursor, reply)) {
+            Ok(()) => page.await.ok(),
+            Err(TrySendError::Full(_)) => None,
+            Err(TrySendError::Disconnected(_)) => {
+                Some(Page { events: Vec::new(), gaps: gaps::after(self.inner.losses.pending(), cursor) })
+            }
         }
     }
 
@@ -253,18 +313,32 @@ struct Writer {
     /// Until when the waiting lines wait for more.
     lines_due: Option<Instant>,
     dropped: Arc<AtomicU64>,
+    losses: Losses,
+    coverage: Coverage,
     store: Option<Store>,
 }
 
 impl Writer {
     fn run(mut self, queue: &Receiver<Request>) {
         self.store = Store::open(&self.directory, self.kept_events);
+        self.coverage = self.with_store(|store| store.coverage()).unwrap_or_default();
         while let Some(request) = self.next(queue) {
+            self.record_losses();
             match request {
                 Request::Append(event) => {
+                    self.coverage.advance(event.revision);
                     if self.with_store(|store| store.append(&event)) != Some(true) {
                         self.dropped.fetch_add(1, Ordering::Relaxed);
+                        self.losses.dropped(event.revision);
                     }
+                }
+                Request::Checkpoint(revision) => {
+                    self.coverage.advance(revision);
+                    self.save_coverage();
+                }
+                Request::ReadAfter(cursor, reply) => {
+                    // Without a page the reader sees a closed channel. The reader may also have gone.
+                    drop(self.read_after(cursor).map(|page| reply.send(page)));
                 }
                 Request::LinesWait => {}
                 Request::QueryAudit(query, reply) => {
@@ -281,7 +355,27 @@ impl Writer {
                 Request::Stop => break,
             }
         }
+        self.record_losses();
         self.keep_lines();
+    }
+
+    fn record_losses(&mut self) {
+        if self.losses.move_to(&mut self.coverage) {
+            self.save_coverage();
+        }
+    }
+
+    fn save_coverage(&mut self) {
+        let coverage = self.coverage.clone();
+        self.with_store(|store| store.save_coverage(&coverage));
+    }
+
+    fn read_after(&mut self, cursor: Cursor) -> Option<Page> {
+        let (events, expired) = match self.store {
+            Some(_) => self.with_store(|store| Ok((store.read_after(cursor)?, store.expired()?)))?,
+            None => (Vec::new(), Some(Gap { first: 1, last: self.coverage.through() })),
+        };
+        Some(Page { events, gaps: gaps::after(self.coverage.gaps().chain(expired), cursor) })
     }
 
     /// The next request; keeps lines that have waited long enough. None when nobody is left who could ask.
@@ -330,6 +424,13 @@ impl Writer {
                     store::set_aside(&self.directory);
                 }
                 self.store = Store::open(&self.directory, self.kept_events);
+                let kept = self.store.as_ref().and_then(|store| store::survive(|| store.coverage()).ok());
+                self.coverage.lose_after(kept.unwrap_or_default().through());
+                if let Some(Err(error)) =
+                    self.store.as_ref().map(|store| store::survive(|| store.save_coverage(&self.coverage)))
+                {
+                    tracing::debug!(%error, "the gaps of the history were not stored");
+                }
                 None
             }
         }

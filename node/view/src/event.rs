@@ -1,5 +1,7 @@
 //! Events and log lines.
 
+use std::collections::BTreeMap;
+
 use muster_proto::v1 as pb;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -7,11 +9,16 @@ use serde_json::{Map, Value};
 use crate::change::Change;
 use crate::{iso, some, time};
 
+/// The kind of the notice that an agent sends in place of events that its history lacks.
+pub const EVENTS_MISSING: &str = "EventsMissing";
+
 /// `events`, `service history`: one event.
 #[derive(Debug, Serialize)]
 pub struct Event {
     /// The log entry that caused the event.
     pub revision: u64,
+    /// REVISION.SEQ: the position of the event, for `events --after`.
+    pub cursor: String,
     /// Time of the event.
     pub time: String,
     /// The event kind.
@@ -22,6 +29,8 @@ pub struct Event {
     pub service: Option<String>,
     /// A one-sentence description.
     pub message: String,
+    /// Details for programs. The names depend on the kind; see [Events](events.md#fields).
+    pub fields: BTreeMap<String, String>,
     /// `seq`: position among the events of the same revision; `instance`: SERVICE/INDEX of the affected instance, if any;
     /// `changes` (`service history` only): the changed keys of the service spec, each with `key`, `before` and `after`.
     pub detail: Map<String, Value>,
@@ -39,11 +48,13 @@ impl From<pb::Event> for Event {
         detail.insert("seq".to_owned(), Value::from(wire.seq));
         Self {
             revision: wire.revision,
+            cursor: format!("{}.{}", wire.revision, wire.seq),
             time: iso(wire.time_ms),
             kind: wire.kind,
             node: some(&wire.node),
             service: some(&wire.service),
             message: wire.message,
+            fields: wire.fields.into_iter().collect(),
             detail,
             changes: Vec::new(),
         }

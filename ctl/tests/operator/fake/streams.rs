@@ -27,6 +27,9 @@ impl Service {
         let mut scene = self.scene()?;
         let past = scene.events.iter().filter(|event| event.revision > request.since_revision);
         let mut items: Vec<Result<pb::Event, Status>> = past.cloned().map(Ok).collect();
+        // Like an agent of version 0.1, it ignores `after_seq` and sends only the newest events.
+        let limit = if request.limit == 0 { 1000 } else { usize::try_from(request.limit).unwrap() };
+        items.drain(..items.len().saturating_sub(limit));
         let is_first = scene.watched.is_empty();
         scene.watched.push(request.clone());
         if request.follow && is_first {

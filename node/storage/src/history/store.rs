@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::io;
+use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use super::audit::Audit;
+use super::gaps::{Coverage, Gap};
 use super::subjects::{MOST_NAMES, Subjects};
-use super::{Event, Query};
+use super::{Cursor, Event, PAGE_EVENTS, Query};
 
 /// sled's cache: the history is read rarely.
 const CACHE_BYTES: u64 = 1 << 20;
@@ -23,6 +25,8 @@ const MAX_EVENT_BYTES: usize = 48 << 10;
 const EVENTS_TREE: &str = "events";
 const SERVICES_TREE: &str = "by-service";
 const NODES_TREE: &str = "by-node";
+/// The key of the [`Coverage`] in the default tree.
+const COVERAGE_KEY: &str = "coverage";
 
 /// Why the store can't go on. It is then set aside.
 #[derive(Debug, thiserror::Error)]
@@ -167,6 +171,37 @@ impl Store {
         }
         events.reverse();
         Ok(events)
+    }
+
+    /// Returns the first [`PAGE_EVENTS`] events after a cursor.
+    pub(super) fn read_after(&self, (revision, sequence): Cursor) -> Result<Vec<Event>, StoreError> {
+        let following = self.events.range((Bound::Excluded(event_key(revision, sequence)), Bound::Unbounded));
+        following.values().take(PAGE_EVENTS).map(|value| Ok(serde_json::from_slice(&value?)?)).collect()
+    }
+
+    /// Returns the revisions whose events may have been deleted to make room for newer ones.
+    pub(super) fn expired(&self) -> Result<Option<Gap>, StoreError> {
+        let Some((_, value)) = self.events.first()?.filter(|_| self.count >= self.kept) else {
+            return Ok(None);
+        };
+        let oldest: Event = serde_json::from_slice(&value)?;
+        let last = if oldest.sequence == 0 { oldest.revision.saturating_sub(1) } else { oldest.revision };
+        Ok(Some(Gap { first: 1, last }))
+    }
+
+    /// Returns the stored coverage, extended to the newest event.
+    pub(super) fn coverage(&self) -> Result<Coverage, StoreError> {
+        let stored = self.database.get(COVERAGE_KEY)?.map(|value| serde_json::from_slice(&value));
+        let mut coverage: Coverage = stored.transpose()?.unwrap_or_default();
+        if let Some((_, value)) = self.events.last()? {
+            coverage.advance(serde_json::from_slice::<Event>(&value)?.revision);
+        }
+        Ok(coverage)
+    }
+
+    pub(super) fn save_coverage(&self, coverage: &Coverage) -> Result<(), StoreError> {
+        self.database.insert(COVERAGE_KEY, serde_json::to_vec(coverage)?)?;
+        Ok(())
     }
 
     /// Lets go of a store that has failed, without the panic that closing it may cause.

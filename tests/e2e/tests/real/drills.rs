@@ -290,18 +290,21 @@ fn check_retry(cluster: &Cluster, node: &str) -> Played {
     require(send(77)?.revision == revision, "a retry after the drill started another one")
 }
 
-/// A replicated service is named like a node, and has an objective that no recovery can meet.
+/// A replicated service is named like a node, ignores SIGTERM, and has an objective that no recovery can meet.
 fn check_missed_objective_and_names(cluster: &Cluster) -> Played {
     let name = cluster.hosts()[0].name();
     cluster.api().apply(&format!(
-        "[[service]]\nname = {name:?}\nmode = \"replicated\"\ncount = 1\nrto = \"1ms\"\n\
-         [[service.task]]\nname = \"main\"\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]\n"
+        "[[service]]\nname = {name:?}\nmode = \"replicated\"\ncount = 1\nrto = \"1ms\"\nstop_timeout = \"60s\"\n\
+         [[service.task]]\nname = \"main\"\n[service.task.exec]\n\
+         command = [\"/bin/sh\", \"-c\", \"trap '' TERM; while :; do sleep 1; done\"]\n"
     ))?;
     let service = format!("service/{name}");
     wait_for_margin(cluster, &service)?;
     says(&cluster.musterctl(&["drill", name, "--yes"])?, 64, &["both a service and a node"])?;
     let report = json(cluster, &["drill", &service, "--yes"], 2)?;
     require(report["rto_missed"] == true && report["includes_detection"] == false, &report)?;
+    let was_killed = report["recoveries"][0]["phases"]["place_ms"].as_u64().is_some_and(|ms| ms < 30_000);
+    require(was_killed, format!("the drill waited for the stop timeout: {report}"))?;
 
     let node = format!("node/{}", report["recoveries"][0]["to"].as_str().unwrap_or_default());
     wait_for_margin(cluster, &node)?;

@@ -1,11 +1,14 @@
 //! Fence devices, fences in progress, and slots that wait for a fence or a watchdog (LEASES.md R20 to R22).
 
+mod queries;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::{OrdMap, Vector};
 
+pub use self::queries::{Plug, PlugState};
 use crate::id::{NodeId, NodeName, Revision, SecretName, SessionId, SlotId};
 use crate::spec::Fence;
 use crate::state::State;
@@ -23,6 +26,9 @@ pub const KEPT_FENCES: usize = 256;
 pub const MAX_FENCE_MESSAGE_BYTES: usize = 1024;
 /// The time that a host may take to reset after its watchdog has expired.
 const RESET_MARGIN: Duration = Duration::from_secs(1);
+/// The directories that are searched for a fence agent that is given by name.
+pub const AGENT_DIRECTORIES: [&str; 6] =
+    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The replicated part of fencing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -299,6 +305,15 @@ impl DeviceConfig {
             }
             () => return Ok(()),
         })
+    }
+
+    /// The paths at which the agent may be installed, in the order in which they are tried.
+    #[must_use]
+    pub fn agent_paths(&self) -> Vec<String> {
+        if self.agent.starts_with('/') {
+            return vec![self.agent.clone()];
+        }
+        AGENT_DIRECTORIES.iter().map(|directory| format!("{directory}/{}", self.agent)).collect()
     }
 }
 

@@ -7,7 +7,6 @@ use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
 use crate::id::{NodeId, Revision, SessionId, SlotId};
 use crate::refusal::Refusal;
-use crate::scheduler::is_brake_on;
 use crate::spec::Fence;
 use crate::state::State;
 use crate::state::fence::{
@@ -103,11 +102,7 @@ impl State {
             _ if attempt.purpose == FencePurpose::Test && node.session.is_none() => {
                 Some("a test needs a host that sends heartbeats")
             }
-            _ if is_automatic && (self.pause.is_some() || self.is_held()) => {
-                Some("the cluster is paused or held")
-            }
-            _ if is_automatic && is_brake_on(self, self.now) => Some("mass-failure protection is active"),
-            _ if is_automatic && node.session.is_some() => Some("it has opened a new session"),
+            _ if is_automatic => self.automatic_fence_obstacle(id, self.now),
             _ => None,
         };
         if let Some(why) = objection {

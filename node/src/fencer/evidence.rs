@@ -1,0 +1,173 @@
+//! Checks that a host has really stopped (step 3 of LEASES.md R20).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use muster_api::handles::Handles;
+use muster_base::clock;
+use muster_cluster::peers::sender;
+use muster_core::id::{NodeId, SessionId};
+use muster_core::state::State;
+use muster_core::state::session::Session;
+use muster_proto::v1;
+use tokio::time::{sleep, timeout};
+
+/// The number of heartbeat periods for which a majority must hear nothing.
+const SILENT_PERIODS: u32 = 3;
+/// How long a voter may take to report its heartbeats.
+const VOTER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the node's agent gets to answer at each of its addresses.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long inconclusive observations are repeated.
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of observing a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Observation {
+    /// A majority heard no heartbeat, or the session is closed.
+    Silent,
+    /// A voter received a new heartbeat.
+    Heartbeat,
+    /// The node's agent answered.
+    AgentAnswers,
+    /// Too few voters could report.
+    Inconclusive,
+}
+
+/// One voter's report: the newest heartbeat of each requested session that is open and not promised away.
+#[derive(Debug)]
+struct Sample {
+    boot: u64,
+    heartbeats: BTreeMap<SessionId, u64>,
+}
+
+type Samples = BTreeMap<NodeId, Sample>;
+
+/// Observes a host that is said to be off.
+pub(super) async fn observe(handles: &Handles, node: NodeId, session: Option<SessionId>) -> Observation {
+    let heartbeats = async {
+        match session {
+            Some(session) => listen(handles, session).await,
+            None => Observation::Silent,
+        }
+    };
+    match join(heartbeats, agent_answers(handles, node)).await {
+        (Observation::Silent | Observation::Inconclusive, true) => Observation::AgentAnswers,
+        (observation, _) => observation,
+    }
+}
+
+/// Finds out whether the voters receive heartbeats of a session.
+pub(super) async fn listen(handles: &Handles, id: SessionId) -> Observation {
+    let give_up = clock::monotonic() + EVIDENCE_TIMEOUT;
+    while clock::monotonic() < give_up {
+        let state = handles.published.state.borrow().clone();
+        let Some(session) = state.sessions.get(&id) else { return Observation::Silent };
+        let heartbeat_ms = session.current_terms().timing.heartbeat_ms.max(session.timing.heartbeat_ms);
+        let period = Duration::from_millis(u64::from(heartbeat_ms));
+        // A heartbeat that was sent just before the power was cut may still be on its way.
+        sleep(period).await;
+        let before = sample(handles, &state, session).await;
+        sleep(SILENT_PERIODS * period).await;
+        let after = sample(handles, &state, session).await;
+        match silent_voters(id, &before, &after) {
+            None => return Observation::Heartbeat,
+            Some(silent) if state.membership.is_majority(|voter| silent.contains(&voter)) => {
+                return Observation::Silent;
+            }
+            Some(_) => {}
+        }
+    }
+    Observation::Inconclusive
+}
+
+/// Returns the voters that were listening and heard nothing of the session, or `None` if one of them heard it.
+fn silent_voters(session: SessionId, before: &Samples, after: &Samples) -> Option<BTreeSet<NodeId>> {
+    let mut silent = BTreeSet::new();
+    for (voter, after) in after {
+        let Some(before) = before.get(voter).filter(|before| before.boot == after.boot) else { continue };
+        let advanced = |id: &SessionId| Some(after.heartbeats.get(id)? > before.heartbeats.get(id)?);
+        // A voter ignores all heartbeats while it starts or changes its membership. Its silence then proves nothing.
+        let others: Vec<bool> =
+            after.heartbeats.keys().filter(|id| **id != session).filter_map(advanced).collect();
+        match advanced(&session) {
+            Some(true) => return None,
+            Some(false) if others.is_empty() || others.contains(&true) => {
+                silent.insert(*voter);
+            }
+            Some(false) | None => {}
+        }
+    }
+    Some(silent)
+}
+
+/// Asks the other voters about the session, and for comparison about their own sessions.
+async fn sample(handles: &Handles, state: &State, session: &Session) -> Samples {
+    let voters: Vec<NodeId> =
+        state.membership.voters().into_iter().filter(|id| *id != session.node).collect();
+    let sessions = voters.iter().filter_map(|voter| state.session_of(*voter)).chain([session]);
+    let request = v1::LeaseAgesRequest {
+        sender: Some(sender(state, handles.me)),
+        sessions: sessions.map(|session| session.id.0).collect(),
+        ..Default::default()
+    };
+    let samples = join_all(voters.iter().map(|voter| ask(handles, *voter, request.clone()))).await;
+    voters.into_iter().zip(samples).filter_map(|(voter, sample)| Some((voter, sample?))).collect()
+}
+
+async fn ask(handles: &Handles, voter: NodeId, request: v1::LeaseAgesRequest) -> Option<Sample> {
+    let (boot, ages) = if voter == handles.me {
+        let reports = handles.lease_voter.ages();
+        let wanted = reports.sessions.iter().filter(|report| request.sessions.contains(&report.session.0));
+        (reports.boot.0, wanted.map(muster_wire::age_to_proto).collect())
+    } else {
+        let mut link = handles.peers.link(voter).ok()?;
+        let reply = timeout(VOTER_TIMEOUT, link.lease_ages(request)).await.ok()?.ok()?.into_inner();
+        (reply.boot, reply.ages)
+    };
+    // After a promise a voter no longer records the session's heartbeats.
+    let recorded = ages.iter().filter(|age| age.promised.is_none());
+    Some(Sample { boot, heartbeats: recorded.map(|age| (SessionId(age.session), age.seq)).collect() })
+}
+
+async fn agent_answers(handles: &Handles, node: NodeId) -> bool {
+    let addresses =
+        handles.published.state.borrow().nodes.get(&node).map(|it| it.description.addresses.len());
+    for _ in 0..addresses.unwrap_or(0) {
+        let Ok(mut client) = handles.peers.cluster(node) else { return false };
+        if let Ok(Ok(_)) = timeout(AGENT_TIMEOUT, client.get_raft(v1::GetRaftRequest { stale: true })).await {
+            return true;
+        }
+        handles.peers.failed(node);
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FENCED: SessionId = SessionId(7);
+
+    /// Each voter's boot, its newest heartbeat of the fenced session, and that of another session.
+    fn samples(voters: &[(u64, u64, u64)]) -> Samples {
+        let sample = |&(boot, fenced, other)| Sample {
+            boot,
+            heartbeats: [(FENCED, fenced), (SessionId(8), other)].into(),
+        };
+        (1..).map(NodeId).zip(voters.iter().map(sample)).collect()
+    }
+
+    #[test]
+    fn one_heartbeat_at_one_voter_refutes() {
+        let before = samples(&[(1, 5, 5); 3]);
+        assert_eq!(silent_voters(FENCED, &before, &samples(&[(1, 5, 8), (1, 5, 8), (1, 6, 8)])), None);
+    }
+
+    #[test]
+    fn a_voter_that_restarted_or_hears_nobody_does_not_count() {
+        let (before, after) = (samples(&[(1, 5, 5); 3]), samples(&[(1, 5, 8), (2, 0, 8), (1, 5, 5)]));
+        assert_eq!(silent_voters(FENCED, &before, &after), Some([NodeId(1)].into()));
+    }
+}

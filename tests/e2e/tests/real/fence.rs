@@ -1,9 +1,200 @@
-//! fence
+//! Fence agents that really kill a host, and agents that hang, fail or lie.
+
+mod rig;
 
 use libtest_mimic::Trial;
+use muster_dev::demo_service::Run;
+use muster_harness::wait::{Moment, millis};
+use muster_harness::{Cluster, HarnessError};
+use muster_test_support::length;
 
-use crate::stage::Stage;
+use self::rig::{PASSWORD, Rig};
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::{Played, Stage};
 
-pub fn trials(_stage: &Stage) -> Vec<Trial> {
-    Vec::new()
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let stage = stage.needing(&["/usr/sbin/fence_dummy", "/usr/share/fence/fencing.py"]);
+    vec![
+        stage.own("fence::a_faulty_device_proves_nothing", 3, faulty_devices),
+        stage.own("fence::a_held_service_moves_only_after_the_fence", 3, held_service),
+        stage.own("fence::a_fence_survives_its_leader_and_ends_a_paused_lease", 3, during_a_pause),
+    ]
+}
+
+fn require(is_true: bool, otherwise: &str) -> Played {
+    if is_true { Ok(()) } else { Err(HarnessError::broken(otherwise)) }
+}
+
+fn faulty_devices(cluster: &mut Cluster) -> Played {
+    let rig = &mut Rig::new(cluster)?;
+    let [node, other] = rig.followers()?;
+    mistakes(rig, &node)?;
+    debian_agent(rig, &node)?;
+    broken_agents(rig, &node)?;
+    orderly_shutdown(rig, &node)?;
+
+    let fenced = rig.ctl(&format!("node fence {node} --device pdu --yes"))?;
+    says(&fenced, 0, &["switched the power", "no session was closed", "has not passed a test"])?;
+    rig.expect_file(&format!("{node}.actual"), "off")?;
+    says(&rig.ctl(&format!("node fence {other} --device pdu --yes"))?, 107, &["lose its quorum"])?;
+    says(&rig.ctl(&format!("node unfence {node}"))?, 0, &["device pdu switched the power"])?;
+    rig.cluster.whole()
+}
+
+fn mistakes(rig: &mut Rig<'_>, node: &str) -> Played {
+    let plain = rig.ctl("fence add x --agent fence_dummy --node n1 --param password=plain-horse")?;
+    says(&plain, 78, &["plain text", "--secret password="])?;
+    says(&rig.ctl("fence add x --agent fence_dummy --node n1 --node n2")?, 78, &["same plug"])?;
+    says(&rig.ctl("fence add x --agent fence_absent --node n9")?, 0, &["not installed", "no node named n9"])?;
+    says(&rig.ctl("fence remove x")?, 0, &["is removed"])?;
+    says(&rig.add_strip("pdu", "60s")?, 0, &["unchanged"])?;
+    says(&rig.ctl(&format!("node fence {node}"))?, 107, &["will cut the power", "--yes"])?;
+    says(&rig.ctl(&format!("node fence {node} --confirm --yes"))?, 1, &["refuted", "still sends heartbeats"])
+}
+
+/// `fence_dummy` only writes a file. As a storage device that is all that Muster can check; as a power device it lies.
+fn debian_agent(rig: &mut Rig<'_>, node: &str) -> Played {
+    let file = rig.write("dummy.status", "on")?;
+    let add = format!("fence add dummy --agent fence_dummy --node {node} --param status_file={file}");
+    says(&rig.ctl(&format!("{add} --storage"))?, 0, &["is added"])?;
+    says(&rig.ctl(&format!("node fence {node} --yes"))?, 64, &["dummy and pdu", "--device"])?;
+    says(
+        &rig.ctl(&format!("node fence {node} --device dummy --yes"))?,
+        0,
+        &["storage access", "no session"],
+    )?;
+    rig.expect_file("dummy.status", "off")?;
+
+    says(&rig.ctl(&add)?, 0, &["is changed"])?;
+    let test = rig.ctl(&format!("node fence {node} --test --device dummy --yes"))?;
+    says(&test, 1, &["was refuted", "still sends heartbeats", "switched on again"])?;
+    rig.expect_file("dummy.status", "on")?;
+    says(&rig.ctl("check")?, 2, &["fence device dummy reported", "kept running"])?;
+    says(&rig.ctl("fence list")?, 0, &["refuted", "untested"])
+}
+
+fn broken_agents(rig: &mut Rig<'_>, node: &str) -> Played {
+    let fence = |device: &str| format!("node fence {node} --device {device} --yes");
+    rig.set_mode("fail")?;
+    says(&rig.ctl(&fence("pdu"))?, 1, &["action off failed", "login denied for [secret]"])?;
+    rig.set_mode("stuck")?;
+    says(&rig.ctl(&fence("pdu"))?, 1, &["status does not report off"])?;
+    rig.set_mode("hang")?;
+    says(&rig.add_strip("slow", "2s")?, 0, &["is added"])?;
+    says(&rig.ctl(&fence("slow"))?, 1, &["action off timed out after 2s"])?;
+    rig.until_hanging(false)?;
+    rig.set_mode("work")?;
+
+    let mut stored = rig.cluster.logs(usize::MAX);
+    for line in ["fence history -o json", "fence list -o json", "events -o json", "audit -o json"] {
+        stored += &rig.ctl(line)?.success()?.stdout;
+    }
+    let leaked = [PASSWORD, "plain-horse", "\\u001b"].into_iter().find(|text| stored.contains(text));
+    require(leaked.is_none(), &format!("{leaked:?} was stored or logged"))
+}
+
+/// The heartbeats end, but only because the host cooperated.
+fn orderly_shutdown(rig: &mut Rig<'_>, node: &str) -> Played {
+    rig.is_gentle = true;
+    let test = rig.ctl(&format!("node fence {node} --test --device pdu --yes"))?;
+    rig.is_gentle = false;
+    says(&test, 1, &["ended its session itself", "switched on again"])?;
+    rig.cluster.whole()
+}
+
+fn held_service(cluster: &mut Cluster) -> Played {
+    let rig = &mut Rig::new(cluster)?;
+    // The leader has to hand over before it is switched off.
+    let (leader, [follower, _]) = (rig.cluster.api().leader()?, rig.followers()?);
+    rig.pass_test(&leader)?;
+    rig.pass_test(&follower)?;
+    rig.declare("db", "fence = \"power\"")?;
+    let mut run = rig.cluster.stamps().running("db", START_TIMEOUT)?;
+    says(&rig.ctl(&format!("node fence {} --test --yes", run.node))?, 107, &["interrupt db/0", "--force"])?;
+    for _ in 0..length::number("MUSTER_FENCE_ROUNDS", 1, 5) {
+        run = automatic_fence(rig, &run)?;
+    }
+    confirmation(rig, &run)?;
+    rig.cluster.stamps().never_two("db")
+}
+
+fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessError> {
+    rig.until("the service to run elsewhere", |cluster| {
+        Ok(cluster.stamps().runs(service)?.into_iter().find(|run| run.generation > old.generation))
+    })
+}
+
+fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
+    comes_to_say(START_TIMEOUT, words, || rig.cluster.musterctl(&["service", "explain", "db"]))?;
+    let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
+    require(!is_placed, "the service was started before its previous host was fenced")
+}
+
+/// The host is cut off but runs. The device fails at first, and works at the next try.
+fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
+    let node = old.node.as_str();
+    rig.set_mode("fail")?;
+    rig.cluster.network().cut(node)?;
+    stays_held(rig, old, &[&format!("waits for the fence of {node}: pdu: action off failed")])?;
+    says(&rig.ctl("check")?, 2, &[&format!("musterctl node fence {node} --confirm")])?;
+    let metrics =
+        rig.cluster.host(&rig.cluster.api().leader()?)?.get("/metrics").map_err(HarnessError::broken)?;
+    require(metrics.contains("\nmuster_fence_held_instances 1"), "no metric counts the held instance")?;
+    rig.set_mode("work")?;
+    let new = next_run(rig, "db", old)?;
+    rig.expect_file(&format!("{node}.actual"), "off")?;
+    says(&rig.ctl(&format!("fence history {node}"))?, 0, &["automatic", "succeeded", "released 1"])?;
+    rig.cluster.network().heal(node)?;
+    says(&rig.ctl(&format!("node unfence {node}"))?, 0, &["switched the power"])?;
+    rig.cluster.whole()?;
+    Ok(new)
+}
+
+/// The host dies together with its device. A confirmation replaces the automatic fence that hangs.
+fn confirmation(rig: &mut Rig<'_>, old: &Run) -> Played {
+    rig.set_mode("hang")?;
+    rig.cluster.host(&old.node)?.crash()?;
+    rig.until_hanging(true)?;
+    stays_held(rig, old, &["waits for the fence of"])?;
+    says(
+        &rig.ctl(&format!("node fence {} --confirm --yes", old.node))?,
+        0,
+        &["1 held instance was released"],
+    )?;
+    next_run(rig, "db", old)?;
+    says(&rig.ctl("audit -o json")?, 0, &[&format!("{} confirm", old.node)])?;
+    rig.until_hanging(false)
+}
+
+fn during_a_pause(cluster: &mut Cluster) -> Played {
+    let rig = &mut Rig::new(cluster)?;
+    let [node, successor] = rig.followers()?;
+    rig.pass_test(&node)?;
+    rig.declare(
+        "db",
+        &format!("[service.placement]\nprefer = [{{ label = \"zone == {node}\", weight = 100 }}]"),
+    )?;
+    let old = rig.cluster.stamps().running("db", START_TIMEOUT)?;
+    require(old.node == node, "the service does not run on the preferred host")?;
+    says(&rig.ctl("cluster pause --for 10m --reason test --yes")?, 0, &["3 of 3"])?;
+
+    rig.set_mode("hang")?;
+    let fence = rig.start(&format!("node fence {node} --yes"))?;
+    rig.until_hanging(true)?;
+    rig.set_mode("work")?;
+    let start = Moment::now();
+    rig.cluster.api().make_leader(&successor)?;
+    says(&rig.finish(fence)?, 0, &["its session was closed"])?;
+    let new = next_run(rig, "db", &old)?;
+    println!(
+        "    fence in a pause, from the leader change: {:.0} ms",
+        millis(Moment(new.first_ns).since(start))
+    );
+    require(rig.cluster.api().status()?.pause.is_some(), "the pause ended before the failover")?;
+    rig.until_hanging(false)?;
+    let events = rig.ctl("events -o json")?.success()?.stdout;
+    let attempts = events.matches(&format!("a fence of node {node} began (operator)")).count();
+    require(attempts >= 2, "the new leader did not begin another attempt")?;
+    rig.cluster.stamps().never_two("db")
 }

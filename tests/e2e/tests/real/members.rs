@@ -27,6 +27,14 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     trials
 }
 
+/// Transfers the leadership. The leader refuses while the target has not answered its last two heartbeats, which happens
+/// briefly after a restart or on a busy machine.
+fn make_leader(cluster: &Cluster, node: &str) -> Played {
+    wait::until(START_TIMEOUT, &format!("{node} to accept the leadership"), || {
+        cluster.api().make_leader(node).map_err(|error| error.to_string())
+    })
+}
+
 /// What it may run, and whom its agent asks, is the business of a leader that it never heard of.
 fn replaced_voter(cluster: &mut Cluster) -> Played {
     cluster.form()?;

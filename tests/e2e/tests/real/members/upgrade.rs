@@ -25,6 +25,8 @@ use crate::stage::{Played, Stage};
 const SERVICE: &str = "upgraded";
 /// How many writes are in flight while the log is filled.
 const WRITERS: usize = 64;
+/// How long the packages and the manual wait for an upgraded agent.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -104,7 +106,7 @@ fn upgrade(cluster: &mut Cluster, name: &str) -> Played {
     runs(guard, &binaries.muster)?;
     host.stop_agent()?;
     host.start()?;
-    wait::until(START_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
+    wait::until(READY_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
     runs(host.agent_pid(), &binaries.muster)
 }
 

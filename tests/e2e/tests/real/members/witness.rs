@@ -8,6 +8,7 @@ use muster_harness::relay::{Relay, Weather};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps};
 
+use super::make_leader;
 use crate::scene::{FAILOVER_LIMIT, START_TIMEOUT};
 use crate::stage::{Played, Stage};
 
@@ -64,7 +65,7 @@ fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> Played) -> Play
 fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> Played {
     for is_leader in [false, false, true, true] {
         let (failed, survivor) = (run.node.clone(), other_main_host(cluster, &run));
-        cluster.api().make_leader(if is_leader { &failed } else { &survivor })?;
+        make_leader(cluster, if is_leader { &failed } else { &survivor })?;
         let new = crash_and_fail_over(cluster, &run, if is_leader { "leader" } else { "follower" })?;
         commit_crosses_the_link(cluster)?;
         cluster.host(&failed)?.start()?;
@@ -96,7 +97,7 @@ fn witness_fails(cluster: &mut Cluster, run: Run) -> Played {
 /// afterwards and has the entry, the witness has led and transferred the leadership.
 fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
     let survivor = other_main_host(cluster, &run);
-    cluster.api().make_leader(&run.node)?;
+    make_leader(cluster, &run.node)?;
     cluster.network().separate(&run.node, &survivor)?;
     cluster
         .host(&run.node)?

@@ -12,6 +12,7 @@ use super::ledger::Ledger;
 use super::workload::Workload;
 use super::{SERVICE, form_with_release, release, upgrade, write_and_read};
 use crate::expect::says;
+use crate::members::make_leader;
 use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
@@ -39,13 +40,13 @@ pub fn rolling(cluster: &mut Cluster) -> Played {
     for host in &order {
         // The restart of the last agent is also a restart of the leader.
         if host == LAST {
-            cluster.api().make_leader(LAST)?;
+            make_leader(cluster, LAST)?;
             level_is_not_raised(cluster, released_level)?;
         }
         upgrade(cluster, host)?;
         cluster.whole()?;
         for leader in [FIRST, LAST] {
-            cluster.api().make_leader(leader)?;
+            make_leader(cluster, leader)?;
             checks.verify(cluster, &format!("{host}-upgraded-{leader}-leads"))?;
         }
         // After the first upgrade the election needs a vote of each version.

@@ -62,7 +62,9 @@ where
     let requests = pace::paced(input.map(wire::append_to_wire), matched, Arc::clone(&client.resting));
     let requests = requests.inspect(move |request| counted.sent(request));
     let opening = rpc.append(client.request(requests));
-    match client.within(option.soft_ttl(), RPCTypes::AppendEntries, number, opening).await {
+    // On a slow link, opening may include a new connection and take several round trips.
+    let limit = option.soft_ttl().max(client.append_patience);
+    match client.within(limit, RPCTypes::AppendEntries, number, opening).await {
         Ok(response) => {
             let answers = Answers { client, number, in_flight, incoming: response.into_inner() };
             let answers = futures::stream::unfold(Some(answers), |answers| async move {

@@ -9,6 +9,7 @@ mod wanted;
 use muster_core::command::{Observation, StopCause, Stopped};
 use muster_core::id::{BootId, Generation, NodeId, SlotId, TaskName};
 use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
+use muster_core::spec::Restart;
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Event, TaskReport};
 use tokio::time::Instant;
@@ -105,7 +106,10 @@ impl Instance {
             self.retry_at = None;
         }
         // What is not wanted waits for a state that is new enough to say so.
-        let may_matter = wanted.placed.is_none() || self.wanted.placed != wanted.placed;
+        let conditions = |w: &Wanted| (w.is_paused, w.is_held, w.is_drilled);
+        let may_matter = wanted.placed.is_none()
+            || self.wanted.placed != wanted.placed
+            || conditions(&self.wanted) != conditions(&wanted);
         self.wanted = wanted;
         may_matter
     }
@@ -181,6 +185,10 @@ impl Instance {
                 Verdict::NotYet(why) => Happened::NotYet(index, life.not_yet(index, why)),
                 Verdict::Unhealthy(why) => {
                     life.tasks[index].unhealthy = Some(why);
+                    // A task that is never restarted is only reported in any case.
+                    if self.wanted.is_paused && life.spec.tasks[index].restart != Restart::Never {
+                        return;
+                    }
                     Happened::Health(index, false)
                 }
             };
@@ -198,8 +206,28 @@ impl Instance {
     /// What is to be seen of it: until it is cleaned up, it is ending.
     fn seen(&self) -> Option<Seen> {
         let seen = self.seen.clone()?;
-        let Some(why) = &self.unclean else { return Some(seen) };
-        Some(Seen { state: InstanceState::Stopping, message: Some(why.clone()), ..seen })
+        if let Some(why) = &self.unclean {
+            return Some(Seen { state: InstanceState::Stopping, message: Some(why.clone()), ..seen });
+        }
+        let is_up = matches!(seen.state, InstanceState::Starting | InstanceState::Running);
+        let deferred = self.life.as_ref().filter(|_| is_up).and_then(|life| {
+            let (task, why) = life.deferred_failure()?;
+            let name = &life.spec.tasks[task].name;
+            Some(format!("task {name} is unhealthy ({why}); it is not restarted while the cluster is paused"))
+        });
+        Some(if deferred.is_some() {
+            Seen { state: InstanceState::Unhealthy, message: deferred, ..seen }
+        } else {
+            seen
+        })
+    }
+
+    /// Whether it keeps running only because a disaster recovery holds the cluster: it is not exclusive, and the state
+    /// either does not have this placement or has orphaned and revoked it.
+    pub fn is_spared(&self) -> bool {
+        let is_unknown = self.placed_now().is_none_or(|placed| placed.is_revoked && placed.session.is_none());
+        let runs_freely = |life: &Life| !life.is_exclusive && !life.cycle.is_stopped();
+        self.wanted.is_held && is_unknown && self.life.as_ref().is_some_and(runs_freely)
     }
 
     /// Has those of its tasks checked that are to be healthy now.

@@ -57,7 +57,9 @@ fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
     let Some(session) = state.session_of(node) else {
         let is_newer_than_state = view.session.is_some_and(|held| held.0 > state.revision.0);
         let is_over = matches!(view.phase, LeasePhase::None | LeasePhase::Lapsed | LeasePhase::Ended);
-        return if is_over && !is_newer_than_state { Step::Open } else { Step::Rest };
+        // The cluster refuses a session while the node is being fenced (R20).
+        let is_being_fenced = state.fencing.attempts.contains_key(&node);
+        return if is_over && !is_newer_than_state && !is_being_fenced { Step::Open } else { Step::Rest };
     };
     // The guard that held it is gone. It is closed by its successor's Fenced or by the voters' promises.
     let is_of_another_guard = session.guard_boot != boot;

@@ -29,6 +29,8 @@ pub(super) struct Life {
     pub cycle: Cycle,
     /// What the guard told of each task, in the order of `spec`.
     pub tasks: Vec<Known>,
+    /// Whether it may never run twice. For an adopted placement this comes from the guard, because `spec` may be made up.
+    pub is_exclusive: bool,
     /// Whether this guard ran anything of it.
     pub has_run: bool,
     /// What led to its last restart.
@@ -73,6 +75,7 @@ impl Life {
             generation,
             tasks: vec![Known::default(); tasks.len()],
             cycle: Cycle::adopted(tasks, restarts),
+            is_exclusive: spec.mode.is_exclusive(),
             spec,
             has_run: false,
             restarted_for: None,
@@ -122,6 +125,8 @@ impl Life {
         let mut life = Self::new(generation, spec, restarts, now);
         life.cycle = Cycle::adopted(states, restarts);
         life.has_run = true;
+        life.is_exclusive =
+            reports.iter().any(|r| r.generation == generation && r.binding == guard::Binding::Exclusive);
         life.compare(reports, now);
         life
     }
@@ -191,6 +196,14 @@ impl Life {
             Some(before) => format!("{why}; it was restarted: {before}"),
             None => why,
         }
+    }
+
+    /// The first running task whose failed health check the life cycle has not been told, and the check's message.
+    pub fn deferred_failure(&self) -> Option<(usize, &str)> {
+        self.tasks.iter().zip(self.cycle.tasks()).enumerate().find_map(|(task, (known, state))| {
+            let is_untold = matches!(state, TaskState::Running { healthy: None | Some(true) });
+            Some((task, known.unhealthy.as_deref().filter(|_| is_untold)?))
+        })
     }
 
     /// A task runs, whether or not it is known that it was started.

@@ -75,7 +75,10 @@ impl Instance {
             }
             self.life = None;
         }
-        let life = match &self.life {
+        if self.is_spared() {
+            return Next::Wait;
+        }
+        let life = match &mut self.life {
             Some(life) => life,
             None => {
                 let Some(placed) = &self.wanted.placed else { return Next::Gone };
@@ -93,6 +96,16 @@ impl Instance {
             None if life.generation.0 > self.wanted.judged_at.0 => return Next::Wait,
             Some(_) | None => false,
         };
+        if !run && self.wanted.is_drilled {
+            // The guard kills all tasks at once, and replies when their clean-up commands have succeeded.
+            (0..life.tasks.len()).for_each(|task| life.expect_end(task, now));
+            return self.begin(Step::Revoke);
+        }
+        while !self.wanted.is_paused
+            && let Some((task, _)) = life.deferred_failure()
+        {
+            life.on(Happened::Health(task, false), now);
+        }
         self.advance(run, now, view, node)
     }
 

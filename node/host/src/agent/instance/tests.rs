@@ -1,5 +1,6 @@
 //! Tests of a slot's reconciliation, and their shared fixtures.
 
+mod control;
 mod found;
 mod life;
 mod steps;
@@ -70,7 +71,7 @@ fn placed(spec: ServiceSpec) -> Wanted {
         spec: spec.clone(),
         recorded: Some(recorded),
     };
-    Wanted { judged_at: Revision(50), placed: Some(placed), declared: Some(spec) }
+    Wanted { judged_at: Revision(50), placed: Some(placed), declared: Some(spec), ..Wanted::default() }
 }
 
 /// With a lease under the session of the placement.
@@ -95,7 +96,7 @@ fn guard_heard_before(the_state: Wanted) -> Instance {
 fn what_the_guard_runs_goes_by_its_declaration_once_that_is_known() {
     let old = declared("/bin/old-server");
     let knows_an_older_one =
-        Wanted { judged_at: Revision(20), placed: None, declared: Some(std::sync::Arc::new(old)) };
+        Wanted { judged_at: Revision(20), declared: Some(std::sync::Arc::new(old)), ..Wanted::default() };
     for known in [Wanted::default(), knows_an_older_one] {
         let mut instance = guard_heard_before(known);
         let (now, node) = (Instant::now(), NodeName::new("n1").unwrap());

@@ -19,6 +19,12 @@ pub(in crate::agent) struct Wanted {
     pub placed: Option<Placed>,
     /// The service, while it is declared.
     pub declared: Option<Arc<ServiceSpec>>,
+    /// The cluster is paused: failed health checks are only reported (R16).
+    pub is_paused: bool,
+    /// A disaster recovery holds the cluster: non-exclusive instances are not stopped for being unknown (R17).
+    pub is_held: bool,
+    /// A drill ends the placement: it is killed instead of being stopped gracefully.
+    pub is_drilled: bool,
 }
 
 /// A placement on this node.
@@ -50,7 +56,16 @@ impl Wanted {
             spec: mount::with_holders(&service.version_of(placement).resolved()),
             recorded: placement.session.map(|_| placement.observed.clone()),
         });
-        Self { judged_at: state.revision, placed, declared }
+        Self {
+            judged_at: state.revision,
+            is_paused: state.pause.is_some(),
+            is_held: state.is_held(),
+            is_drilled: placed
+                .as_ref()
+                .is_some_and(|placed| state.failovers.is_drilled(slot, placed.generation)),
+            placed,
+            declared,
+        }
     }
 }
 

@@ -6,12 +6,16 @@
 mod clock_skew;
 mod cluster;
 mod disk;
+mod guard;
+mod links;
 mod programs;
 mod restarts;
 mod services;
 mod timing;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,14 +69,19 @@ enum Probe {
     Disk,
     Clock,
     Cluster,
+    Watchdog,
+    UnknownInstances,
     Restarts,
     Services,
     Mounts,
     Failover,
     Timing,
+    Links,
 }
 
 type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
+/// The value of [`HostReport::down_links`].
+type DownLinks = watch::Sender<Option<BTreeSet<SocketAddr>>>;
 
 fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
     findings.send_if_modified(|all| all.insert(probe, problems.clone()) != Some(problems));
@@ -81,7 +90,7 @@ fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
 impl Monitor {
     /// Runs until `stop`.
     pub async fn run(self, stop: CancellationToken) {
-        let findings = Findings::default();
+        let (findings, down_links) = (Findings::default(), DownLinks::default());
         let all = async {
             tokio::join!(
                 self.watch_disk(&findings),
@@ -91,7 +100,8 @@ impl Monitor {
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
                 self.watch_timing(&findings),
-                self.assemble(&findings),
+                self.watch_guard(&findings, &down_links),
+                self.assemble(&findings, &down_links),
                 self.submit(),
             )
         };
@@ -103,7 +113,7 @@ impl Monitor {
     }
 
     /// Builds the report from the findings, and logs each new problem.
-    async fn assemble(&self, findings: &Findings) {
+    async fn assemble(&self, findings: &Findings, down_links: &DownLinks) {
         let mut changes = findings.subscribe();
         loop {
             let problems =
@@ -111,7 +121,7 @@ impl Monitor {
             let report = Arc::new(HostReport {
                 guard_version: self.agent.guard_view().program,
                 problems,
-                down_links: None,
+                down_links: down_links.borrow().clone(),
             });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+mod guard;
 pub mod log_filter;
 mod origin;
 pub mod own;
@@ -20,6 +21,7 @@ use muster_core::time::{Timing, TimingError};
 use serde::Deserialize;
 
 use address::Address;
+pub use guard::GuardSection;
 use origin::Origin;
 use own::OwnAddresses;
 pub use parse::{load, read};
@@ -170,20 +172,6 @@ pub struct TimingSection {
     pub raft_heartbeat_ms: Option<u32>,
     /// Overrides both values of the profile.
     pub raft_election_ms: Option<[u32; 2]>,
-}
-
-/// `[guard]`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct GuardSection {
-    /// `off`; a hardware watchdog is not part of this version.
-    pub watchdog: String,
-}
-
-impl Default for GuardSection {
-    fn default() -> Self {
-        Self { watchdog: "off".to_owned() }
-    }
 }
 
 /// `[log]`.
@@ -410,14 +398,7 @@ impl Config {
                 problem: "an agent needs at least one address".to_owned(),
             });
         }
-        if self.guard.watchdog != "off" {
-            return Err(ConfigError::Value {
-                key: "guard.watchdog",
-                value: self.guard.watchdog.clone(),
-                problem: "hardware watchdogs are not supported in this version; use \"off\"".to_owned(),
-            });
-        }
-        Ok(())
+        self.guard.validate()
     }
 
     /// The labels that the host gives itself, as far as the limits allow.

@@ -17,6 +17,7 @@ mod ending;
 mod epochs;
 pub(crate) mod handover;
 mod leftovers;
+mod links;
 mod network;
 mod orders;
 mod probe_paths;
@@ -28,6 +29,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod watch;
+mod watchdog;
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixListener;
@@ -59,6 +61,7 @@ use session::Session;
 use shims::Shims;
 use tasks::Tasks;
 use watch::Watch;
+use watchdog::Watchdog;
 
 /// How soon the loop looks again while something is being killed.
 const KILLING_LOOK: Duration = Duration::from_millis(5);
@@ -88,6 +91,8 @@ pub(crate) struct Guard {
     cgroups: Cgroups,
     #[serde(rename = "succession")]
     crash_recovery: CrashRecovery,
+    #[serde(default)]
+    watchdog: Watchdog,
     stopping: Option<Stopping>,
     reload: Option<Reload>,
     #[serde(skip)]
@@ -127,7 +132,7 @@ impl Guard {
     /// A new guard. Returns only after everything of its predecessor is gone.
     pub(crate) fn new(foundation: Foundation) -> Self {
         let Foundation { options, boot, isolation, ordinary, realtime, locks, listener } = foundation;
-        let (crash_recovery, unclean) = CrashRecovery::enter(&options.run_dir);
+        let (crash_recovery, unclean, watchdog) = CrashRecovery::enter(&options.run_dir);
         let cgroups = Cgroups::find(&options.data_dir, crate::notify::is_wanted());
         leftovers::end(&options.data_dir, &cgroups);
         cgroups.remove();
@@ -149,6 +154,7 @@ impl Guard {
             tasks: Tasks::inherited(unclean),
             awaits_clean_up: false,
             crash_recovery,
+            watchdog: Watchdog::inherited(watchdog),
             stopping: None,
             reload: None,
             signals: None,
@@ -164,6 +170,7 @@ impl Guard {
             let now = clock::now();
             self.keep_lease(now);
             self.tend_tasks(now);
+            self.tend_watchdog();
             if self.inherited_end_due_ns().is_some() {
                 self.crash_recovery.send_due(now, &self.network);
             }
@@ -269,10 +276,10 @@ impl Guard {
     fn hear_voters(&mut self) {
         let Self { network, session, crash_recovery, .. } = self;
         let (mut renewed, mut kill, mut adopted, mut release) = (false, false, false, false);
-        network.receive(|bytes| {
+        network.receive(|bytes, from| {
             crash_recovery.receive(bytes);
             if let Some(session) = session {
-                let effect = session.receive(bytes);
+                let effect = session.receive(bytes, from);
                 renewed |= effect.renewed;
                 kill |= effect.kill;
                 adopted |= effect.list_adopted || effect.targets_changed;
@@ -357,6 +364,7 @@ impl Guard {
         sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
         sooner(self.stopping.as_ref().map(|_| KILLING_LOOK));
+        sooner(self.watchdog.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILLING_LOOK));
         next
@@ -406,6 +414,7 @@ impl Guard {
         let mut status = LeaseStatus {
             realtime: self.realtime,
             overflowed: self.network.overflowed,
+            watchdog: self.watchdog.config().map(|config| config.device.display().to_string()),
             ..LeaseStatus::default()
         };
         if let Some(session) = &mut self.session {
@@ -415,6 +424,7 @@ impl Guard {
             status.headroom_ms = if session.headroom_ms == u64::MAX { 0 } else { session.headroom_ms };
             status.membership = session.lease.list().membership.id;
             (status.sent, status.acked) = (session.sent, session.acked);
+            status.links = session.links.status(now.boottime_ns);
             status.rejections = session.rejections;
             status.rejected = Rejection::ALL.iter().map(|kind| session.rejections.of(*kind)).sum();
         }

@@ -36,6 +36,7 @@ mod timer_page;
 mod title;
 mod upgrade;
 pub mod version;
+mod watchdog_device;
 pub mod within;
 
 use std::path::Path;

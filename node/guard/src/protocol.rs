@@ -9,8 +9,10 @@
 mod calls;
 pub mod codec;
 mod env;
+mod links;
 mod refusal;
 pub mod task;
+mod watchdog;
 
 use muster_core::id::{BootId, Generation, MembershipId, SessionId, SlotId, TaskName};
 use muster_core::lease::Grant;
@@ -21,11 +23,13 @@ use crate::datagram::Rejections;
 
 pub use calls::{Call, RunOrder, RunOutcome, TaskCall};
 pub use env::EnvText;
+pub use links::LinkStatus;
 pub use muster_core::spec::Enforcement;
 pub use refusal::Refusal;
 pub use task::{
     Binding, CleanUp, ExitHow, KillMode, Limits, LogLines, LogSpec, TaskReport, TaskSpec, TaskState,
 };
+pub use watchdog::{ArmedWatchdog, WatchdogConfig};
 
 /// The lowest protocol version that this build speaks.
 pub const PROTOCOL_LOWEST: u32 = 1;
@@ -183,6 +187,8 @@ pub enum Request {
         /// True: killed at deadline − K.
         stop: bool,
     },
+    /// R22: arms the watchdog unless one is armed. [`Reply::Watchdog`] with the one in effect, or [`Refusal::Watchdog`].
+    ArmWatchdog(WatchdogConfig),
     /// Stops all tasks with their grace, sends Fenced and ends the guard. Refused with [`Refusal::SlotBusy`] when an
     /// exclusive task can't be cleaned up: the guard ends all the same, but sends no Fenced.
     StopGuard {
@@ -279,6 +285,8 @@ pub enum Reply {
     Ready(bool),
     /// To `LeaseStatus`.
     Lease(LeaseStatus),
+    /// To `ArmWatchdog`.
+    Watchdog(ArmedWatchdog),
 }
 
 /// To a client that said `Hello`.
@@ -378,9 +386,12 @@ pub struct LeaseStatus {
     pub overflowed: u64,
     /// Whether the guard has real-time priority.
     pub realtime: bool,
-    /// The device that resets the host if the guard's kernel hangs; `None`: not configured.
+    /// The path of the watchdog device that the guard feeds, if any.
     #[serde(default)]
     pub watchdog: Option<String>,
+    /// The links to the voters. Older guards report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<LinkStatus>,
 }
 
 /// Something that the guard tells unasked.

@@ -17,6 +17,7 @@ mod report;
 mod session;
 mod unclean;
 mod view;
+mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -24,9 +25,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, SessionId};
+use futures::future::BoxFuture;
+use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, SessionId, SlotId};
 use muster_core::spec::HostPath;
 use muster_core::state::State;
+pub use muster_guard::protocol::WatchdogConfig;
 use muster_guard::protocol::{LeaseStatus, Reply, Request};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -40,6 +43,8 @@ use self::reconcile::{HEALTH_REPORTS_MAX, Reconciler};
 use self::report::Reporter;
 use self::session::SessionKeeper;
 pub use self::view::GuardView;
+use self::watchdog::WatchdogKeeper;
+pub use self::watchdog::WatchdogState;
 use crate::driver::under_guard::{Logs, UnderGuard};
 use crate::driver::{Driver, LookError, SecretSource};
 use crate::guard_link::door::GuardDoor;
@@ -95,6 +100,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let driver: Arc<dyn Driver> = Arc::new(UnderGuard::new(guard.clone(), logs, options.secrets, muster));
     let tidying = task_logs::removed::tidy(options.data_dir.clone(), state.clone());
     let (health_sender, health_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
+    let (unknown_sender, unknown) = watch::channel(Vec::new());
     let (view_sender, view) = watch::channel(GuardView::default());
     let (local_sender, local) = watch::channel(Arc::default());
     let reporter = Reporter::default();
@@ -105,6 +111,8 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         view: view.clone(),
         submit: Arc::clone(&submit),
     };
+    let watchdog = watch::Sender::new(WatchdogState::Off);
+    let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
     let cleaning = unclean::watch(state.clone(), guard.clone(), unclean_sender);
     let paths = HostPaths::new(guard.clone());
@@ -122,25 +130,35 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         reporter: reporter.clone(),
         view: view_sender,
         local: local_sender,
+        unknown: unknown_sender,
         instances: BTreeMap::new(),
         steps: JoinSet::new(),
-        seen_topology: None,
+        seen: None,
         unclean,
     };
     let parts = TaskTracker::new();
-    let run = |part: futures::future::BoxFuture<'static, ()>| {
-        let stop = stop.clone();
-        parts.spawn(async move { stop.run_until_cancelled(part).await });
-    };
+    let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(Box::pin(reconciler.run()));
     run(Box::pin(cleaning));
     run(Box::pin(tidying));
     run(Box::pin(looking));
     run(Box::pin(keeper.run()));
+    run(Box::pin(arming));
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
     parts.close();
-    AgentHandle { guard, paths, view, local, data_dir: options.data_dir, run_dir, stop, parts }
+    AgentHandle {
+        guard,
+        paths,
+        view,
+        local,
+        unknown,
+        watchdog,
+        data_dir: options.data_dir,
+        run_dir,
+        stop,
+        parts,
+    }
 }
 
 /// A handle to the agent's own part; cheap to clone.
@@ -150,6 +168,8 @@ pub struct AgentHandle {
     paths: HostPaths,
     view: watch::Receiver<GuardView>,
     local: watch::Receiver<Arc<Vec<LocalInstance>>>,
+    unknown: watch::Receiver<Vec<SlotId>>,
+    watchdog: watch::Sender<WatchdogState>,
     data_dir: PathBuf,
     run_dir: Option<PathBuf>,
     stop: CancellationToken,
@@ -182,6 +202,25 @@ impl AgentHandle {
     #[must_use]
     pub fn local_instances(&self) -> Arc<Vec<LocalInstance>> {
         Arc::clone(&self.local.borrow())
+    }
+
+    /// The instances that keep running here only because a disaster recovery holds the cluster.
+    #[must_use]
+    pub fn unknown_instances(&self) -> Vec<SlotId> {
+        self.unknown.borrow().clone()
+    }
+
+    /// Has the guard arm and feed this hardware watchdog. Only the first call has an effect.
+    pub fn use_watchdog(&self, config: WatchdogConfig) {
+        if self.watchdog() == WatchdogState::Off {
+            self.watchdog.send_replace(WatchdogState::Requested(config));
+        }
+    }
+
+    /// The state of the configured watchdog.
+    #[must_use]
+    pub fn watchdog(&self) -> WatchdogState {
+        self.watchdog.borrow().clone()
     }
 
     /// Returns those of the directories that contain files or do not respond. The guard checks, because the agent has no

@@ -124,7 +124,8 @@ impl GuardLink {
             | Reply::Tasks(_)
             | Reply::Checked { .. }
             | Reply::Ready(_)
-            | Reply::Lease(_) => Err(GuardError::Unexpected),
+            | Reply::Lease(_)
+            | Reply::Watchdog(_) => Err(GuardError::Unexpected),
         }
     }
 

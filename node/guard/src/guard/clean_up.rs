@@ -94,7 +94,8 @@ impl Unclean {
         if !task.is_alive() || matches!(task.traces, Traces::None) || !task.may_leave_traces() {
             return None;
         }
-        let spec = TaskSpec { clean_up: task.order.spec.clean_up.clone(), ..TaskSpec::default() };
+        let TaskSpec { clean_up, watchdog, .. } = &task.order.spec;
+        let spec = TaskSpec { clean_up: clean_up.clone(), watchdog: *watchdog, ..TaskSpec::default() };
         let order = StartTask { spec, ..task.order.clone() };
         Some(Self { order, primary: task.primary })
     }

@@ -24,7 +24,7 @@ use crate::clock;
 use crate::datagram;
 use crate::launch::Isolation;
 use crate::process::Process;
-use crate::protocol::LeasePhase;
+use crate::protocol::{LeasePhase, WatchdogConfig};
 use crate::report::report;
 use crate::retry::until_known;
 
@@ -46,6 +46,9 @@ pub(crate) struct Note {
     /// The same as `fenced` while something is unclean. An older guard, which would not clean up, does not find it here.
     #[serde(default)]
     pub(crate) fenced_once_clean: Vec<SealedFenced>,
+    /// The watchdog whose timer may be running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) watchdog: Option<WatchdogConfig>,
 }
 
 /// As much of a note as says whether the rest means anything.
@@ -75,8 +78,8 @@ pub(crate) struct CrashRecovery {
 
 impl CrashRecovery {
     /// Reads the predecessor's note and waits until all of its processes are gone, killing those that are not. Comes with
-    /// what they may have left in the kernel.
-    pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>) {
+    /// what they may have left in the kernel, and the predecessor's watchdog.
+    pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>, Option<WatchdogConfig>) {
         let path = run_dir.join(FILE);
         // Whoever knows that nothing is left may remove a note that can't be understood.
         let what = format!("the previous guard's processes from {}", path.display());
@@ -94,7 +97,7 @@ impl CrashRecovery {
                  processes have exited"
             );
         }
-        (Self { path, written: Note::default(), inherited, next_send_ns: 0 }, note.unclean)
+        (Self { path, written: Note::default(), inherited, next_send_ns: 0 }, note.unclean, note.watchdog)
     }
 
     /// Writes the note if it changed.
@@ -107,11 +110,13 @@ impl CrashRecovery {
         processes: Vec<Process>,
         unclean: Vec<Unclean>,
         session: Option<SealedFenced>,
+        watchdog: Option<WatchdogConfig>,
     ) -> io::Result<()> {
         let ends = self.inherited.iter().cloned().chain(session).collect();
         let (fenced, fenced_once_clean) =
             if unclean.is_empty() { (ends, Vec::new()) } else { (Vec::new(), ends) };
-        let note = Note { kernel_boot: kernel_boot()?, processes, fenced, unclean, fenced_once_clean };
+        let note =
+            Note { kernel_boot: kernel_boot()?, processes, fenced, unclean, fenced_once_clean, watchdog };
         if note != self.written {
             write_whole(&self.path, &note)?;
             self.written = note;
@@ -171,7 +176,7 @@ impl Guard {
                 voters: session.lease.targets().iter().map(|target| target.address).collect(),
             })
         });
-        self.crash_recovery.write(processes, unclean, session)
+        self.crash_recovery.write(processes, unclean, session, self.watchdog.config().cloned())
     }
 
     /// The same while nothing is being started: then the old note will do.

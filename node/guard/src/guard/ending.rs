@@ -130,6 +130,7 @@ impl Guard {
             );
         }
         let asked = stopping.asked.take();
+        self.disarm_watchdog();
         self.answer(asked, unclean.map_or(Ok(Reply::Ok), |running| Err(Refusal::SlotBusy { running })));
         for shim in &self.shims.all {
             shim.kill();

@@ -28,7 +28,7 @@ use crate::report::report;
 /// The forms of the saved state that this binary knows; one that doesn't know the form fails `--check-handover`, and
 /// nothing happens. Form 2: inits look at pages with deadlines, which a guard of form 1 would leave as they are, so
 /// that they killed under a valid lease. Form 3: tasks have to be cleaned up after, which a guard of form 2 would not do.
-/// Form 4: the session has an epoch (R15), whose limit a guard of form 3 would not enforce.
+/// Form 4: the session has an epoch (R15), whose limit a guard of form 3 would not enforce, or a watchdog is armed (R22).
 const FORMS: std::ops::RangeInclusive<u32> = 1..=4;
 /// How long the new binary may take to say that it understands the state, in nanoseconds.
 const TRY_NS: u64 = 10_000_000_000;
@@ -191,7 +191,7 @@ impl Guard {
     fn form(&self) -> u32 {
         let has_epoch = self.session.as_ref().is_some_and(|session| session.lease.epoch().is_some());
         let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
-        if has_epoch || self.shims.await_epoch() {
+        if has_epoch || self.watchdog.config().is_some() || self.shims.await_epoch() {
             4
         } else if self.tasks.all.iter().any(has_clean_up) {
             3
@@ -275,6 +275,9 @@ mod tests {
         assert_eq!(form_of(&guard), 3, "a task has to be cleaned up after");
         guard.tasks.all[0].state = TaskState::Exited { how: ExitHow::Code(0), at_boottime_ns: 1 };
         assert_eq!(form_of(&guard), 2);
+        let config = crate::protocol::WatchdogConfig { device: "/nonexistent".into(), timeout_s: 1 };
+        guard.watchdog = super::super::Watchdog::inherited(Some(config));
+        assert_eq!(form_of(&guard), 4, "a watchdog has to be fed");
     }
 
     #[test]

@@ -49,8 +49,8 @@ impl Network {
         };
     }
 
-    /// Hands each waiting datagram to `take`.
-    pub(crate) fn receive(&mut self, mut take: impl FnMut(&[u8])) {
+    /// Passes each waiting datagram and its source to `take`.
+    pub(crate) fn receive(&mut self, mut take: impl FnMut(&[u8], Option<SocketAddr>)) {
         let mut overflowed = 0;
         for socket in [&self.v4, &self.v6].into_iter().flatten() {
             let mut buffer: Buffer = [0; _];
@@ -61,26 +61,31 @@ impl Network {
                 let flags = MsgFlags::MSG_DONTWAIT;
                 let received =
                     recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut space, Some(&mut control), flags);
-                let length = match received {
+                let (length, from) = match received {
                     Ok(message) => {
                         for part in message.cmsgs().into_iter().flatten() {
                             if let ControlMessageOwned::RxqOvfl(total) = part {
                                 dropped = u64::from(total);
                             }
                         }
-                        message.bytes
+                        (message.bytes, message.address.as_ref().and_then(socket_address))
                     }
                     // An ICMP answer to an earlier datagram is reported as an error of the socket: go on.
                     Err(nix::errno::Errno::ECONNREFUSED) => continue,
                     Err(_) => break,
                 };
-                take(&buffer[..length]);
+                take(&buffer[..length], from);
             }
             overflowed += dropped;
         }
         // The kernel counts since the socket was opened; without news it says nothing.
         self.overflowed = self.overflowed.max(overflowed);
     }
+}
+
+fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::from(*v4));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| SocketAddr::from(*v6)))
 }
 
 fn open(family: AddressFamily) -> nix::Result<Handle> {
@@ -118,7 +123,7 @@ mod tests {
 
     fn received(network: &mut Network) -> Vec<Vec<u8>> {
         let mut all = Vec::new();
-        network.receive(|datagram| all.push(datagram.to_vec()));
+        network.receive(|datagram, _| all.push(datagram.to_vec()));
         all
     }
 

@@ -87,6 +87,7 @@ impl Guard {
                 tasks.for_each(|task| task.order.stop_on_quorum_loss = stop);
                 Ok(Some(Reply::Ok))
             }
+            Request::ArmWatchdog(config) => self.arm_watchdog(config).map(Reply::Watchdog).map(Some),
             Request::StopGuard { grace_ms } => {
                 self.begin_to_stop(Some(grace_ms), Some(asked));
                 Ok(None)
@@ -211,6 +212,9 @@ impl Guard {
         self.tasks.may_start(&order)?;
         if order.binding == Binding::Exclusive || order.stop_on_quorum_loss {
             self.check_lease(order.session)?;
+        }
+        if order.spec.watchdog {
+            self.watchdog.working()?;
         }
         self.launch(order, asked)
     }

@@ -1,5 +1,6 @@
 //! The session that the guard holds: its lease, its key and its heartbeats.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_core::id::{NodeId, SessionId};
@@ -7,6 +8,7 @@ use muster_core::lease::{Answer, HostEffect, HostLease, HostLeaseState, Phase};
 use muster_core::time::HostInstant;
 use serde::{Deserialize, Serialize};
 
+use super::links::Links;
 use super::network::Network;
 use crate::clock;
 use crate::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard, Header, Rejection, Rejections};
@@ -31,6 +33,8 @@ pub(crate) struct Session {
     pub(crate) acked: u64,
     #[serde(default)]
     pub(crate) rejections: Rejections,
+    #[serde(default)]
+    pub(crate) links: Links,
     /// Smallest time until the kill that was seen just before a renewal, in the current epoch.
     pub(crate) headroom_ms: u64,
     /// The value of `CLOCK_BOOTTIME` that the shims' timers were last armed for.
@@ -61,6 +65,7 @@ impl Session {
             sent: 0,
             acked: 0,
             rejections: Rejections::default(),
+            links: Links::default(),
             headroom_ms: u64::MAX,
             timer_boottime_ns: None,
             renewed: false,
@@ -115,7 +120,10 @@ impl Session {
             return false;
         }
         let message = match self.lease.heartbeat(now, agent_present) {
-            Some(heartbeat) => FromGuard::Heartbeat(heartbeat),
+            Some(heartbeat) => {
+                self.links.sent(now.boottime_ns, heartbeat.seq, self.lease.targets());
+                FromGuard::Heartbeat(heartbeat)
+            }
             None => match self.lease.fenced(now) {
                 Some(fenced) => FromGuard::Fenced(fenced),
                 None => return false,
@@ -130,9 +138,15 @@ impl Session {
     }
 
     /// Takes one received datagram.
-    pub(crate) fn receive(&mut self, bytes: &[u8]) -> HostEffect {
+    pub(crate) fn receive(&mut self, bytes: &[u8], from: Option<SocketAddr>) -> HostEffect {
         match self.open(bytes) {
-            Ok(answer) => self.take(clock::now(), &answer),
+            Ok(answer) => {
+                let now = clock::now();
+                if let (Answer::Ack(ack), Some(from)) = (&answer, from) {
+                    self.links.acked(now.boottime_ns, ack.seq, ack.voter, from);
+                }
+                self.take(now, &answer)
+            }
             Err(rejection) => {
                 self.rejections.count(rejection);
                 HostEffect::default()
@@ -277,7 +291,7 @@ pub(super) mod tests {
             ),
         ] {
             let seen = session.rejections.of(rejection);
-            assert_eq!(session.receive(&bytes), HostEffect::default(), "{rejection:?}");
+            assert_eq!(session.receive(&bytes, None), HostEffect::default(), "{rejection:?}");
             assert_eq!(session.rejections.of(rejection), seen + 1, "{rejection:?}: {:?}", session.rejections);
         }
         assert_eq!((session.lease.kill_at(), session.acked), before);

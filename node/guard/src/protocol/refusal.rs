@@ -146,6 +146,12 @@ pub enum Refusal {
         /// Why.
         reason: String,
     },
+    /// The watchdog cannot be armed, or a task needs one and none is armed.
+    #[error("the watchdog cannot be used: {reason}")]
+    Watchdog {
+        /// The cause and the remedy.
+        reason: String,
+    },
     /// The guard is on its way out.
     #[error("the guard is stopping")]
     Stopping,

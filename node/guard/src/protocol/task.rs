@@ -94,6 +94,10 @@ pub struct TaskSpec {
     /// What takes away what the task leaves in the kernel. A guard of protocol 1 does not do it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_up: Option<CleanUp>,
+    /// R22: the watchdog resets the host if the task or its clean-up outlasts the lease. The task is refused without an armed
+    /// watchdog. Older guards ignore this field, but they cannot take over a session that has a watchdog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub watchdog: bool,
 }
 
 fn is_usual(mode: &KillMode) -> bool {

@@ -122,6 +122,7 @@ pub struct Host {
     pub agent: Option<Client>,
     pub voter: Voter,
     sessions: u64,
+    incarnation: Incarnation,
     user: Option<u32>,
     /// Run the guard through this command.
     wrapper: Vec<String>,
@@ -221,7 +222,16 @@ impl Host {
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
         std::fs::set_permissions(directory.path(), open)?;
         let voter = Voter::start();
-        let mut host = Self { directory, guard: None, agent: None, voter, sessions: 0, user, wrapper };
+        let mut host = Self {
+            directory,
+            guard: None,
+            agent: None,
+            voter,
+            sessions: 0,
+            incarnation: Incarnation(1),
+            user,
+            wrapper,
+        };
         host.start_guard()?;
         host.connect()?;
         Ok(host)
@@ -323,7 +333,7 @@ impl Host {
         self.voter.keys.lock().expect("not poisoned").insert(session, key);
         let tenure = SessionIdentity {
             cluster: ClusterId(u128::MAX - 5),
-            incarnation: Incarnation(1),
+            incarnation: self.incarnation,
             node: NodeId(7),
             session,
         };
@@ -336,6 +346,11 @@ impl Host {
         };
         self.call(Request::OpenSession(SessionGrant { guard_boot: prepared.guard_boot, grant }))?;
         Ok(session)
+    }
+
+    /// Further sessions belong to a recovered cluster, whose log continues at `base`.
+    pub fn follow_recovery(&mut self, base: u64) {
+        (self.sessions, self.incarnation) = (base, Incarnation(base));
     }
 
     pub fn session(&self) -> SessionId {

@@ -3,16 +3,19 @@
 use std::sync::atomic::Ordering;
 
 use libtest_mimic::Trial;
-use muster_guard::protocol::{Binding, Event, Reply, Request};
+use muster_guard::protocol::{Binding, Event, LeasePhase, Reply, Request};
 
 use crate::ending::MS;
 use crate::harness::{
     HEARTBEAT_MS, Host, KILL_BUDGET_MS, TTL_MS, TestResult, boottime_ns, descendants, eventually,
-    processor_time, shell, trial,
+    processor_time, runs, shell, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
-    vec![trial("a_lease_without_acks_lasts_to_its_end", false, a_lease_without_acks_lasts_to_its_end)]
+    vec![
+        trial("a_lease_without_acks_lasts_to_its_end", false, a_lease_without_acks_lasts_to_its_end),
+        trial("a_recovered_cluster_uses_a_running_guard", false, a_recovered_cluster_uses_a_running_guard),
+    ]
 }
 
 /// Inits kill 5 ms before their timer, and the timer is early by as much as a clock may be slewed in one period: a tenth.
@@ -56,5 +59,27 @@ fn a_lease_without_acks_lasts_to_its_end() -> TestResult {
     let busiest =
         worked().into_iter().zip(worked_before).map(|(now, before)| now.saturating_sub(before)).max();
     assert!(busiest < Some(BUSY), "{busiest:?} hundredths of a second");
+    Ok(())
+}
+
+/// The old voters are gone, so the old session's `Fenced` is never answered.
+fn a_recovered_cluster_uses_a_running_guard() -> TestResult {
+    const BASE: u64 = 1_800_000_000_000_000;
+    let mut host = Host::start()?;
+    let old = host.open_session()?;
+    let exclusive = host.start_stamping("db", "stamp")?;
+    let free = host.start_task(host.order("web", 5, Binding::Free, shell("exec sleep 1000")))?;
+    host.voter.keys.lock().expect("not poisoned").clear();
+    host.call(Request::CloseSession { session: old })?;
+    host.wait_for_phase(LeasePhase::Lapsed)?;
+    host.follow_recovery(BASE);
+    host.open_session()?;
+    host.start_task(host.order("db", BASE + 20, Binding::Exclusive, shell("exec sleep 1000")))?;
+    assert!(runs(free) && !runs(exclusive));
+    let status = host.call(Request::LeaseStatus)?;
+    let Reply::Lease(status) = status else { return Err(format!("{status:?}").into()) };
+    let [link] = &status.links[..] else { return Err(format!("{status:?}").into()) };
+    assert_eq!((link.address, link.sent, link.acked), (host.voter.address, status.sent, status.acked));
+    assert!(link.round_trip_us.is_some(), "{link:?}");
     Ok(())
 }

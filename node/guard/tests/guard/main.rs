@@ -26,6 +26,7 @@ mod systemd;
 mod unanswering;
 mod upgrading;
 mod voter;
+mod watchdog;
 
 use std::process::ExitCode;
 
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
         systemd::trials(),
         unanswering::trials(),
         upgrading::trials(),
+        watchdog::trials(),
     ];
     let mut trials: Vec<Trial> = all.into_iter().flatten().collect();
     trials.sort_by_key(|trial| trial.kind() == harness::ALONE);

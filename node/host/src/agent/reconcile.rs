@@ -52,9 +52,11 @@ pub(super) struct Reconciler {
     pub reporter: Reporter,
     pub view: watch::Sender<GuardView>,
     pub local: watch::Sender<Arc<Vec<LocalInstance>>>,
+    pub unknown: watch::Sender<Vec<SlotId>>,
     pub instances: BTreeMap<SlotId, Instance>,
     pub steps: JoinSet<(SlotId, Generation, StepResult)>,
-    pub seen_topology: Option<Revision>,
+    /// The last state that was compared: its topology, and whether it was paused or held.
+    pub seen: Option<(Revision, bool, bool)>,
     pub unclean: mpsc::Receiver<Unclean>,
 }
 
@@ -108,10 +110,10 @@ impl Reconciler {
     /// Compares the placements on this node with what each instance was told before.
     fn take_state(&mut self) -> BTreeSet<SlotId> {
         let state = Arc::clone(&self.state.borrow_and_update());
-        if self.seen_topology == Some(state.topology) {
+        let seen = (state.topology, state.pause.is_some(), state.is_held());
+        if self.seen.replace(seen) == Some(seen) {
             return BTreeSet::new();
         }
-        self.seen_topology = Some(state.topology);
         let placed: BTreeMap<_, _> = state.placements_on(self.node).collect();
         let boot = self.view.borrow().boot;
         for slot in placed.keys() {
@@ -210,6 +212,8 @@ impl Reconciler {
         }
         let local = self.instances.values().filter_map(Instance::local).collect();
         self.local.send_replace(Arc::new(local));
+        let spared = self.instances.iter().filter(|(_, instance)| instance.is_spared());
+        self.unknown.send_replace(spared.map(|(slot, _)| slot.clone()).collect());
     }
 
     fn begin(&mut self, slot: SlotId, generation: Generation, step: Step) {

@@ -156,6 +156,8 @@ impl UnderGuard {
             stop_grace_ms: u64::try_from(order.stop_timeout.as_millis()).unwrap_or(u64::MAX),
             log: Some(log),
             log_lines: self.logs.lines_of(&order.id),
+            watchdog: order.binding == guard::Binding::Exclusive
+                && order.service.fence == Some(spec::Fence::Watchdog),
             notify: notifies(&order.spec),
             checks: matches!(order.spec.check(), Some(health) if matches!(health.check, spec::Check::Exec(_))),
             ..work

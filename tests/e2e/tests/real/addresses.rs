@@ -1,22 +1,28 @@
 //! Hosts get other addresses, one after the other and all at once; what only a host itself can reach is no address.
 
+use std::path::Path;
 use std::time::Duration;
 
 use libtest_mimic::Trial;
-use muster_harness::{Cluster, HarnessError, stamps, wait};
+use muster_harness::relay::{Relay, Weather};
+use muster_harness::{Cluster, HarnessError, stamps, tool, wait};
 use muster_proto::v1;
 
-use crate::expect::says;
+use crate::expect::{comes_to_say, says};
 use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// How long a node may take to follow the log again.
 const FOLLOWS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a host may take to judge a link and to report it.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.own("addresses::hosts_move_and_are_found", 3, moving),
         stage.own("addresses::loopback_is_refused_mended_and_left", 3, loopback),
+        stage.own("addresses::a_failed_redundant_link_is_reported", 3, redundant_links),
+        stage.own("addresses::a_slow_witness_is_reported", 3, slow_witness),
     ]
 }
 
@@ -121,4 +127,72 @@ fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
             other => Err(format!("{other:?}")),
         }
     })
+}
+
+/// Every host has a second address. Heartbeats to each address of another voter are dropped in turn.
+fn redundant_links(cluster: &mut Cluster) -> Played {
+    let second = |address: &str| address.replace("10.77.", "10.78.");
+    for host in cluster.hosts() {
+        tool::ip(&format!("-n {} addr add {}/24 dev eth0", host.namespace(), second(host.address())))?;
+        let endpoint = host.endpoint();
+        host.reconfigure(&format!("{endpoint:?}"), &format!("{endpoint:?}, {:?}", second(&endpoint)))?;
+    }
+    cluster.form()?;
+    let muster = cluster.binaries().muster.clone();
+    cluster.api().apply(&stamps::service(&muster, cluster.stamps().directory(), "linked", ""))?;
+    let run = cluster.stamps().running("linked", START_TIMEOUT)?;
+    let namespace = cluster.host(&run.node)?.namespace().to_owned();
+    let voter = cluster.others(&[&run.node]).swap_remove(0);
+    let first = cluster.host(&voter)?.address().to_owned();
+    links_are_down(cluster, &run.node, &[])?;
+    let port = muster_harness::host::PORT.to_string();
+    let addresses = [second(&first), first];
+    for address in addresses.iter().take(if muster_test_support::length::is_long() { 2 } else { 1 }) {
+        let rule = ["-w", "-A", "OUTPUT", "-p", "udp", "-d", address, "--dport", &port, "-j", "DROP"];
+        tool::run_inside(&namespace, Path::new("iptables"), &rule)?.success()?;
+        let endpoint = format!("{address}:{port}");
+        links_are_down(cluster, &run.node, &[&endpoint])?;
+        says(
+            &cluster.musterctl(&["status"])?,
+            0,
+            &[&format!("voter {voter} at {endpoint}"), "check the cable"],
+        )?;
+        cluster.network().heal(&run.node)?;
+        links_are_down(cluster, &run.node, &[])?;
+    }
+    cluster.stamps().untouched("linked", &run)
+}
+
+/// Waits until exactly these of the node's four links are down, each with a problem, and the others are up.
+fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> Played {
+    cluster.api().until(REPORT_TIMEOUT, &format!("the links {expected:?} of {name} to be down"), |status| {
+        let links = status.nodes.iter().find(|node| node.name == name).map_or(&[][..], |node| &node.links);
+        let with = |state: &'static str| links.iter().filter(move |link| link.state == state);
+        let problems = status.problems.iter().filter(|problem| problem.kind == "link_down").count();
+        let is_expected = with("down").map(|link| link.address.as_str()).eq(expected.iter().copied())
+            && (with("up").count(), problems) == (4 - expected.len(), expected.len());
+        if is_expected { Ok(()) } else { Err(format!("{links:?}, {:?}", status.problems)) }
+    })
+}
+
+/// A round trip of 80 ms exceeds the 75 ms that the default profile allows.
+fn slow_witness(cluster: &mut Cluster) -> Played {
+    if let Some(obstacle) = Relay::obstacle() {
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    }
+    let weather = Weather { delay_ms: 40, jitter_ms: 0, in_order: true, doubled_percent: 0, seed: 0 };
+    cluster.host("n3")?.configure("witness")?;
+    cluster.form()?;
+    let relay = Relay::insert(cluster.network(), "n3", weather)?;
+    let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=wan"];
+    comes_to_say(REPORT_TIMEOUT, &words, || cluster.musterctl(&["status"]))?;
+    cluster.musterctl(&["cluster", "set", "timing.profile=wan"])?.success()?;
+    cluster.api().until(REPORT_TIMEOUT, "the recommended profile to clear the problem", |status| {
+        status
+            .problems
+            .iter()
+            .find(|problem| problem.kind == "witness_slow")
+            .map_or(Ok(()), |p| Err(p.message.clone()))
+    })?;
+    relay.remove()
 }

@@ -70,6 +70,7 @@ impl Guard {
             | Request::SetQuorumLossPolicy { .. }
             | Request::MendCleanUp { .. }
             | Request::IsReady { .. }
+            | Request::ArmWatchdog(_)
             | Request::Call(_)
             | Request::Reload { .. } => Err(Refusal::UnknownRequest { reason: "not simulated".to_owned() }),
         }

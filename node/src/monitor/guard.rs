@@ -1,0 +1,77 @@
+//! Probes that ask the guard: its links to the voters, its watchdog, and instances that a recovered state does not have.
+
+use muster_core::id::NodeName;
+use muster_core::problem::{Problem, kind};
+use muster_core::state::features;
+use muster_guard::protocol::{LeasePhase, LeaseStatus};
+use muster_host::agent::WatchdogState;
+
+use super::links::LinkProbe;
+use super::witness::WitnessProbe;
+use super::{DownLinks, Findings, Monitor, Probe, TICK, record};
+
+/// The maximum number of unknown instances that are reported individually.
+const MAX_INSTANCES_NAMED: usize = 8;
+
+impl Monitor {
+    pub(super) async fn watch_guard(&self, findings: &Findings, down_links: &DownLinks) {
+        let (mut link_probe, mut witness_probe) = (LinkProbe::default(), WitnessProbe::default());
+        loop {
+            let (lease, state) = (self.agent.status().await.lease, self.state());
+            // Without heartbeats nothing is measured. That is reported as the loss of the node.
+            let sends_heartbeats = |lease: &&LeaseStatus| lease.phase == LeasePhase::Valid;
+            let links = lease.as_ref().filter(sends_heartbeats).map_or(&[][..], |lease| &lease.links);
+            let (down, mut problems) = link_probe.check(&state, self.me, links);
+            down_links.send_replace(down.filter(|_| state.has_features(features::LEVEL_9_LINK_REPORTS)));
+            problems.splice(0..0, witness_probe.check(&state, self.me, links));
+            record(findings, Probe::Links, problems);
+            if let Some(lease) = &lease {
+                let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());
+                record(findings, Probe::Watchdog, problem.into_iter().collect());
+            }
+            record(findings, Probe::UnknownInstances, self.unknown_instances());
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    fn unknown_instances(&self) -> Vec<Problem> {
+        let (name, slots) = (&self.name, self.agent.unknown_instances());
+        let named = slots.iter().take(MAX_INSTANCES_NAMED).map(|slot| {
+            let message = format!(
+                "{name} runs {slot}, which the recovered state does not place there; 'musterctl recover finish' stops it, \
+                 so apply the service's file first if it is missing"
+            );
+            Problem::new(kind::UNKNOWN_INSTANCE, message).of(&slot.service)
+        });
+        let more = slots.len().checked_sub(MAX_INSTANCES_NAMED + 1).map(|more| {
+            let message = format!(
+                "{name} runs {} more instances that the recovered state does not place there",
+                more + 1
+            );
+            Problem::new(kind::UNKNOWN_INSTANCE, message)
+        });
+        named.chain(more).collect()
+    }
+}
+
+/// `fed` is the device that the guard feeds.
+fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) -> Option<Problem> {
+    let outdated = |settings: String| {
+        format!(
+            "the guard of {name} still feeds the watchdog {settings}, although agent.toml has changed; drain the node and \
+             run 'systemctl restart muster-guard' there"
+        )
+    };
+    let message = match state {
+        WatchdogState::Requested(_) | WatchdogState::Armed => return None,
+        WatchdogState::Off => outdated(fed?.to_owned()),
+        WatchdogState::Outdated(config) => {
+            outdated(format!("{} with a timeout of {} s", config.device.display(), config.timeout_s))
+        }
+        WatchdogState::Failed { config, reason } => format!(
+            "{name} cannot run services with fence = \"watchdog\", because {} cannot be used: {reason}",
+            config.device.display()
+        ),
+    };
+    Some(Problem::new(kind::WATCHDOG, message))
+}

@@ -8,6 +8,7 @@ mod belonging;
 mod calls;
 mod declared;
 mod errors;
+mod events;
 mod fake;
 mod offline;
 mod reads;

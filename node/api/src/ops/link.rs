@@ -60,8 +60,11 @@ impl Operations {
         request: v1::LeaseAgesRequest,
     ) -> OpResult<v1::LeaseAgesReply> {
         self.check_sender(context, request.sender.as_ref())?;
-        let release: BTreeSet<SessionId> = request.release.iter().copied().map(SessionId).collect();
-        self.handles.lease_voter.set_release(&release);
+        // A request that names sessions is only a query, and must not withdraw the controller's releases.
+        if request.sessions.is_empty() {
+            let release: BTreeSet<SessionId> = request.release.iter().copied().map(SessionId).collect();
+            self.handles.lease_voter.set_release(&release);
+        }
         let wanted: BTreeSet<u64> = request.sessions.into_iter().collect();
         let reports = self.handles.lease_voter.ages();
         let ages = reports.sessions.iter().filter(|r| wanted.is_empty() || wanted.contains(&r.session.0));

@@ -47,8 +47,11 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
             ("fence add", format!("{} agent={}", device.name, device.agent))
         }
         Command::Fence(FenceCommand::RemoveDevice(name)) => ("fence remove", name.clone()),
-        Command::Fence(FenceCommand::Begin { node, purpose, replaces: None, .. })
-            if *purpose != FencePurpose::Automatic =>
+        // A new leader repeats an attempt with the same purpose, which is not another act.
+        Command::Fence(FenceCommand::Begin { node, purpose, replaces, .. })
+            if *purpose != FencePurpose::Automatic
+                && (replaces.is_none()
+                    || state.fencing.attempts.get(node).is_some_and(|known| known.purpose != *purpose)) =>
         {
             ("node fence", format!("{} {}", state.name_of(*node), purpose.as_str()))
         }

@@ -126,7 +126,8 @@ fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessE
 }
 
 fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
-    comes_to_say(START_TIMEOUT, words, || rig.cluster.musterctl(&["service", "explain", "db"]))?;
+    let survivor = rig.survivor_of(&old.node)?;
+    comes_to_say(START_TIMEOUT, words, || survivor.musterctl(&["service", "explain", "db"]))?;
     let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
     require(!is_placed, "the service was started before its previous host was fenced")
 }
@@ -137,15 +138,15 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     rig.set_mode("fail")?;
     rig.cluster.network().cut(node)?;
     stays_held(rig, old, &[&format!("waits for the fence of {node}: pdu: action off failed")])?;
-    says(&rig.ctl("check")?, 2, &[&format!("musterctl node fence {node} --confirm")])?;
-    let metrics =
-        rig.cluster.host(&rig.cluster.api().leader()?)?.get("/metrics").map_err(HarnessError::broken)?;
+    let survivor = rig.survivor_of(node)?;
+    says(&survivor.musterctl(&["check"])?, 2, &[&format!("musterctl node fence {node} --confirm")])?;
+    let metrics = survivor.get("/metrics").map_err(HarnessError::broken)?;
     require(metrics.contains("\nmuster_fence_held_instances 1"), "no metric counts the held instance")?;
     rig.set_mode("work")?;
     let new = next_run(rig, "db", old)?;
     rig.expect_file(&format!("{node}.actual"), "off")?;
-    says(&rig.ctl(&format!("fence history {node}"))?, 0, &["automatic", "succeeded", "released 1"])?;
     rig.cluster.network().heal(node)?;
+    says(&rig.ctl(&format!("fence history {node}"))?, 0, &["automatic", "succeeded", "released 1"])?;
     says(&rig.ctl(&format!("node unfence {node}"))?, 0, &["switched the power"])?;
     rig.cluster.whole()?;
     Ok(new)

@@ -6,7 +6,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use muster_harness::tool::Finished;
-use muster_harness::{Cluster, HarnessError, processes, stamps, wait};
+use muster_harness::{Cluster, HarnessError, Host, processes, stamps, wait};
 
 use crate::expect::says;
 use crate::stage::Played;
@@ -160,6 +160,12 @@ impl<'a> Rig<'a> {
             service,
             &head,
         ))
+    }
+
+    /// Returns a host other than this one. A client that tries an unreachable host first is slow.
+    pub fn survivor_of(&self, node: &str) -> Result<&Host, HarnessError> {
+        let other = self.cluster.hosts().iter().find(|host| host.name() != node);
+        other.ok_or_else(|| HarnessError::broken("the cluster has only one host"))
     }
 
     /// Returns the two nodes that do not lead.

@@ -94,10 +94,8 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     );
     let stop = CancellationToken::new();
     let run_dir = options.guard.run_dir().map(PathBuf::from);
-    let muster = options.guard.program().map(PathBuf::from).unwrap_or_default();
-    let (guard, events, link) = GuardLink::new(options.guard);
-    let logs = Logs { data_dir: options.data_dir.clone(), journal: options.journal };
-    let driver: Arc<dyn Driver> = Arc::new(UnderGuard::new(guard.clone(), logs, options.secrets, muster));
+    let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
+    let driver = driver(&options, guard.clone());
     let tidying = task_logs::removed::tidy(options.data_dir.clone(), state.clone());
     let (health_sender, health_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
     let (unknown_sender, unknown) = watch::channel(Vec::new());
@@ -159,6 +157,12 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         stop,
         parts,
     }
+}
+
+fn driver(options: &Options, guard: GuardLink) -> Arc<dyn Driver> {
+    let muster = options.guard.program().map(PathBuf::from).unwrap_or_default();
+    let logs = Logs { data_dir: options.data_dir.clone(), journal: options.journal };
+    Arc::new(UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster))
 }
 
 /// A handle to the agent's own part; cheap to clone.

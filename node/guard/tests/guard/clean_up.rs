@@ -15,7 +15,7 @@ use muster_guard::protocol::{
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, TestResult, descendants, eventually, runs, scheduling, shell, signal, slot, task_name, trial,
+    Host, TestResult, alone, descendants, eventually, runs, scheduling, shell, signal, slot, task_name, trial,
 };
 use crate::upgrading::own_exe;
 
@@ -27,7 +27,8 @@ pub fn trials() -> Vec<Trial> {
         trial("a_mended_clean_up_is_the_one_that_counts", false, a_mended_clean_up_is_the_one_that_counts),
         trial("a_slot_ends_with_its_last_task_first", false, a_slot_ends_with_its_last_task_first),
         trial("a_clean_up_that_hangs_is_killed", false, a_clean_up_that_hangs_is_killed),
-        trial("a_successor_cleans_up_before_it_sends_fenced", true, a_successor_cleans_up),
+        // It uses the same address as the first test.
+        alone("a_successor_cleans_up_before_it_sends_fenced", true, a_successor_cleans_up),
         trial("a_guard_told_to_end_tries_once_more", false, a_guard_told_to_end_tries_once_more),
         trial("only_its_own_slot_waits_for_a_clean_up", false, only_its_own_slot_waits_for_a_clean_up),
         trial("what_never_ran_is_not_cleaned_up", false, what_never_ran_is_not_cleaned_up),

@@ -18,6 +18,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use crate::control_strategy::control_command;
 use crate::spec_strategy::{
     enforcement, host_paths, number, resources, secret_name, service_name, spec, text, text_map, texts, time,
 };
@@ -176,19 +177,21 @@ pub fn open_session() -> impl Strategy<Value = OpenSession> {
 
 fn session_command() -> impl Strategy<Value = Command> {
     let promise = (node_id(), number()).prop_map(|(voter, boot)| (voter, BootId(boot)));
-    let close = (session_id(), number(), number(), prop::collection::vec(promise, 0..3), plan()).prop_map(
-        |(session, membership, reopens, promises, plan)| CloseSession {
-            session,
-            membership: MembershipId(membership),
-            reopens: Reopens(reopens),
-            promises,
-            plan,
-        },
-    );
+    let close =
+        (session_id(), number(), number(), prop::collection::vec(promise, 0..3), plan(), option::of(stamp()))
+            .prop_map(|(session, membership, reopens, promises, plan, last_heartbeat)| CloseSession {
+                session,
+                membership: MembershipId(membership),
+                reopens: Reopens(reopens),
+                promises,
+                plan,
+                last_heartbeat,
+            });
     prop_oneof![
         3 => open_session().prop_map(Command::OpenSession),
         1 => close.prop_map(Command::CloseSession),
-        1 => (session_id(), plan()).prop_map(|(session, plan)| Command::Fenced { session, plan }),
+        1 => (session_id(), plan(), option::of(stamp()))
+            .prop_map(|(session, plan, last_heartbeat)| Command::Fenced { session, plan, last_heartbeat }),
         1 => (session_id(), any::<u64>())
             .prop_map(|(session, to)| Command::Reopen { session, to: Reopens(to) }),
         1 => (session_id(), any::<bool>(), any::<bool>())
@@ -344,14 +347,24 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
     muster_core::problem::HostReport {
         guard_version,
         problems: texts.into_iter().enumerate().map(problem).collect(),
+        down_links: None,
     }
     .into()
 }
 
+fn report_host() -> impl Strategy<Value = Command> {
+    let address = any::<(std::net::IpAddr, u16)>().prop_map(std::net::SocketAddr::from);
+    let links = option::of(prop::collection::btree_set(address, 0..3));
+    (node_id(), texts(), links).prop_map(|(node, texts, down_links)| {
+        let mut report = host_report(texts);
+        std::sync::Arc::make_mut(&mut report).down_links = down_links;
+        Command::ReportHost { node, report }
+    })
+}
+
 fn secret_command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        (node_id(), proptest::collection::vec(text(), 0..3))
-            .prop_map(|(node, texts)| Command::ReportHost { node, report: host_report(texts) }),
+        report_host(),
         number().prop_map(|to| Command::CorrectClock { to: muster_core::time::Timestamp(to) }),
         proptest::collection::vec(service_name(), 0..3)
             .prop_map(|services| Command::KeepServices { services }),
@@ -428,6 +441,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         trust_command(),
         secret_command(),
         record_calls(),
+        control_command(),
     ]
 }
 
@@ -440,7 +454,7 @@ pub fn frequent_proposal() -> impl Strategy<Value = Proposal> {
     proposal_of(prop_oneof![observe(), annotate()])
 }
 
-fn proposal_of(command: impl Strategy<Value = Command>) -> impl Strategy<Value = Proposal> {
+pub fn proposal_of(command: impl Strategy<Value = Command>) -> impl Strategy<Value = Proposal> {
     (stamp(), number(), number(), actor(), command).prop_map(|(stamp, client, seq, actor, command)| {
         Proposal { stamp, request: RequestId { client, seq }, actor, command }
     })

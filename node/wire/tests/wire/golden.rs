@@ -1,6 +1,8 @@
 //! The bytes of one fixed proposal of each kind are recorded in `golden.txt`: whatever changes them would make the
 //! logs of existing clusters unreadable. A new kind gets a new line there.
 
+mod control;
+
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -291,8 +293,9 @@ fn commands() -> Vec<Command> {
             reopens: Reopens(1),
             promises: vec![(NodeId(1), BootId(8))],
             plan: plan(),
+            last_heartbeat: None,
         }),
-        Command::Fenced { session: SessionId(2), plan: plan() },
+        Command::Fenced { session: SessionId(2), plan: plan(), last_heartbeat: None },
         Command::Reopen { session: SessionId(2), to: Reopens(1) },
         Command::NoteAgent { session: SessionId(2), gone: true, not_replicating: false },
         Command::RaiseFeatures { to: 3 },
@@ -413,7 +416,22 @@ fn kind(command: &Command) -> &'static str {
         Command::KeepServices { .. } => "keep_services",
         Command::ReportHost { .. } => "report_host",
         Command::CorrectClock { .. } => "correct_clock",
+        Command::Voting(_) => "voting",
+        Command::Lease(_) => "lease",
+        Command::Backup(_) => "backup",
+        Command::Restore(_) => "restore",
+        Command::Drill(_) => "drill",
+        Command::Fence(_) => "fence",
     }
+}
+
+/// Appends one line in the format of `golden.txt`.
+fn record(lines: &mut String, name: &str, proposal: &Proposal) {
+    write!(lines, "{name} ").expect("writing to a string succeeds");
+    for byte in encode_proposal(proposal) {
+        write!(lines, "{byte:02x}").expect("writing to a string succeeds");
+    }
+    lines.push('\n');
 }
 
 #[test]
@@ -435,18 +453,13 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
         },
         Command::CorrectClock { to: Timestamp(9) },
     ]) {
-        write!(actual, "{} ", kind(&command)).unwrap();
-        for byte in encode_proposal(&proposed(command)) {
-            write!(actual, "{byte:02x}").unwrap();
-        }
-        actual.push('\n');
+        record(&mut actual, kind(&command), &proposed(command));
     }
-    write!(actual, "with_actor ").unwrap();
     let with_actor = Proposal { actor: actor(), ..proposed(Command::RemoveUser { name: user() }) };
-    for byte in encode_proposal(&with_actor) {
-        write!(actual, "{byte:02x}").unwrap();
+    record(&mut actual, "with_actor", &with_actor);
+    for command in control::commands() {
+        record(&mut actual, kind(&command), &proposed(command));
     }
-    actual.push('\n');
     for (actual, recorded) in actual.lines().zip(GOLDEN.lines()) {
         assert_eq!(actual, recorded);
     }

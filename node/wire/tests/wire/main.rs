@@ -1,6 +1,7 @@
 //! What crosses the wire comes back equal, and stays what it is from version to version.
 
 mod command_strategy;
+mod control_strategy;
 mod golden;
 mod proposals;
 mod replies;

@@ -57,9 +57,11 @@ fn an_event_keeps_its_names() {
         service: Some(service.clone()),
         instance: Some(SlotId { service, index: 0 }),
         message: "gone".to_owned(),
+        fields: vec![("cause", "silent".to_owned())],
     };
     let message = event_to_proto(&event, 2);
     assert_eq!((message.kind.as_str(), message.node.as_str()), ("InstanceLost", "n1"));
     assert_eq!((message.service.as_str(), message.instance.as_str()), ("db", "db/0"));
     assert_eq!((message.revision, message.time_ms, message.seq), (5, 7, 2));
+    assert_eq!(message.fields["cause"], "silent");
 }

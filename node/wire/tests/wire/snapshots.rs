@@ -10,7 +10,8 @@ use muster_wire::{STATE_VERSION, SessionKeys, SnapshotError, StateReader, write_
 use proptest::prelude::*;
 use prost::Message;
 
-use crate::command_strategy::proposal;
+use crate::command_strategy::{proposal, proposal_of};
+use crate::control_strategy::control_command;
 use crate::golden;
 use crate::state_strategy::state;
 
@@ -70,11 +71,30 @@ proptest! {
         prop_assert_eq!(read(records(&state, SessionKeys::Include)).unwrap(), state);
     }
 
+    /// The same for the commands of feature level 9, which a cluster at a lower level refuses.
+    #[test]
+    fn every_state_of_the_control_plane_comes_back_equal(
+        proposals in prop::collection::vec(proposal_of(control_command()), 0..20),
+    ) {
+        let mut state = State { features: features::HIGHEST, ..full_state() };
+        for proposal in &proposals {
+            state.apply(Revision(state.revision.0 + 1), proposal);
+        }
+        prop_assert_eq!(read(records(&state, SessionKeys::Include)).unwrap(), state);
+    }
+
     /// Whatever is left out of a snapshot's beginning or repeated within it, no record is taken twice or too late.
     #[test]
     fn no_record_is_taken_twice(state in state(), which in any::<prop::sample::Index>()) {
         let mut records = records(&state, SessionKeys::Include);
-        let again = records[which.index(records.len())].clone();
+        // The histories of fences and failovers are lists without keys, so a repetition of their last record is legal.
+        let has_key = |record: &&StateRecord| match &record.record {
+            Some(Record::Fence(_)) => false,
+            Some(Record::Failover(failover)) => failover.open,
+            _ => true,
+        };
+        let keyed: Vec<&StateRecord> = records.iter().filter(has_key).collect();
+        let again = keyed[which.index(keyed.len())].clone();
         records.push(again);
         let refused = matches!(read(records), Err(SnapshotError::OutOfOrder { .. }));
         prop_assert!(refused);
@@ -101,7 +121,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 7, known: 6 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 8, known: 7 })));
 }
 
 #[test]
@@ -118,9 +138,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_5_HOST_PROBES,
         features::LEVEL_6_DRIVERS,
         features::LEVEL_7_CONTAINER_MOUNTS,
+        features::LEVEL_8_KEEP_SERVICES,
+        features::LEVEL_9_LEASE_EPOCHS,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7]);
 }
 
 #[test]

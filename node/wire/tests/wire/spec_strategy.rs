@@ -301,9 +301,9 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
     // On the heap: unoptimised, all of it together is too large for a test's stack.
     let tasks = prop::collection::vec(task(), 0..3).boxed();
     let ports = prop::collection::btree_set(any::<u16>(), 0..3);
-    let needs = (resources(), ports);
+    let needs = (resources(), ports, option::of(crate::control_strategy::fence()));
     (service_name(), mode(), policy, placement(), needs, restart(), update(), tasks)
-        .prop_map(|(name, mode, policy, placement, (resources, ports), restart, update, tasks)| {
+        .prop_map(|(name, mode, policy, placement, (resources, ports, fence), restart, update, tasks)| {
             let (priority, stop_timeout, on_quorum_loss, enforcement, replace_after, failback, rto, fenced) =
                 policy;
             ServiceSpec {
@@ -314,6 +314,7 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 on_quorum_loss,
                 enforcement,
                 fenced_by_operator: fenced,
+                fence,
                 replace_after,
                 failback,
                 rto,

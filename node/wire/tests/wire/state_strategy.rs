@@ -28,6 +28,7 @@ use crate::command_strategy::{
     audit_record, description, drain_options, generation, instance_state, new_authority, node_id, node_name,
     role, sealed, secret_key, stamp, target, timing, token, user_name, user_role,
 };
+use crate::control_strategy::{control_tables, terms, watchdog};
 use crate::spec_strategy::{
     enforcement, host_paths, number, secret_name, service_name, spec, text, text_map,
 };
@@ -82,7 +83,10 @@ fn secret() -> impl Strategy<Value = Secret> {
 }
 
 fn node() -> impl Strategy<Value = Node> {
-    let lost = (stamp(), select(vec![LostCause::Joining, LostCause::Silent, LostCause::Fenced]))
+    let lost = (
+        stamp(),
+        select(vec![LostCause::Joining, LostCause::Silent, LostCause::Fenced, LostCause::PoweredOff]),
+    )
         .prop_map(|(since, cause)| Lost { since, cause });
     let drain = (stamp(), drain_options()).prop_map(|(since, options)| Drain { since, options });
     let flags = any::<(bool, bool)>();
@@ -111,11 +115,12 @@ fn node() -> impl Strategy<Value = Node> {
 fn session() -> impl Strategy<Value = Session> {
     let agent = (prop::option::of(stamp()), any::<bool>());
     let paths = (host_paths(), number());
-    (number(), any::<[u8; 32]>(), timing(), enforcement(), number(), stamp(), agent, paths).prop_map(
+    let lease = (timing(), option::of(terms()), option::of(watchdog())).boxed();
+    (number(), any::<[u8; 32]>(), lease, enforcement(), number(), stamp(), agent, paths).prop_map(
         |(
             boot,
             key,
-            timing,
+            (timing, terms, watchdog),
             enforcement,
             reopens,
             opened,
@@ -128,6 +133,8 @@ fn session() -> impl Strategy<Value = Session> {
                 guard_boot: BootId(boot),
                 key: SessionKey(key),
                 timing,
+                terms,
+                watchdog,
                 enforcement,
                 reopens: Reopens(reopens),
                 opened,
@@ -260,7 +267,7 @@ fn membership() -> impl Strategy<Value = Membership> {
 }
 
 pub fn state() -> impl Strategy<Value = State> {
-    let base = (any::<[u64; 2]>(), stamp(), option::of(cluster()), membership());
+    let base = (any::<[u64; 2]>(), stamp(), option::of(cluster()), membership(), control_tables());
     let nodes = prop::collection::vec((node(), option::of(session())), 0..4);
     let services =
         prop::collection::vec((service(), prop::collection::btree_map(0..3u64, slot(), 0..3)), 0..3);
@@ -276,7 +283,7 @@ pub fn state() -> impl Strategy<Value = State> {
     );
     (base, nodes, services, standbys, tokens, clients, trust).prop_map(
         |(
-            ([revision, topology], now, cluster, membership),
+            ([revision, topology], now, cluster, membership, control),
             nodes,
             services,
             standbys,
@@ -294,7 +301,7 @@ pub fn state() -> impl Strategy<Value = State> {
                 clock_corrected: Revision(topology / 3),
                 cluster,
                 membership,
-                ..State::default()
+                ..control
             };
             state.standbys = standbys.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
             put_nodes(&mut state, nodes);

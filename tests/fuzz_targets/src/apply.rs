@@ -3,6 +3,8 @@
 //! `apply` is total; after each entry every invariant of the state holds, and a refused command has changed nothing.
 //! The state that comes out is one that the scheduler can plan for and a snapshot can carry.
 
+pub(super) mod control;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::OnceLock;
@@ -30,6 +32,9 @@ const MAX_ENTRIES: usize = 24;
 const MEMBERSHIP: u8 = 1;
 /// An entry without content.
 const BLANK: u8 = 2;
+/// First bytes that select a cluster at the highest feature level, and such a cluster during a disaster recovery.
+const UPGRADED: u8 = 2;
+const HELD: u8 = 3;
 
 fn cluster() -> State {
     static CLUSTER: OnceLock<State> = OnceLock::new();
@@ -39,7 +44,12 @@ fn cluster() -> State {
 pub(super) fn body(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     // An agent that starts has no cluster yet.
-    let mut state = if input.byte() == 0 { State::default() } else { cluster() };
+    let mut state = match input.byte() {
+        0 => State::default(),
+        UPGRADED => control::upgraded(),
+        HELD => control::held(),
+        _ => cluster(),
+    };
     for _ in 0..MAX_ENTRIES {
         if input.is_empty() {
             break;
@@ -132,13 +142,21 @@ fn same<T: PartialEq + std::fmt::Debug>(read: &T, written: &T) {
 
 pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut seeds: Vec<(String, Vec<u8>)> =
-        commands().into_iter().map(|(name, commands)| (name.to_owned(), entries(&commands))).collect();
+        commands().into_iter().map(|(name, commands)| (name.to_owned(), entries(1, &commands))).collect();
+    for (name, start, commands) in control::commands() {
+        seeds.push((name.to_owned(), entries(start, &commands)));
+    }
     let membership = Output(vec![1]).byte(MEMBERSHIP).byte(0b1011).byte(BLANK).0;
     seeds.push(("membership".to_owned(), membership));
     // One of each kind, as the golden bytes have them.
     for (number, line) in include_str!("../../../node/wire/tests/wire/golden.txt").lines().enumerate() {
         if let Some((name, hex)) = line.split_once(' ') {
-            let founded = if name == "bootstrap" { 0 } else { 1 };
+            let founded = match name {
+                "bootstrap" => 0,
+                "restore" => HELD,
+                "voting" | "lease" | "backup" | "drill" | "fence" => UPGRADED,
+                _ => 1,
+            };
             seeds.push((
                 format!("golden-{number:02}-{name}"),
                 Output(vec![founded, 0]).part(&bytes_of(hex)).0,
@@ -153,8 +171,8 @@ fn bytes_of(hex: &str) -> Vec<u8> {
     pairs.filter_map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-fn entries(commands: &[Command]) -> Vec<u8> {
-    let mut out = Output(vec![1]);
+fn entries(start: u8, commands: &[Command]) -> Vec<u8> {
+    let mut out = Output(vec![start]);
     for (seq, command) in (1..).zip(commands) {
         let request = RequestId { client: 9, seq };
         let (stamp, actor) = (scene::NOW, "seed".into());

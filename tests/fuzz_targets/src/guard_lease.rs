@@ -1,13 +1,16 @@
 //! Datagrams as a guard takes them, most of them with a good MAC: voters may lie one by one.
 //!
-//! A lease never reaches beyond TTL after a heartbeat that was sent, never grows back, and never without a majority.
+//! A lease never reaches beyond the longest grant after a heartbeat that was sent, nor beyond the limit of the epoch held. It
+//! never grows back, and never without a majority. A shorter lease is not reported before the guard has confirmed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_core::id::{BootId, Incarnation, MembershipId, NodeId, Revision, SessionId};
+use muster_core::id::{BootId, Epoch, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::message::{MAX_ADDRESSES, MAX_LISTED};
-use muster_core::lease::{Ack, Answer, Closed, Grant, HostLease, ListVersion, Phase, SessionIdentity};
+use muster_core::lease::{
+    Ack, AckTerms, Answer, Closed, Grant, HostLease, ListVersion, Phase, SessionIdentity,
+};
 use muster_core::time::HostInstant;
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX};
 
@@ -17,7 +20,8 @@ use super::voter::{header, key, list, seal};
 
 const SESSION: u64 = 1;
 const TTL_MS: u32 = 1000;
-const TTL_NS: u64 = 1_000_000_000;
+/// The unit of the grants and limits that steps choose with one byte.
+const UNIT_MS: u32 = 50;
 const KILL_BUDGET_MS: u32 = 50;
 
 /// The kinds of steps.
@@ -33,11 +37,24 @@ enum Step {
     Wait,
     NothingLeft,
     Restart,
+    /// An ack of the newest heartbeat with any terms.
+    Grant,
+    /// The timers have been re-armed.
+    Confirm,
 }
 
 impl Step {
-    const ALL: [Self; 7] =
-        [Self::Raw, Self::Sealed, Self::Ack, Self::Beat, Self::Wait, Self::NothingLeft, Self::Restart];
+    const ALL: [Self; 9] = [
+        Self::Raw,
+        Self::Sealed,
+        Self::Ack,
+        Self::Beat,
+        Self::Wait,
+        Self::NothingLeft,
+        Self::Restart,
+        Self::Grant,
+        Self::Confirm,
+    ];
 }
 
 fn tenure() -> SessionIdentity {
@@ -57,6 +74,11 @@ struct Scene {
     last_sent: Option<HostInstant>,
     /// Which voters have said anything that was readable.
     spoke: BTreeSet<NodeId>,
+    /// The longest grant and the smallest kill budget in any ack.
+    longest_ms: u32,
+    least_budget_ms: u32,
+    /// The oldest epoch that shortened the lease since the timers were last re-armed.
+    unarmed: Option<Epoch>,
 }
 
 impl Scene {
@@ -71,7 +93,17 @@ impl Scene {
         };
         let lease = HostLease::new(now, grant);
         let spoke = BTreeSet::new();
-        Self { lease, now, phase: Phase::Waiting, last_seq: 0, last_sent: None, spoke }
+        Self {
+            lease,
+            now,
+            phase: Phase::Waiting,
+            last_seq: 0,
+            last_sent: None,
+            spoke,
+            longest_ms: TTL_MS,
+            least_budget_ms: KILL_BUDGET_MS,
+            unarmed: None,
+        }
     }
 
     fn take(&mut self, datagram: &[u8]) {
@@ -86,8 +118,18 @@ impl Scene {
     fn answer(&mut self, answer: &Answer) {
         if let Answer::Ack(ack) = answer {
             self.spoke.insert(ack.voter);
+            if let Some(terms) = ack.terms {
+                self.longest_ms = self.longest_ms.max(terms.grant_ms);
+                self.least_budget_ms = self.least_budget_ms.min(terms.kill_budget_ms);
+            }
         }
+        let before = self.lease.deadline().unwrap_or_default();
         let effect = self.lease.on_answer(self.now, answer);
+        let after = self.lease.deadline().unwrap_or_default();
+        assert!(effect.shortened || after.latest(before) == after, "the lease was shortened silently");
+        if effect.shortened {
+            self.unarmed = self.unarmed.or(self.lease.epoch().map(|held| held.epoch));
+        }
         if effect.renewed {
             assert!(self.phase <= Phase::Active, "a lapsed lease was renewed");
             assert!(self.spoke.len() >= 2, "a lease by one voter alone");
@@ -99,6 +141,11 @@ impl Scene {
         assert_eq!(sent.is_some(), self.lease.phase(self.now) <= Phase::Active);
         if let Some(heartbeat) = sent {
             assert!(heartbeat.seq > self.last_seq, "a number was given twice");
+            let reported = heartbeat.lease.expect("this guard supports epochs").epoch;
+            assert!(
+                self.unarmed.is_none_or(|epoch| reported < epoch),
+                "confirmed before the timers were armed"
+            );
             (self.last_seq, self.last_sent) = (heartbeat.seq, Some(self.now));
         }
     }
@@ -109,10 +156,12 @@ impl Scene {
         self.phase = phase;
         if let Some(deadline) = self.lease.deadline() {
             let sent = self.last_sent.expect("a lease without a heartbeat");
-            assert!(deadline.boottime_ns <= sent.boottime_ns + TTL_NS, "a lease beyond TTL");
+            let limit_ms = self.lease.epoch().map_or(TTL_MS, |held| held.limit_ms);
+            let latest = sent.plus_ms(self.longest_ms.into()).earliest(self.now.plus_ms(limit_ms.into()));
+            assert_eq!(deadline.latest(latest), latest, "a lease beyond its grants or its limit");
             if phase == Phase::Active {
                 let timer = self.lease.timer_boottime_ns(self.now).expect("a lease has a timer");
-                assert!(timer <= deadline.boottime_ns - u64::from(KILL_BUDGET_MS) * 1_000_000);
+                assert!(timer <= deadline.boottime_ns - u64::from(self.least_budget_ms) * 1_000_000);
             }
         }
         assert!(self.lease.targets().len() <= (MAX_LISTED + 1) * MAX_LISTED * MAX_ADDRESSES);
@@ -147,6 +196,20 @@ impl Scene {
             Step::Restart => {
                 let saved = self.lease.save();
                 self.lease = HostLease::restore(self.now, saved);
+            }
+            Step::Grant => {
+                let (voter, epoch) = (u64::from(input.byte()) % 3 + 1, Epoch(u64::from(input.byte()) % 8));
+                let [grant_ms, limit_ms] =
+                    [input.byte(), input.byte()].map(|units| u32::from(units) * UNIT_MS);
+                let [heartbeat_ms, kill_budget_ms] = [input.byte(), input.byte()].map(u32::from);
+                let terms = Some(AckTerms { epoch, grant_ms, limit_ms, heartbeat_ms, kill_budget_ms });
+                self.answer(&Answer::Ack(Ack { terms, ..ack(voter, self.last_seq) }));
+            }
+            Step::Confirm => {
+                if let Some(epoch) = self.lease.unconfirmed_epoch() {
+                    self.lease.confirm_epoch(epoch);
+                }
+                self.unarmed = None;
             }
         }
     }
@@ -194,7 +257,19 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let sealed = Output::default().byte(Step::Sealed as u8).byte(4).part(&body).0;
     let end = vec![Step::NothingLeft as u8, Step::Restart as u8];
     let long: Vec<u8> = (0..20).flat_map(|_| wait.clone()).collect();
+    let granted =
+        |voter: u8, epoch: u8, units: u8| vec![Step::Grant as u8, voter, epoch, units, units, 100, 100];
+    let paused = [round.clone(), beat.clone(), granted(0, 1, 200), granted(1, 1, 200)].concat();
+    let resumed =
+        [beat.clone(), granted(0, 2, 20), granted(1, 1, 200), granted(2, 1, 200), beat.clone()].concat();
+    let confirmed = vec![Step::Restart as u8, Step::Beat as u8, Step::Confirm as u8, Step::Beat as u8];
+    let terms =
+        AckTerms { epoch: Epoch(3), grant_ms: 400, limit_ms: 500, heartbeat_ms: 25, kill_budget_ms: 40 };
+    let (with_terms, terms_body) = raw(&Answer::Ack(Ack { terms: Some(terms), ..ack(1, 1) }));
+    let sealed_terms = Output::default().byte(Step::Sealed as u8).byte(3).part(&terms_body).0;
     vec![
+        ("pause".to_owned(), [paused, resumed, confirmed].concat()),
+        ("terms".to_owned(), [round.clone(), sealed_terms, with_terms].concat()),
         (
             "renewed".to_owned(),
             [round.clone(), round.clone(), vec![Step::Restart as u8], round.clone()].concat(),

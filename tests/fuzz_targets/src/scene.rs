@@ -17,7 +17,8 @@ use muster_core::time::{Timestamp, Timing};
 pub(super) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab_cdef);
 /// The time at which everything happened.
 pub(super) const NOW: Timestamp = Timestamp(1_000_000);
-const TOKEN: [u8; 32] = [7; 32];
+/// The hash of its join token.
+pub(super) const TOKEN: [u8; 32] = [7; 32];
 const NODES: u64 = 4;
 
 /// Applies what a sound cluster would have in its log.

@@ -84,15 +84,19 @@ fn read(content: &[u8]) -> Option<State> {
     reader.finish().ok()
 }
 
-pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
+fn records_of(state: &State) -> Vec<Vec<u8>> {
     let mut records = Vec::new();
-    let written: Result<(), Infallible> =
-        muster_wire::write_state(&scene::cluster(), SessionKeys::Include, |record| {
-            records.push(record.encode_to_vec());
-            Ok(())
-        });
+    let written: Result<(), Infallible> = muster_wire::write_state(state, SessionKeys::Include, |record| {
+        records.push(record.encode_to_vec());
+        Ok(())
+    });
     let Ok(()) = written;
-    let parts = records.iter().fold(Output(vec![1]), |out, record| out.part(record)).0;
+    records
+}
+
+pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
+    let records = records_of(&scene::cluster());
+    let parts = |records: &[Vec<u8>]| records.iter().fold(Output(vec![1]), |out, record| out.part(record)).0;
     let header = v1::SnapshotHeader { format: SNAPSHOT_FORMAT, ..Default::default() }.encode_to_vec();
     let raw = [vec![0], file(&[header.clone(), records[0].clone()])].concat();
     // A record that claims to be as long as is allowed, in a file that ends there.
@@ -101,7 +105,8 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let sealed = [b"\0MUSTSEA1".to_vec(), vec![0; 32 + 40]].concat();
     let newer = v1::SnapshotHeader { format: SNAPSHOT_FORMAT + 1, ..Default::default() }.encode_to_vec();
     vec![
-        ("records".to_owned(), parts),
+        ("records".to_owned(), parts(&records)),
+        ("control".to_owned(), parts(&records_of(&super::apply::control::with_every_table()))),
         ("raw".to_owned(), raw),
         ("long".to_owned(), long),
         ("sealed".to_owned(), sealed),

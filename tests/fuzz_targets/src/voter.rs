@@ -1,18 +1,20 @@
 //! Datagrams as a voter takes them, most of them with a good MAC, between steps of the log and of time.
 //!
-//! What does not verify is never answered. A session that was promised away or is closed is never acked.
+//! What does not verify is never answered. A session that was promised away or is closed is never acked, and
+//! no session is promised away before every grant has expired or a `Settled` has withdrawn it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_cluster::lease_voter::LeaseVoter;
-use muster_core::id::{BootId, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
+use muster_core::id::{BootId, Epoch, Incarnation, MembershipId, NodeId, Reopens, Revision, SessionId};
 use muster_core::lease::voter::{Applied, CloseRequest, OpenSession, VoterIdentity, VoterLease};
 use muster_core::lease::{
-    Answer, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterAddresses, VoterList,
+    Answer, Fenced, Heartbeat, LeaseReport, LeaseTiming, ListVersion, Membership, PauseWindow,
+    SessionIdentity, Sound, Terms, VoterAddresses, VoterList,
 };
-use muster_core::time::{HostInstant, closing_age_ms};
+use muster_core::time::{HostInstant, Timestamp, closing_age_ms};
 use muster_guard::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard};
 use muster_guard::key::{KEY_BYTES, SessionKey};
 use tokio::sync::mpsc;
@@ -25,6 +27,9 @@ const ME: NodeId = NodeId(1);
 /// Sessions are numbered within this, so that steps meet each other.
 const SESSIONS: u64 = 4;
 const TTL_MS: u32 = 1000;
+const TIMING: LeaseTiming = LeaseTiming { heartbeat_ms: 50, ttl_ms: TTL_MS, kill_budget_ms: 50 };
+/// The unit of the TTLs, pauses and wall-clock times that steps choose with one byte.
+const UNIT_MS: u32 = 50;
 
 /// The kinds of steps.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +45,18 @@ enum Step {
     Promise,
     Membership,
     Truncate,
+    /// A heartbeat with any number, with or without a lease report.
+    Beat,
+    /// A new epoch with any TTL and pause.
+    Raise,
+    Settle,
+    WallClock,
+    /// A membership in which this node is a standby.
+    Demote,
 }
 
 impl Step {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 14] = [
         Self::Raw,
         Self::Sealed,
         Self::Wait,
@@ -53,6 +66,11 @@ impl Step {
         Self::Promise,
         Self::Membership,
         Self::Truncate,
+        Self::Beat,
+        Self::Raise,
+        Self::Settle,
+        Self::WallClock,
+        Self::Demote,
     ];
 }
 
@@ -86,6 +104,12 @@ struct Scene {
     revision: u64,
     /// Promised away, under which count of re-openings.
     promised: BTreeMap<SessionId, Reopens>,
+    /// The terms of the sessions that have left epoch 0.
+    terms: BTreeMap<SessionId, Terms>,
+    /// The highest heartbeat number of each session and its arrival, which no send time of that session exceeds.
+    newest: BTreeMap<SessionId, (u64, HostInstant)>,
+    /// Until when a guard may count on this voter's acks.
+    granted: BTreeMap<SessionId, HostInstant>,
 }
 
 pub(super) fn list(id: u64, voters: u64) -> VoterList {
@@ -109,8 +133,8 @@ impl Scene {
             session: SessionId(session),
             node: NodeId(session),
             ttl_ms: TTL_MS,
-            reopens: Reopens(0),
             terms: None,
+            reopens: Reopens(0),
         };
         let applied = Applied {
             revision: Revision(SESSIONS),
@@ -120,7 +144,8 @@ impl Scene {
             pending: Default::default(),
         };
         let lease = VoterLease::new(now, identity(), applied);
-        Self { lease, now, revision: SESSIONS, promised: BTreeMap::new() }
+        let (promised, terms, newest, granted) = Default::default();
+        Self { lease, now, revision: SESSIONS, promised, terms, newest, granted }
     }
 
     fn take(&mut self, datagram: &[u8]) {
@@ -148,9 +173,49 @@ impl Scene {
         if let Answer::Ack(ack) = answer {
             let session = ack.tenure.session;
             assert_eq!((ack.tenure, ack.seq), (heartbeat.tenure, heartbeat.seq));
-            assert!(!self.promised.contains_key(&session), "acked although it was promised away");
+            if self.lease.list().membership.contains(ME) {
+                assert!(!self.promised.contains_key(&session), "acked although it was promised away");
+            } else {
+                assert!(heartbeat.list < ack.list_version, "a standby acked without a newer list");
+            }
             assert!(self.lease.age(self.now, session).is_some(), "acked although it is not open");
+            assert!(ack.terms.is_none() || heartbeat.lease.is_some(), "terms for a guard without epochs");
+            assert!(
+                ack.terms.is_none_or(|terms| terms.grant_ms <= terms.limit_ms),
+                "a grant above the limit"
+            );
+            self.note_grant(session, ack.seq, ack.terms.map(|terms| (terms.epoch, terms.grant_ms)));
         }
+    }
+
+    fn note_grant(&mut self, session: SessionId, seq: u64, grant: Option<(Epoch, u32)>) {
+        let newest = self.newest.entry(session).or_default();
+        if seq > newest.0 {
+            *newest = (seq, self.now);
+        } else if self.terms.get(&session).is_some_and(|terms| terms.epoch > grant.unwrap_or_default().0) {
+            // The guard may have confirmed the newer epoch, and then caps this repeated grant.
+            return;
+        }
+        let until = newest.1.plus_ms(closing_age_ms(grant.map_or(TTL_MS, |(_, grant_ms)| grant_ms)));
+        self.granted.entry(session).and_modify(|known| *known = known.latest(until)).or_insert(until);
+    }
+
+    fn raise(&mut self, session: SessionId, input: &mut Input<'_>) {
+        self.revision += 1;
+        let timing = LeaseTiming { ttl_ms: (u32::from(input.byte()) + 1) * UNIT_MS, ..TIMING };
+        let length_ms = u32::from(input.byte()) * UNIT_MS;
+        let pause = (length_ms > 0).then(|| PauseWindow { until: Timestamp(length_ms.into()), length_ms });
+        let terms = self.terms.entry(session).or_insert_with(|| Terms::initial(TIMING));
+        *terms = terms.raised::<Sound>(Epoch(self.revision), timing, pause);
+        self.lease.terms_applied(self.now, session, *terms);
+    }
+
+    fn settle(&mut self, session: SessionId) {
+        let Some(terms) = self.terms.get_mut(&session).filter(|terms| !terms.is_settled()) else { return };
+        *terms = terms.settled::<Sound>(terms.epoch).expect("the epoch is current");
+        self.lease.terms_applied(self.now, session, *terms);
+        let latest = self.now.plus_ms(closing_age_ms(terms.limit_ms()));
+        self.granted.entry(session).and_modify(|known| *known = known.earliest(latest));
     }
 
     fn promise(&mut self, session: SessionId, reopens: Reopens) {
@@ -158,7 +223,10 @@ impl Scene {
         let request = CloseRequest { session, membership, reopens };
         if let Ok(promise) = self.lease.promise(self.now, request) {
             let age = self.lease.age(self.now, session).unwrap_or_default();
-            assert!(age >= Duration::from_millis(closing_age_ms(TTL_MS)), "promised after {age:?}");
+            let closing_age = Duration::from_millis(closing_age_ms(TTL_MS));
+            assert!(age >= closing_age || self.terms.contains_key(&session), "promised after {age:?}");
+            let granted = self.granted.get(&session).copied().unwrap_or_default();
+            assert!(self.now.raw_ns >= granted.raw_ns, "promised before a grant has expired");
             self.promised.insert(session, promise.reopens);
         }
     }
@@ -185,8 +253,8 @@ impl Scene {
                     session: SessionId(self.revision),
                     node: NodeId(session.0),
                     ttl_ms: TTL_MS,
-                    reopens: Reopens(0),
                     terms: None,
+                    reopens: Reopens(0),
                 };
                 self.lease.session_opened(self.now, open);
             }
@@ -208,6 +276,22 @@ impl Scene {
                 }
             }
             Step::Truncate => self.lease.log_truncated(self.revision),
+            Step::Beat => {
+                let (seq, has_epochs) = (u64::from(input.byte()), input.byte() & 1 == 1);
+                self.heartbeat(&heartbeat(session, seq, has_epochs));
+            }
+            Step::Raise => self.raise(session, input),
+            Step::Settle => self.settle(session),
+            Step::WallClock => {
+                self.lease.set_wall_clock(Timestamp((u32::from(input.byte()) * UNIT_MS).into()))
+            }
+            Step::Demote => {
+                self.revision += 1;
+                let mut list = list(self.revision, 3);
+                list.membership.configs[0].remove(&ME);
+                list.voters.retain(|voter| voter.node != ME);
+                self.lease.list_applied(self.now, Arc::new(list));
+            }
         }
         self.lease.applied_to(Revision(self.revision));
     }
@@ -235,22 +319,47 @@ fn step(step: Step, session: u8) -> Output {
     Output::default().byte(step as u8).byte(session - 1)
 }
 
+fn heartbeat(session: SessionId, seq: u64, has_epochs: bool) -> Heartbeat {
+    let tenure =
+        SessionIdentity { cluster: CLUSTER, incarnation: Incarnation(1), node: NodeId(session.0), session };
+    let lease = has_epochs.then_some(LeaseReport { epoch: Epoch(5), remaining_ms: 900 });
+    Heartbeat { tenure, seq, list: ListVersion::default(), agent_present: true, lease }
+}
+
+/// A pause that ends and settles, a shorter lease during a guard upgrade, and a standby that vouches.
+fn terms_seeds(waits: &[u8]) -> [(String, Vec<u8>); 3] {
+    let beat = |seq, has_epochs| step(Step::Beat, 1).byte(seq).byte(has_epochs).0;
+    let raise = |ttl, pause| step(Step::Raise, 1).byte(ttl).byte(pause).0;
+    let promise = [waits, &step(Step::Promise, 1).byte(0).0].concat();
+    let (wall, settle) = (step(Step::WallClock, 1).byte(10).0, step(Step::Settle, 1).0);
+    let pause = [
+        raise(19, 200),
+        wall,
+        beat(1, 1),
+        raise(19, 0),
+        beat(2, 1),
+        promise.clone(),
+        settle,
+        promise.clone(),
+    ];
+    let upgrade = [waits.to_vec(), raise(1, 0), beat(2, 1), beat(1, 0), promise.clone()];
+    [
+        ("pause".to_owned(), pause.concat()),
+        ("upgrade".to_owned(), upgrade.concat()),
+        ("standby".to_owned(), [promise, step(Step::Demote, 1).0, beat(1, 1)].concat()),
+    ]
+}
+
 pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
-    let list = ListVersion::default();
-    let tenure = SessionIdentity {
-        cluster: CLUSTER,
-        incarnation: Incarnation(1),
-        node: NodeId(1),
-        session: SessionId(1),
-    };
-    let heartbeat = Heartbeat { tenure, seq: 5, list, agent_present: true, lease: None };
+    let (old, new) = (heartbeat(SessionId(1), 5, false), heartbeat(SessionId(1), 6, true));
     let sealed = |message: FromGuard| {
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         let length = datagram::encode_from_guard(&message, &key(), &mut buffer);
         buffer[..length].to_vec()
     };
-    let beat = sealed(FromGuard::Heartbeat(heartbeat));
-    let fenced = sealed(FromGuard::Fenced(Fenced { tenure }));
+    let beat = sealed(FromGuard::Heartbeat(old));
+    let report = sealed(FromGuard::Heartbeat(new));
+    let fenced = sealed(FromGuard::Fenced(Fenced { tenure: old.tenure }));
     let bodies = |beat: &[u8]| beat[36..beat.len() - 16].to_vec();
     let raw = |datagram: &[u8]| step(Step::Raw, 1).part(datagram).0;
     let with_mac = |kind, body: &[u8]| step(Step::Sealed, 1).byte(kind).part(body).0;
@@ -260,7 +369,9 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
     let changed = step(Step::Membership, 2).byte(1).0;
     let open = step(Step::Open, 2).0;
     let close = step(Step::Close, 1).0;
-    vec![
+    let with_terms = terms_seeds(&waits);
+    let mut seeds = vec![
+        ("report".to_owned(), [raw(&report), with_mac(1, &bodies(&report))].concat()),
         ("raw".to_owned(), [raw(&beat), raw(&fenced)].concat()),
         ("sealed".to_owned(), [with_mac(1, &bodies(&beat)), with_mac(2, &bodies(&fenced))].concat()),
         ("promise".to_owned(), [waits, promised, raw(&beat), reopened, raw(&beat)].concat()),
@@ -269,5 +380,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
             "membership".to_owned(),
             [changed, raw(&beat), open, step(Step::Truncate, 1).0, raw(&beat)].concat(),
         ),
-    ]
+    ];
+    seeds.extend(with_terms);
+    seeds
 }

@@ -29,6 +29,7 @@ pub struct KeyPair {
 impl KeyPair {
     /// Generates a key pair.
     #[must_use]
+    #[expect(deprecated, reason = "the age of current distributions cannot use post-quantum keys")]
     pub fn generate() -> Self {
         let identity = x25519::Identity::generate();
         let (public, private) = (identity.to_public().to_string(), identity.to_string());
@@ -77,6 +78,7 @@ impl Recipients {
     }
 }
 
+#[expect(deprecated, reason = "X25519 keys are what age-keygen generates by default")]
 fn parse_recipient(text: &str) -> Result<(String, Box<dyn Recipient + Send + Sync>), String> {
     if let Ok(key) = text.parse::<x25519::Recipient>() {
         Ok((key.to_string(), Box::new(key)))

@@ -11,6 +11,7 @@ mod error;
 mod format;
 mod keys;
 mod reader;
+mod store;
 mod writer;
 
 use muster_core::id::SecretKeyId;
@@ -24,6 +25,7 @@ pub use error::{BackupError, KeyError, ReadError, WriteError};
 pub use format::{FORMAT_VERSION, MAX_BACKUP_BYTES};
 pub use keys::{KeyPair, PrivateKeys, Recipients, read_recipients_file};
 pub use reader::{decrypt, examine, inspect, read};
+pub use store::{IfExists, final_name_of_partial, store};
 pub use writer::encrypt;
 
 /// The content of a backup.

@@ -112,6 +112,14 @@ pub enum Failure {
         /// Where the text is.
         kept: std::path::PathBuf,
     },
+    /// A backup or a key file cannot be read or written.
+    #[error("{message}")]
+    Backup {
+        /// The file, the cause and the remedy.
+        message: String,
+        /// The exit status.
+        exit: Exit,
+    },
     /// Reading or writing here failed.
     #[error("{doing}: {source}")]
     Io {
@@ -135,7 +143,7 @@ impl Failure {
     /// The status to end with.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::Remote { exit, .. } => *exit,
+            Self::Remote { exit, .. } | Self::Backup { exit, .. } => *exit,
             Self::NoAgent { .. } => Exit::NoAgent,
             Self::NoCertificate { .. } | Self::Rejected { .. } => Exit::Denied,
             Self::TimedOut { .. } => Exit::TimedOut,
@@ -175,6 +183,7 @@ impl Failure {
             Self::Io { .. } => "MU9012",
             Self::NoCertificate { .. } => "MU9013",
             Self::Rejected { .. } => "MU9014",
+            Self::Backup { .. } => "MU9015",
         }
     }
 
@@ -220,11 +229,11 @@ impl Failure {
             Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
             Self::NoQuorum(_) => Some(
                 "restore a majority of the voters; '--stale' shows one agent's local state; if the voters are \
-                 permanently lost, see docs/concepts/failures.md for how to rebuild the cluster"
+                 permanently lost, see 'muster recover --help'"
                     .to_owned(),
             ),
             Self::Unreadable(_) => Some("use the same version of musterctl as the agents".to_owned()),
-            Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } => None,
+            Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } | Self::Backup { .. } => None,
         }
     }
 
@@ -242,11 +251,11 @@ mod tests {
     fn every_code_of_this_command_has_its_page() {
         let pages = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/errors");
         let index = std::fs::read_to_string(pages.join("README.md")).unwrap();
-        for code in 9000..=9014 {
+        for code in 9000..=9015 {
             assert!(pages.join(format!("MU{code}.md")).is_file(), "MU{code}.md is missing");
             assert!(index.contains(&format!("(MU{code}.md)")), "the index does not list MU{code}");
         }
-        let known = |failure: Failure| (9000..=9014).any(|code| failure.code() == format!("MU{code}"));
+        let known = |failure: Failure| (9000..=9015).any(|code| failure.code() == format!("MU{code}"));
         assert!(known(Failure::Declined) && known(Failure::Unreadable(String::new())));
     }
 

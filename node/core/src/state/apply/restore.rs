@@ -11,6 +11,7 @@ use crate::lease::membership::MAX_VOTERS;
 use crate::lease::message::MAX_ADDRESSES;
 use crate::refusal::Refusal;
 use crate::state::State;
+use crate::state::node::LostCause;
 use crate::state::restore::{
     MAX_OLD_VOTER_SETS, MAX_RESTORE_HOSTS, OldHost, OldHostStatus, Restore, RestoreCommand,
 };
@@ -43,7 +44,7 @@ impl State {
         if restore.finished.is_none() {
             restore.learn(hosts, voters)?;
         }
-        let id = match self.vacated_node(&add.name) {
+        let id = match self.node_for_follower(&add.name)? {
             Some(id) => self.take_over_node(id, add, events)?,
             None => self.add_new_node(add, events)?,
         };
@@ -54,6 +55,22 @@ impl State {
         let message = format!("host {} followed the recovered cluster", add.name);
         events.push(self.node_event(EventKind::RestoreProgressed, id, message).with("status", "followed"));
         Ok(Effect::TOPOLOGY.with(ReplyValue::Node(id)))
+    }
+
+    /// Returns the node that a following host of that name takes over, or `None` if it becomes a new node.
+    ///
+    /// # Errors
+    /// [`Refusal::NodeNameTaken`] if another host has run as that node since the recovery.
+    pub fn node_for_follower(&self, name: &NodeName) -> Result<Option<NodeId>, Refusal> {
+        let Some(node) = self.node_named(name.as_str()) else { return Ok(None) };
+        // A host that the source did not know follows again if it never received the first reply.
+        let host = self.restore.as_ref().and_then(|restore| restore.hosts.get(name));
+        let is_repeated = host.is_some_and(|host| host.status == OldHostStatus::Followed)
+            && node.lost.is_some_and(|lost| lost.cause == LostCause::Joining)
+            && node.boot.is_none()
+            && !self.is_in_raft(node.id);
+        let id = self.vacated_node(name).or(is_repeated.then_some(node.id));
+        id.map(Some).ok_or_else(|| Refusal::NodeNameTaken(name.clone()))
     }
 
     /// The node of that name, if no host has run as that node since the recovery.
@@ -89,7 +106,11 @@ impl State {
     fn confirm_off(&mut self, mut restore: Restore, names: &[NodeName], events: &mut Vec<Event>) -> Applied {
         let mut confirmed = Vec::new();
         for name in names {
-            let host = restore.hosts.get_mut(name).ok_or_else(|| Refusal::NoSuchNode(name.to_string()))?;
+            let host = restore.hosts.get_mut(name).ok_or_else(|| {
+                Refusal::Restore(format!(
+                    "{name} was not a host of the old cluster; 'musterctl recover status' lists them"
+                ))
+            })?;
             if host.status == OldHostStatus::Unknown {
                 host.status = OldHostStatus::ConfirmedOff;
                 confirmed.push(name);
@@ -117,7 +138,7 @@ impl State {
         if !(unknown.is_empty() || waited && restore.old_majority_is_gone()) {
             return Err(Refusal::Restore(format!(
                 "these hosts may still run services of the old cluster: {}; run 'muster recover --follow' on them, or \
-                 power them off and confirm that",
+                 power them off and name them with --confirm-off",
                 unknown.join(", ")
             )));
         }
@@ -138,8 +159,11 @@ impl State {
 }
 
 impl Restore {
-    /// Adds the hosts and voter sets that only a follower knows.
-    fn learn(
+    /// Adds hosts and voter sets that the source did not know.
+    ///
+    /// # Errors
+    /// [`Refusal::Limit`].
+    pub fn learn(
         &mut self,
         hosts: &BTreeMap<NodeName, Vec<String>>,
         voters: &[BTreeSet<NodeName>],

@@ -8,6 +8,8 @@
 //! raft/snapshots/ snapshots
 //! history/        derived data
 //! tls/, keys/     credentials and keys
+//! superseded.json present if a recovered cluster has replaced this node's
+//! retired/        memberships that `muster recover` has replaced
 //! ```
 
 use std::fs::{self, File};
@@ -19,7 +21,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::FileError;
-use super::durable;
+use super::{durable, switch};
 
 /// The version of the lay-out that this agent reads and writes.
 pub const FORMAT: u32 = 1;
@@ -28,7 +30,7 @@ pub const HEADROOM_BYTES: u64 = 256 << 20;
 
 const LOCK_FILE: &str = "agent.lock";
 const FORMAT_FILE: &str = "FORMAT";
-const IDENTITY_FILE: &str = "identity.json";
+pub(crate) const IDENTITY_FILE: &str = "identity.json";
 const RETIRED_FILE: &str = "identity.left.json";
 const MACHINE_ID_FILES: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
 
@@ -142,6 +144,7 @@ impl DataDirectory {
         keep_others_out(path)?;
         let lock = lock(path)?;
         let is_new = check_format(path)?;
+        switch::complete(path)?;
         let identity = read_identity(path)?;
         if is_new {
             durable::replace_file(&path.join(FORMAT_FILE), format!("{FORMAT}\n").as_bytes())?;
@@ -204,12 +207,41 @@ impl DataDirectory {
     }
 
     fn write_identity(&mut self, identity: Identity) -> Result<(), DirectoryError> {
-        let mut text =
-            serde_json::to_vec_pretty(&identity).expect("an identity has only strings and numbers");
-        text.push(b'\n');
-        durable::replace_file(&self.path.join(IDENTITY_FILE), &text)?;
+        identity.write(&self.path)?;
         self.identity = Some(identity);
         Ok(())
+    }
+
+    /// Creates an empty directory for the files of a new membership, and discards an unfinished one.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn stage(&self) -> Result<PathBuf, FileError> {
+        switch::stage(&self.path)
+    }
+
+    /// Retires the current membership and installs the staged one. Returns the directory with the retired files, if there
+    /// were any. After a crash, [`Self::open`] finds either the old membership or the new one.
+    ///
+    /// # Errors
+    /// [`DirectoryError`].
+    pub fn switch_to_staged(&mut self) -> Result<Option<PathBuf>, DirectoryError> {
+        switch::commit(&self.path)?;
+        let retired = switch::complete(&self.path)?;
+        self.identity = read_identity(&self.path)?;
+        Ok(retired)
+    }
+}
+
+impl Identity {
+    /// Writes the identity file of a directory durably.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn write(&self, directory: &Path) -> Result<(), FileError> {
+        let mut text = serde_json::to_vec_pretty(self).expect("an identity has only strings and numbers");
+        text.push(b'\n');
+        durable::replace_file(&directory.join(IDENTITY_FILE), &text)
     }
 }
 

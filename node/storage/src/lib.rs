@@ -25,6 +25,8 @@ pub mod seal;
 mod sealed;
 pub mod seed;
 pub mod snapshot;
+pub mod superseded;
+pub mod switch;
 
 use std::path::PathBuf;
 

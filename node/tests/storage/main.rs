@@ -4,6 +4,7 @@ mod directory;
 mod history;
 mod log;
 mod snapshot;
+mod switch;
 #[path = "../support/toy.rs"]
 #[allow(dead_code, reason = "each test executable uses a part of the toy state machine")]
 #[allow(

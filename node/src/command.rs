@@ -6,6 +6,7 @@ pub mod join;
 pub mod leave;
 mod local;
 pub mod manual;
+pub mod recover;
 mod systemd;
 
 use std::path::PathBuf;
@@ -20,6 +21,9 @@ use muster_runners::container;
 use muster_runners::foreground::ForegroundError;
 use muster_runners::mount::{self, MountError};
 use muster_runners::vip::HoldError;
+
+/// The exit status of an agent whose cluster was replaced by a disaster recovery. The systemd units do not restart it.
+pub const EXIT_SUPERSEDED: u8 = 109;
 
 /// The agent and its one-shot commands.
 #[derive(Debug, Parser)]
@@ -54,6 +58,18 @@ pub enum Command {
                                   10.0.0.1:7420 < token-file"
     )]
     Join(Join),
+    /// Rebuild a cluster that has permanently lost a majority of its voters
+    ///
+    /// Run it on one host, with its agent stopped. That host becomes the only voter, with the state from its own log or from
+    /// a backup. Then run it with --follow on every other host, and end with 'musterctl recover finish'.
+    #[command(
+        after_help = "Examples:\n  muster recover --dry-run                         show the plan for this member's log\n  \
+        muster recover --now\n  \
+        muster recover --now --from FILE --key KEY       restore a backup\n  \
+        muster recover --now --follow 10.0.0.1:7420      on the other hosts; prompts for the token\n  \
+        muster recover --from FILE --key KEY --as-copy   rehearse on a spare host"
+    )]
+    Recover(recover::Recover),
     /// Run the agent until it is stopped
     Agent(Agent),
     /// Leave the cluster permanently: drain this host, stop its guard and remove the node
@@ -242,6 +258,9 @@ pub enum CommandError {
     /// Configuration, directory, sockets.
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// A disaster recovery was refused or failed.
+    #[error(transparent)]
+    Recover(#[from] recover::RecoverError),
     /// Nobody could be reached.
     #[error(
         "no agent responded ({tried}); check the addresses, and that the agents are running and listening on them"
@@ -339,6 +358,7 @@ impl CommandError {
     pub fn exit_status(&self) -> u8 {
         match self {
             Self::Node(error) => node_exit_status(error),
+            Self::Recover(error) => error.exit_status(),
             Self::NobodyAnswers { .. } => 69,
             Self::Refused { exit, .. } => *exit,
             Self::MalformedToken => 78,
@@ -365,6 +385,7 @@ fn node_exit_status(error: &NodeError) -> u8 {
         NodeError::Directory(DirectoryError::Taken { .. }) => 108,
         NodeError::Directory(DirectoryError::InUse { .. } | DirectoryError::ForeignHost { .. }) => 107,
         NodeError::Directory(DirectoryError::NewerFormat { .. } | DirectoryError::Damaged { .. }) => 78,
+        NodeError::Superseded(_) => EXIT_SUPERSEDED,
         _ => 1,
     }
 }

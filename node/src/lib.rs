@@ -5,7 +5,9 @@
 mod backups;
 pub mod command;
 mod fencer;
+mod guard_session;
 pub mod monitor;
 pub mod node;
+mod notices;
 pub mod program;
 pub mod telemetry;

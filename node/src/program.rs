@@ -10,7 +10,7 @@ use clap::error::ErrorKind;
 use tokio_util::sync::CancellationToken;
 
 use crate::command::{
-    self, Agent, Cli, Command, CommandError, StartGuard, dev_enrollment, init, join, leave, manual,
+    self, Agent, Cli, Command, CommandError, StartGuard, dev_enrollment, init, join, leave, manual, recover,
 };
 use crate::node::{self, NodeError, RunOptions};
 use crate::telemetry;
@@ -71,6 +71,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
     match command {
         Command::Init(args) => runtime()?.block_on(init::run(&args)),
         Command::Join(args) => runtime()?.block_on(join::run(&args)),
+        Command::Recover(args) => runtime()?.block_on(recover::run(&args)),
         Command::Agent(args) => agent(&args),
         Command::Leave(args) => runtime()?.block_on(leave::run(&args)),
         Command::Dev(args) => Ok(runtime()?.block_on(muster_dev::run(&args, &dev_enrollment::InProcess))?),

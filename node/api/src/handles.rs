@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use muster_auth::authorizer::Authorizer;
 use muster_auth::join_rate::JoinRate;
+use muster_auth::notice::VerifiedNotice;
 use muster_auth::recorder::Recorder;
 use muster_auth::rejections::Rejections;
 use muster_cluster::followers::Followers;
@@ -76,4 +77,6 @@ pub struct Handles {
     pub rejections: Rejections,
     /// What is refused and goes to the audit trail.
     pub recorder: Recorder,
+    /// Set when a verified notice says that a recovered cluster has replaced this node's. The agent then stops.
+    pub superseded: watch::Sender<Option<VerifiedNotice>>,
 }

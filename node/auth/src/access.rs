@@ -28,6 +28,8 @@ pub enum Needs {
 /// Every method of every service.
 pub const METHODS: &[(&str, Needs)] = &[
     ("/muster.v1.Joining/Join", Anybody),
+    ("/muster.v1.Joining/Rejoin", Anybody),
+    ("/muster.v1.Joining/ExchangeNotices", Anybody),
     ("/muster.v1.Cluster/GetStatus", Viewer),
     ("/muster.v1.Cluster/ListServices", Viewer),
     ("/muster.v1.Cluster/GetRaft", Viewer),
@@ -108,6 +110,7 @@ const READS: &[&str] = &[
 const DELICATE: &[&str] = &[
     "/muster.v1.NodeLink/Forward",
     "/muster.v1.Joining/Join",
+    "/muster.v1.Joining/Rejoin",
     "/muster.v1.Cluster/RenewCertificate",
     "/muster.v1.NodeLink/GetSecrets",
     "/muster.v1.NodeLink/GetSecretKey",
@@ -182,6 +185,7 @@ pub fn verb_of(path: &str) -> &str {
         "SaveSnapshot" | "RecordBackup" => "snapshot save",
         "Forward" => "forward",
         "Join" => "join",
+        "Rejoin" => "recover follow",
         _ => path,
     }
 }

@@ -21,6 +21,7 @@ pub mod join_rate;
 pub mod listen;
 pub mod local_socket;
 pub mod note;
+pub mod notice;
 pub mod principal;
 pub mod recorder;
 pub mod rejections;

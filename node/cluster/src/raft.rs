@@ -19,6 +19,7 @@ mod heartbeats;
 mod leader_transfer;
 mod log_store;
 pub mod network;
+pub mod offline;
 mod prevote_tiebreak;
 mod read_quorum;
 mod replica;
@@ -63,6 +64,8 @@ use muster_storage::snapshot::Snapshots;
 pub const MAX_COMMAND_BYTES: usize = 4 << 20;
 /// Where the log is, under [`Options::directory`].
 pub const LOG_DIRECTORY: &str = "log";
+/// Where the snapshots are, under [`Options::directory`].
+const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// A snapshot is written every so many entries.
 pub const SNAPSHOT_EVERY: u64 = 10_000;
 /// The same when so many bytes of commands were applied since the last one.
@@ -205,7 +208,7 @@ async fn open_stores(options: &Options, log: Arc<dyn EntryLog>) -> Result<Stores
     let (directory, gate) = (options.directory.clone(), Arc::clone(&options.gate));
     let key = Arc::clone(&options.storage_key);
     file_work(move || {
-        let snapshots = Arc::new(Snapshots::open(&directory.join("snapshots"), key)?);
+        let snapshots = Arc::new(Snapshots::open(&directory.join(SNAPSHOT_DIRECTORY), key)?);
         let purged = log.state().map_err(StartError::Read)?.purged;
         let newest = snapshots.newest_usable(purged)?;
         let log_store = LogStore::new(Arc::clone(&log), gate).map_err(StartError::Read)?;

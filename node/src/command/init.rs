@@ -63,7 +63,12 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
     };
     if directory.identity().is_none() {
         let store = Store::new(directory.path());
-        store.save(&first_credentials(&authority, cluster, now)?)?;
+        store.save(&node_credentials(
+            &authority,
+            cluster,
+            (FIRST_NODE, CertificateId(FIRST_NODE.0)),
+            now,
+        )?)?;
         store.save_authority(&authority)?;
         let seed = Seed { timing, peers: Vec::new(), bootstrap: Some(first) };
         seed.write(directory.path()).map_err(muster_storage::directory::DirectoryError::from)?;
@@ -81,17 +86,18 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Made, NodeError> {
     Ok(Made { node, data_dir: config.node.data_dir.clone(), token: token.text, addresses })
 }
 
-/// The first node's certificate: there is no log yet that could issue it.
-fn first_credentials(
+/// Issues a node's certificate where there is no log that could do so.
+pub(super) fn node_credentials(
     authority: &Authority,
     cluster: ClusterId,
+    (node, certificate): (NodeId, CertificateId),
     now: Timestamp,
 ) -> Result<Credentials, CertificateError> {
     let key = KeyPair::generate()?;
     let identity = muster_tls::Identity {
         cluster,
-        subject: Subject::Node(FIRST_NODE),
-        certificate: CertificateId(FIRST_NODE.0),
+        subject: Subject::Node(node),
+        certificate,
         begins: now,
         ends: now.plus(NODE_CERTIFICATE_LIFE),
     };

@@ -9,6 +9,7 @@ use muster_core::state::features;
 use muster_proto::v1;
 use muster_proto::v1::joining_client::JoiningClient;
 use muster_tls::{ConnectError, Credentials, KeyPair, Pinned, SecureConnector};
+use tonic::transport::Channel;
 
 use super::{CommandError, Join, systemd};
 use crate::node::NodeError;
@@ -50,15 +51,35 @@ pub async fn join(config: &Config, token_text: &str, agents: &[String]) -> Resul
     };
     let pinned = Pinned::new(pin?).map_err(NodeError::from)?;
     let name = old.as_ref().map_or(name, |owner| owner.node_name.clone());
-    let wish = Wish { name: name.clone(), addresses, token: token_text, certificate_request, returning };
-    let reply = ask(config, &pinned, wish, agents).await?;
-    let issued = issue::issued_from_proto(&reply.certificates.clone().unwrap_or_default());
-    let issued = issued.map_err(NodeError::from)?;
-    let credentials = Credentials::new(key, issued.chain, issued.trust).map_err(NodeError::from)?;
-    store.save(&credentials).map_err(NodeError::from)?;
-    if let Some(owner) = old {
-        return Ok(owner);
+    let request = v1::JoinRequest {
+        returning,
+        ..request_for(config, &name, addresses, token_text, certificate_request)
+    };
+    let call = |mut client: JoiningClient<Channel>| {
+        let request = request.clone();
+        async move { client.join(request).await }
+    };
+    let reply = ask(&pinned, agents, call).await?;
+    save_credentials(&store, key, &reply)?;
+    match old {
+        Some(owner) => Ok(owner),
+        None => claim(config, &mut directory, name, reply),
     }
+}
+
+/// Stores the certificate that the cluster has issued.
+pub(super) fn save_credentials(store: &Store, key: KeyPair, reply: &v1::JoinReply) -> Result<(), NodeError> {
+    let issued = issue::issued_from_proto(&reply.certificates.clone().unwrap_or_default())?;
+    Ok(store.save(&Credentials::new(key, issued.chain, issued.trust)?)?)
+}
+
+/// Gives the directory the identity that the cluster has assigned.
+pub(super) fn claim(
+    config: &Config,
+    directory: &mut DataDirectory,
+    name: String,
+    reply: v1::JoinReply,
+) -> Result<Identity, CommandError> {
     let timing = reply.timing.as_ref().map(muster_wire::timing_from_proto);
     if let Some(told) = timing.as_ref().and_then(|timing| config.timing_in_vain(timing)) {
         super::note(&told);
@@ -80,7 +101,7 @@ pub async fn join(config: &Config, token_text: &str, agents: &[String]) -> Resul
 }
 
 /// Where the others will find this host. What only the host itself can reach would spoil the control plane.
-async fn own_addresses(config: &Config, agents: &[String]) -> Result<Vec<String>, NodeError> {
+pub(super) async fn own_addresses(config: &Config, agents: &[String]) -> Result<Vec<String>, NodeError> {
     let addresses = config.own_addresses()?.now().await?;
     if !are_loopback(&addresses) || are_loopback(agents) {
         return Ok(addresses);
@@ -93,7 +114,7 @@ async fn own_addresses(config: &Config, agents: &[String]) -> Result<Vec<String>
 }
 
 /// This host's own address, as the first of the agents that can be looked up would see it. Nothing is sent.
-async fn address_towards(agents: &[String]) -> Option<SocketAddr> {
+pub(super) async fn address_towards(agents: &[String]) -> Option<SocketAddr> {
     for agent in agents {
         let Some(there) = tokio::net::lookup_host(agent).await.ok().and_then(|mut found| found.next()) else {
             continue;
@@ -134,67 +155,64 @@ fn returning(
     })
 }
 
-/// What the host asks for.
-struct Wish<'a> {
-    name: String,
-    addresses: Vec<String>,
-    token: &'a str,
-    certificate_request: Vec<u8>,
-    returning: Option<v1::Returning>,
-}
-
-async fn ask(
-    config: &Config,
-    pinned: &Pinned,
-    wish: Wish<'_>,
-    agents: &[String],
-) -> Result<v1::JoinReply, CommandError> {
-    let description = NodeDescription {
-        addresses: wish.addresses,
+/// Describes this host to the cluster.
+pub(super) fn description_of(config: &Config, addresses: Vec<String>) -> NodeDescription {
+    NodeDescription {
+        addresses,
         labels: config.labels(),
         capacity: config.capacity(),
         version: muster_guard::version::get().to_owned(),
         features: (features::LOWEST, features::HIGHEST),
-    };
-    // The same words to every agent that is asked: joining is applied once.
-    let request = v1::JoinRequest {
-        token: wish.token.trim().to_owned(),
-        name: wish.name,
-        description: Some(muster_wire::description_to_proto(&description)),
+    }
+}
+
+/// Builds the request of a new node. Every agent must get the same request, so that it is applied once.
+pub(super) fn request_for(
+    config: &Config,
+    name: &str,
+    addresses: Vec<String>,
+    token: &str,
+    certificate_request: Vec<u8>,
+) -> v1::JoinRequest {
+    v1::JoinRequest {
+        token: token.trim().to_owned(),
+        name: name.to_owned(),
+        description: Some(muster_wire::description_to_proto(&description_of(config, addresses))),
         role: muster_wire::role_to_proto(config.node.role.into()).into(),
         request: None,
-        certificate_request: wish.certificate_request.into(),
-        returning: wish.returning,
-    };
+        certificate_request: certificate_request.into(),
+        returning: None,
+    }
+}
+
+/// Calls the agents in turn until one accepts or refuses.
+pub(super) async fn ask<F>(
+    pinned: &Pinned,
+    agents: &[String],
+    call: impl Fn(JoiningClient<Channel>) -> F,
+) -> Result<v1::JoinReply, CommandError>
+where
+    F: Future<Output = Result<tonic::Response<v1::JoinReply>, tonic::Status>>,
+{
     let mut tried = Vec::new();
     for agent in agents {
-        let why = match ask_one(pinned, agent, request.clone()).await {
-            Ok(reply) => return Ok(reply),
-            Err(AskError::Refused(status)) => return Err(CommandError::from_status(&status)),
-            Err(AskError::Unreachable(why)) => why,
+        let why = match settings(agent) {
+            Ok(settings) => {
+                let channel = muster_tls::channel(&settings, SecureConnector::pinned(pinned, agent));
+                match tokio::time::timeout(ASK_TIMEOUT, call(JoiningClient::new(channel))).await {
+                    Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                    Ok(Err(status)) if status.metadata().contains_key("muster-exit") => {
+                        return Err(CommandError::from_status(&status));
+                    }
+                    Ok(Err(status)) => why_unreachable(&status),
+                    Err(_) => format!("no response within {} s", ASK_TIMEOUT.as_secs()),
+                }
+            }
+            Err(error) => error.to_string(),
         };
         tried.push(format!("{agent}: {why}"));
     }
     Err(CommandError::NobodyAnswers { tried: tried.join("; ") })
-}
-
-enum AskError {
-    Refused(Box<tonic::Status>),
-    Unreachable(String),
-}
-
-async fn ask_one(pinned: &Pinned, agent: &str, request: v1::JoinRequest) -> Result<v1::JoinReply, AskError> {
-    let settings = settings(agent).map_err(|e| AskError::Unreachable(e.to_string()))?;
-    let channel = muster_tls::channel(&settings, SecureConnector::pinned(pinned, agent));
-    let mut joining = JoiningClient::new(channel);
-    match tokio::time::timeout(ASK_TIMEOUT, joining.join(request)).await {
-        Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) if status.metadata().contains_key("muster-exit") => {
-            Err(AskError::Refused(Box::new(status)))
-        }
-        Ok(Err(status)) => Err(AskError::Unreachable(why_unreachable(&status))),
-        Err(_) => Err(AskError::Unreachable(format!("no response within {} s", ASK_TIMEOUT.as_secs()))),
-    }
 }
 
 /// What the connection met, in an operator's words.
@@ -215,18 +233,21 @@ fn why_unreachable(status: &tonic::Status) -> String {
 }
 
 /// Reads the token from standard input, so that it stands in no list of processes.
-fn ask_for_token() -> Result<String, CommandError> {
+pub(super) fn ask_for_token(origin: &str) -> Result<String, CommandError> {
+    let token = prompt(&format!("join token (from '{origin}' or 'musterctl token create'):"))?;
+    if token.is_empty() { Err(CommandError::NoToken) } else { Ok(token) }
+}
+
+/// Reads one line from standard input. The question is shown only at a terminal.
+pub(super) fn prompt(question: &str) -> Result<String, CommandError> {
     let mut input = std::io::stdin().lock();
     if input.is_terminal() {
-        super::note("join token (from 'muster init' or 'musterctl token create'):");
+        super::note(question);
     }
     let mut line = String::new();
     let read = input.by_ref().take(MAX_TOKEN_LINE).read_line(&mut line);
-    read.map_err(|source| CommandError::Io { what: "reading the token".to_owned(), source })?;
-    match line.trim() {
-        "" => Err(CommandError::NoToken),
-        token => Ok(token.to_owned()),
-    }
+    read.map_err(|source| CommandError::Io { what: "reading standard input".to_owned(), source })?;
+    Ok(line.trim().to_owned())
 }
 
 /// Runs the command.
@@ -243,7 +264,7 @@ pub async fn run(args: &Join) -> Result<(), CommandError> {
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
     let token = match &args.token {
         Some(token) => token.clone(),
-        None => ask_for_token()?,
+        None => ask_for_token("muster init")?,
     };
     let identity = join(&config, &token, &args.agents).await?;
     super::say(&format!("node {} joined cluster '{}'", identity.node_name, identity.cluster_name));

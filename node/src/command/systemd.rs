@@ -59,6 +59,11 @@ fn example(own: Option<SocketAddr>) -> String {
     }
 }
 
+/// Returns whether the configuration belongs to an instance of `muster@.service`.
+pub(super) fn is_witness_instance(config: &Config) -> bool {
+    Witness::of_config(config).is_some()
+}
+
 /// Enables and starts the units, and waits until the node is in.
 ///
 /// # Errors

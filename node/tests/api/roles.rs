@@ -14,6 +14,8 @@ use crate::solo::{Solo, meta};
 /// Each method, and all who may call it.
 const WHO_MAY: &[(&str, &str)] = &[
     ("Joining/Join", "stranger viewer operator admin worker member voter local"),
+    ("Joining/Rejoin", "stranger viewer operator admin worker member voter local"),
+    ("Joining/ExchangeNotices", "stranger viewer operator admin worker member voter local"),
     ("Cluster/GetStatus", "viewer operator admin worker member voter local"),
     ("Cluster/ListServices", "viewer operator admin worker member voter local"),
     ("Cluster/GetRaft", "viewer operator admin worker member voter local"),

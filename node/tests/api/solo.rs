@@ -245,6 +245,7 @@ impl Solo {
             fenced,
             agent,
             warnings: Arc::new([]),
+            superseded: watch::Sender::default(),
         };
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();

@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use crate::certificate::Certificate;
 use crate::error::CertificateError;
 use crate::identity::{Identity, Subject};
-use crate::request::KeyPair;
+use crate::request::{KeyPair, NOTICE_CONTEXT, Proof};
 
 /// How long a CA lives. It can be replaced at any time by one command.
 pub const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -100,6 +100,14 @@ impl Authority {
         let signed =
             params.signed_by(&request.public_key, &self.issuer()?).map_err(CertificateError::not_made)?;
         Certificate::from_der(signed.der())
+    }
+
+    /// Signs the notice of a disaster recovery, for [`crate::Trust::has_signed_notice`].
+    ///
+    /// # Errors
+    /// If the key cannot sign.
+    pub fn sign_notice(&self, notice: &[u8]) -> Result<Proof, CertificateError> {
+        self.key.sign_in(NOTICE_CONTEXT, notice)
     }
 
     fn issuer(&self) -> Result<Issuer<'static, &rcgen::KeyPair>, CertificateError> {

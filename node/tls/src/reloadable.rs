@@ -80,7 +80,19 @@ impl Pinned {
     /// # Errors
     /// When TLS can't be set up.
     pub fn new(pin: Pin) -> Result<Self, CertificateError> {
-        let config = client(Arc::new(Servers::Pinned(pin)))?.with_no_client_auth();
+        Self::accepting(Servers::Pinned(pin))
+    }
+
+    /// Does not authenticate the server. Only for public messages that carry their own signature.
+    ///
+    /// # Errors
+    /// If TLS cannot be set up.
+    pub fn unverified() -> Result<Self, CertificateError> {
+        Self::accepting(Servers::Unverified)
+    }
+
+    fn accepting(servers: Servers) -> Result<Self, CertificateError> {
+        let config = client(Arc::new(servers))?.with_no_client_auth();
         Ok(Self { client: Arc::new(speaking_http2(config)) })
     }
 }

@@ -9,6 +9,8 @@ use crate::trust::pem_of;
 
 /// What a proof of possession signs stands after this, so that no other signature can be taken for one.
 const PROOF_CONTEXT: &[u8] = b"muster: this host is the one that held this key\0";
+/// The prefix of a signed notice, for the same reason.
+pub(crate) const NOTICE_CONTEXT: &[u8] = b"muster: a recovered cluster supersedes this one\0";
 
 /// An ECDSA P-256 key. Never printed.
 pub struct KeyPair(pub(crate) rcgen::KeyPair);
@@ -89,7 +91,11 @@ impl KeyPair {
     /// # Errors
     /// When it can't be signed.
     pub fn prove(&self, message: &[u8]) -> Result<Proof, CertificateError> {
-        let signed = self.0.sign(&[PROOF_CONTEXT, message].concat());
+        self.sign_in(PROOF_CONTEXT, message)
+    }
+
+    pub(crate) fn sign_in(&self, context: &[u8], message: &[u8]) -> Result<Proof, CertificateError> {
+        let signed = self.0.sign(&[context, message].concat());
         signed.map(Proof).map_err(CertificateError::not_made)
     }
 }
@@ -100,9 +106,18 @@ impl Proof {
     /// # Errors
     /// [`CertificateError::NoProof`].
     pub fn check(&self, certificate: &Certificate, message: &[u8]) -> Result<(), CertificateError> {
+        self.check_in(PROOF_CONTEXT, certificate, message)
+    }
+
+    pub(crate) fn check_in(
+        &self,
+        context: &[u8],
+        certificate: &Certificate,
+        message: &[u8],
+    ) -> Result<(), CertificateError> {
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         let parsed = webpki::EndEntityCert::try_from(certificate.der())?;
-        let message = [PROOF_CONTEXT, message].concat();
+        let message = [context, message].concat();
         let candidates = algorithms
             .mapping
             .iter()

@@ -8,6 +8,7 @@ use crate::certificate::Certificate;
 use crate::error::CertificateError;
 use crate::identity::{Identity, Subject};
 use crate::pin::Pin;
+use crate::request::{NOTICE_CONTEXT, Proof};
 
 /// Which side of a connection shows a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +91,12 @@ impl Trust {
         parsed.verify_for_usage(algorithms.all, &anchors, others, time, usage.key_usage(), None, None)?;
         let identity = claimed?;
         if identity.cluster == self.cluster { Ok(identity) } else { Err(CertificateError::OtherCluster) }
+    }
+
+    /// Returns whether one of the CAs has signed this notice of a disaster recovery.
+    #[must_use]
+    pub fn has_signed_notice(&self, notice: &[u8], signature: &Proof) -> bool {
+        self.authorities.iter().any(|authority| signature.check_in(NOTICE_CONTEXT, authority, notice).is_ok())
     }
 
     /// As PEM.

@@ -82,6 +82,8 @@ pub(crate) enum Servers {
     Trusted(Trust),
     /// By a pin alone: the server shows its CA, and the pin tells whether it is the right one.
     Pinned(Pin),
+    /// Not at all: any node of any cluster is accepted.
+    Unverified,
 }
 
 impl Servers {
@@ -94,6 +96,7 @@ impl Servers {
     ) -> Result<Identity, CertificateError> {
         let identity = match self {
             Self::Trusted(trust) => trust.verify(leaf, others, now, Usage::Server)?,
+            Self::Unverified => Certificate::from_der(leaf)?.identity()?,
             Self::Pinned(pin) => {
                 let cluster = Certificate::from_der(leaf)?.identity()?.cluster;
                 let shown = others.iter().filter_map(|der| Certificate::from_der(der).ok());

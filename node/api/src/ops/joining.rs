@@ -1,5 +1,7 @@
 //! Admits new and returning hosts. This is the only operation that needs no certificate.
 
+mod rejoin;
+
 use muster_core::audit::Actor;
 use muster_core::command::{AddNode, Command, NewCertificate};
 use muster_core::id::{CertificateId, NodeId, NodeName, RequestId};
@@ -32,13 +34,18 @@ impl Operations {
         request: v1::JoinRequest,
     ) -> OpResult<v1::JoinReply> {
         context.summarize(&request);
-        if context.is_stranger() {
-            self.handles.joins.take().inspect_err(|error| {
-                self.handles.rejections.call(&context.principal, &context.actor.from, "Join", error);
-            })?;
-        }
+        self.limit_join_rate(context, "Join")?;
         self.on_leader(context, CallKind::Write, request, |_, request| self.join_on_leader(context, request))
             .await
+    }
+
+    fn limit_join_rate(&self, context: &CallContext, method: &'static str) -> Result<(), ApiError> {
+        if !context.is_stranger() {
+            return Ok(());
+        }
+        self.handles.joins.take().inspect_err(|error| {
+            self.handles.rejections.call(&context.principal, &context.actor.from, method, error);
+        })
     }
 
     /// On the leader: lets the host in, once for each request.
@@ -54,7 +61,7 @@ impl Operations {
         let actor = Actor { name: format!("joining node {}", request.name), ..context.actor.clone() };
         let actor = CallContext { actor, ..context.clone() };
         let command = match &request.returning {
-            None => self.entry_of_new_node(&request, hash)?,
+            None => Command::AddNode(self.entry_of_new_node(&request, hash)?),
             Some(returning) => self.entry_of_returning_node(&request, returning, hash)?,
         };
         // Before anything is written: a stranger without a good token leaves no trace in the log. A retry of a join
@@ -76,7 +83,7 @@ impl Operations {
         &self,
         request: &v1::JoinRequest,
         token_hash: [u8; 32],
-    ) -> Result<Command, ApiError> {
+    ) -> Result<AddNode, ApiError> {
         let name = convert::node_name(&request.name)?;
         let description = convert::required(request.description.clone(), "description")?;
         let description = muster_wire::description_from_proto(description);
@@ -90,7 +97,7 @@ impl Operations {
             )));
         }
         let role = muster_wire::role_from_proto(request.role)?;
-        Ok(Command::AddNode(AddNode { name, description, role, token_hash }))
+        Ok(AddNode { name, description, role, token_hash })
     }
 
     /// A token alone must not make anybody a node that exists: the host proves that it has held that node's key.
@@ -135,9 +142,11 @@ impl Operations {
 
 /// The answer: who it is, whom to ask, and its certificate.
 fn join_reply(state: &State, request: &v1::JoinRequest, reply: &Reply) -> Result<v1::JoinReply, ApiError> {
-    let (id, certificate) = match (&reply.value, &request.returning) {
-        (ReplyValue::Node(id), None) => (*id, CertificateId(id.0)),
-        (_, Some(returning)) => (NodeId(returning.node), CertificateId(reply.revision.0)),
+    // The entry issued the certificate. After a disaster recovery the node can be older than the entry.
+    let certificate = CertificateId(reply.revision.0);
+    let id = match (&reply.value, &request.returning) {
+        (ReplyValue::Node(id), None) => *id,
+        (_, Some(returning)) => NodeId(returning.node),
         (_, None) => return Err(ApiError::Internal("the result of the join contains no node ID".to_owned())),
     };
     let cluster = state.cluster.as_ref().ok_or(Refusal::NoCluster)?;

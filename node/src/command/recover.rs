@@ -1,0 +1,174 @@
+//! `muster recover`: rebuilds a cluster from a surviving member or a backup, or follows such a cluster (LEASES.md R17, R18).
+
+mod build;
+mod error;
+mod follow;
+mod plan;
+mod probe;
+mod source;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use muster_config::own::only_address_of_host;
+use muster_config::{Config, DEFAULT_PATH, DEFAULT_PORT};
+use muster_core::state::restore::MAX_BASE;
+use muster_storage::directory::{DataDirectory, DirectoryError};
+
+pub use self::error::RecoverError;
+use self::plan::Plan;
+use self::source::Source;
+use super::{CommandError, ConfigPath, agent_address, agent_command, join, say, systemd};
+use crate::guard_session;
+use crate::node::NodeError;
+
+/// The time limit for killing and cleaning up the exclusive tasks of the old session.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit for `--above`. It leaves room for 2^48 log entries below [`MAX_BASE`].
+const MAX_ABOVE: u64 = MAX_BASE - (1 << 48);
+
+/// `muster recover`.
+#[derive(Debug, Args)]
+pub struct Recover {
+    /// Configuration.
+    #[command(flatten)]
+    pub config: ConfigPath,
+    /// Restore this backup from 'musterctl snapshot save' [default: use this host's Raft log]
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub from: Option<PathBuf>,
+    /// File with the private key of the backup
+    #[arg(long, value_name = "FILE", requires = "from")]
+    pub key: Option<PathBuf>,
+    /// Create a separate cluster for a rehearsal: with a new cluster ID, no other hosts, and all services stopped
+    #[arg(long, requires = "from")]
+    pub as_copy: bool,
+    /// Start revisions and fencing tokens above N, and accept this host's clock [default: derive them from the clock]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..MAX_ABOVE))]
+    pub above: Option<u64>,
+    /// The cluster's name, as confirmation [default: prompt for it, or read it from stdin]
+    #[arg(long, value_name = "NAME")]
+    pub confirm: Option<String>,
+    /// Retire this host's old membership and join the recovered cluster at these addresses
+    #[arg(
+        long, value_name = "HOST:PORT", value_parser = agent_address, num_args = 1..,
+        conflicts_with_all = ["from", "key", "as_copy", "above", "confirm"]
+    )]
+    pub follow: Vec<String>,
+    /// Join token for --follow; note that arguments are visible in 'ps' [default: prompt for it, or read it from stdin]
+    #[arg(long, env = "MUSTER_TOKEN", hide_env_values = true)]
+    pub token: Option<String>,
+    /// Run the checks and show the plan, but change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Write the configuration if it is missing, enable and start the systemd units, and wait until the node is alive
+    #[arg(long)]
+    pub now: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the recovery is refused or a step fails. The command can then be repeated.
+pub async fn run(args: &Recover) -> Result<(), CommandError> {
+    if args.now {
+        systemd::check()?;
+    }
+    if !args.follow.is_empty() {
+        return follow::run(args).await;
+    }
+    // A backup that cannot be read must leave the host untouched.
+    let backup = args.from.as_deref().zip(args.key.as_deref());
+    let backup = backup.map(|(file, key)| Source::from_backup(file, key)).transpose()?;
+    if let Some(backup) = &backup {
+        write_missing_config(args, backup).await?;
+    }
+    let config = load_config(args)?;
+    let mut directory = open_directory(&config)?;
+    let source = match backup {
+        Some(backup) => backup,
+        None => Source::from_member(&directory)?,
+    };
+    let plan = Plan::new(args, &config, &directory, source).await?;
+    say(&plan.describe());
+    if args.dry_run {
+        say("\ndry run: nothing was changed");
+        return Ok(());
+    }
+    confirm(args, &plan.source.cluster.name)?;
+    let token = build::stage(&directory, &plan)?;
+    if !args.as_copy {
+        end_old_session(&config).await?;
+    }
+    switch(&mut directory)?;
+    drop(directory);
+    say(&format!(
+        "cluster '{}' is recovered on {} at revision {}",
+        plan.source.cluster.name, plan.name, plan.base
+    ));
+    // The token must be shown even if the start fails.
+    let started = start(args, &config).await;
+    say(&plan.next_steps(&token, args.now));
+    started
+}
+
+async fn write_missing_config(args: &Recover, backup: &Source) -> Result<(), CommandError> {
+    let path = args.config.config.as_deref();
+    if !args.now || args.dry_run || path.unwrap_or(Path::new(DEFAULT_PATH)).exists() {
+        return Ok(());
+    }
+    let own = match join::address_towards(&backup.addresses()).await {
+        // A copy needs no network.
+        _ if args.as_copy => None,
+        Some(own) => Some(own),
+        None => only_address_of_host().map(|ip| SocketAddr::new(ip, DEFAULT_PORT)),
+    };
+    systemd::write_missing_config(path, own)
+}
+
+fn load_config(args: &Recover) -> Result<Config, NodeError> {
+    let variables: Vec<_> = std::env::vars().collect();
+    let config = muster_config::load(args.config.config.as_deref(), &variables)?;
+    config.check()?;
+    Ok(config)
+}
+
+fn open_directory(config: &Config) -> Result<DataDirectory, CommandError> {
+    DataDirectory::open(&config.node.data_dir).map_err(|error| match error {
+        DirectoryError::InUse { path } => RecoverError::AgentRunning(path).into(),
+        other => NodeError::from(other).into(),
+    })
+}
+
+fn confirm(args: &Recover, cluster: &str) -> Result<(), CommandError> {
+    let given = match &args.confirm {
+        Some(given) => given.clone(),
+        None => join::prompt(&format!("\nto continue, type the cluster's name ({cluster}):"))?,
+    };
+    if given == cluster { Ok(()) } else { Err(RecoverError::Unconfirmed(cluster.to_owned()).into()) }
+}
+
+async fn end_old_session(config: &Config) -> Result<(), RecoverError> {
+    say("ending the old session of this host's guard");
+    guard_session::end(&guard_session::local_guard(config), CLEAN_UP_TIMEOUT)
+        .await
+        .map_err(RecoverError::Guard)
+}
+
+fn switch(directory: &mut DataDirectory) -> Result<(), NodeError> {
+    if let Some(retired) = directory.switch_to_staged()? {
+        say(&format!("the old vote, log and keys are retired in {}", retired.display()));
+    }
+    Ok(())
+}
+
+/// Starts the units, or says how to start the agent. A witness instance is always started here, because that also returns
+/// the new files to the instance's user.
+async fn start(args: &Recover, config: &Config) -> Result<(), CommandError> {
+    if args.now || (systemd::is_witness_instance(config) && nix::unistd::geteuid().is_root()) {
+        return systemd::start(config).await;
+    }
+    say(&format!("\nstart it:\n  {}", agent_command(&args.config)));
+    Ok(())
+}

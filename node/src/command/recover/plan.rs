@@ -1,0 +1,280 @@
+//! Checks the preconditions of a recovery, chooses the new log base, and describes the consequences.
+
+use std::collections::BTreeMap;
+
+use muster_base::clock;
+use muster_config::Config;
+use muster_core::calendar::UtcTime;
+use muster_core::command::NodeDescription;
+use muster_core::id::{NodeName, Revision};
+use muster_core::state::State;
+use muster_core::time::Timestamp;
+use muster_storage::directory::{DataDirectory, Identity};
+use muster_storage::superseded::Superseded;
+use muster_tls::{Authority, CertificateError};
+
+use super::probe::{self, Response};
+use super::source::{self, Source};
+use super::{Recover, RecoverError};
+use crate::command::{CommandError, join, note};
+use crate::guard_session;
+use crate::node::NodeError;
+
+/// Log indices per millisecond of the clock. No cluster commits a million entries per second.
+const INDICES_PER_MS: u64 = 1000;
+/// The maximum number of names in one line of output.
+const NAMES_SHOWN: usize = 20;
+
+/// A recovery that has passed its checks.
+pub(super) struct Plan {
+    pub(super) source: Source,
+    /// This host's node name and description.
+    pub(super) name: NodeName,
+    pub(super) description: NodeDescription,
+    /// Whether this host was the old cluster's node of that name.
+    pub(super) is_same_host: bool,
+    pub(super) is_copy: bool,
+    pub(super) base: Revision,
+    pub(super) now: Timestamp,
+    /// The CAs that old hosts may trust.
+    pub(super) old_authorities: Vec<Authority>,
+    /// The signed notices of an earlier recovery.
+    pub(super) earlier_notices: Vec<u8>,
+    /// The revision of this host's own log, if a backup is restored over it.
+    own_revision: Option<Revision>,
+    responses: BTreeMap<NodeName, Response>,
+}
+
+impl Plan {
+    pub(super) async fn new(
+        args: &Recover,
+        config: &Config,
+        directory: &DataDirectory,
+        mut source: Source,
+    ) -> Result<Self, CommandError> {
+        let member = check_owner(args, directory, &source)?;
+        let superseded = Superseded::read(directory.path()).map_err(NodeError::from)?;
+        if let Some(superseded) = superseded.clone().filter(|_| args.above.is_none()) {
+            return Err(RecoverError::AlreadyRecovered(superseded).into());
+        }
+        if args.as_copy
+            && guard_session::has_session(&guard_session::local_guard(config))
+                .await
+                .map_err(RecoverError::Guard)?
+        {
+            return Err(RecoverError::GuardInUse(config.node.run_dir.clone()).into());
+        }
+        let name = match member {
+            Some(member) => NodeName::new(&member.node_name).map_err(muster_config::ConfigError::from),
+            None => config.node_name(),
+        };
+        let name = name.map_err(NodeError::from)?;
+        let others = source.known.hosts.iter().filter(|(host, _)| **host != name && !args.as_copy);
+        let others: Vec<String> = others.flat_map(|(_, addresses)| addresses.clone()).collect();
+        let addresses = if others.is_empty() {
+            own_addresses(config).await
+        } else {
+            join::own_addresses(config, &others).await
+        };
+
+        // This host's log can know hosts, CAs and revisions that are newer than the backup.
+        let own = args
+            .from
+            .as_ref()
+            .and_then(|_| source::replay_if_readable(directory))
+            .map(|replayed| replayed.state);
+        own.iter().for_each(|state| source.known.add(state));
+        let states = || std::iter::once(&source.state).chain(&own);
+        let old_authorities = authorities(states()).map_err(NodeError::from)?;
+        let earlier_notices =
+            states().filter_map(|state| state.restore.as_ref()).last().map(|it| it.notice.to_vec());
+        let mut responses = BTreeMap::new();
+        if !args.as_copy {
+            note("contacting the hosts of the old cluster");
+            responses =
+                probe::probe(&source, &old_authorities, clock::wall_now()).await.map_err(NodeError::from)?;
+            probe::check(&source, &responses)?;
+        }
+        let views = responses.values().filter_map(|response| response.raft.as_ref());
+        let known = views
+            .map(|view| view.last_log_index.max(view.applied_index))
+            .chain(states().map(|state| state.revision.0))
+            .chain(member.map(|member| member.incarnation))
+            .chain(superseded.map(|superseded| superseded.incarnation));
+        let now = clock::wall_now();
+        let base = choose_base(now, source.time, known.max().unwrap_or_default(), args.above)?;
+        Ok(Self {
+            name,
+            description: join::description_of(config, addresses?),
+            is_same_host: member.is_some(),
+            is_copy: args.as_copy,
+            base,
+            now,
+            old_authorities,
+            earlier_notices: earlier_notices.unwrap_or_default(),
+            own_revision: own.map(|state| state.revision),
+            responses,
+            source,
+        })
+    }
+
+    /// The text that the operator confirms.
+    pub(super) fn describe(&self) -> String {
+        let Source { state, cluster, time, description, lost_secrets, .. } = &self.source;
+        let (services, secrets, users) = (state.services.len(), state.secrets.len(), state.users.len());
+        let mut lines = vec![
+            format!("cluster      {} ({})", cluster.name, cluster.id),
+            format!("source       {description}, revision {}", state.revision),
+            format!("             as of {} ({} ago)", UtcTime(time.0), age(self.now, *time)),
+            format!(
+                "contents     nodes: {}, services: {services}, secrets: {secrets}, users: {users}",
+                state.nodes.len()
+            ),
+            format!(
+                "this host    {} at {}, as the only voter",
+                self.name,
+                self.description.addresses.join(" ")
+            ),
+            format!(
+                "clock        {}; revisions and fencing tokens continue above {}",
+                UtcTime(self.now.0),
+                self.base
+            ),
+        ];
+        if self.is_copy {
+            lines.push("\nThe copy gets a new cluster ID. It has no other hosts, fence devices or backup schedule, and its".into());
+            lines.push("services are stopped. The original cluster is not contacted.".into());
+        } else {
+            lines.extend(self.describe_hosts());
+        }
+        if let Some(own) = self.own_revision.filter(|own| *own > state.revision) {
+            lines.push(format!(
+                "\nwarning: this host's log is newer (revision {own}); omit --from to keep its changes"
+            ));
+        }
+        if !lost_secrets.is_empty() {
+            lines.push(format!(
+                "\nwarning: the source lacks the key of these secrets; create them again: {}",
+                list(lost_secrets.iter())
+            ));
+        }
+        lines.join("\n")
+    }
+
+    fn describe_hosts(&self) -> Vec<String> {
+        let others =
+            || self.source.known.hosts.keys().filter(|host| !(self.is_same_host && **host == self.name));
+        let (running, silent): (Vec<_>, Vec<_>) =
+            others().partition(|host| self.responses.contains_key(*host));
+        vec![
+            format!("answered     {}", list(running.into_iter())),
+            format!("no answer    {}", list(silent.into_iter())),
+            String::new(),
+            "Every other host must follow this one or be powered off. Old voters that form a majority out of"
+                .into(),
+            "this host's reach run exclusive services a second time.".into(),
+            format!(
+                "Changes after revision {} are lost. All join tokens and user certificates become invalid.",
+                self.source.state.revision
+            ),
+            "No instance is placed or stopped until 'musterctl recover finish'.".into(),
+        ]
+    }
+
+    /// The instructions after the switch.
+    pub(super) fn next_steps(&self, token: &str, is_systemd: bool) -> String {
+        if self.is_copy {
+            return "\nthis is a copy with all services stopped; inspect it with:\n  musterctl status"
+                .to_owned();
+        }
+        format!(
+            "\non every other host, stop the agent and run (it prompts for the token):\n  muster recover {}--follow {}\n\n\
+             token: {token}\n(valid for one day; 'musterctl token create' creates another)\n\n\
+             then, on this host:\n  musterctl recover status\n  musterctl recover finish",
+            if is_systemd { "--now " } else { "" },
+            self.description.addresses.join(" ")
+        )
+    }
+}
+
+async fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
+    Ok(config.own_addresses()?.now().await?)
+}
+
+/// Returns the identity that the recovery replaces, if the directory has one.
+fn check_owner<'a>(
+    args: &Recover,
+    directory: &'a DataDirectory,
+    source: &Source,
+) -> Result<Option<&'a Identity>, RecoverError> {
+    let Some(owner) = directory.identity() else { return Ok(None) };
+    let why = if args.as_copy {
+        "a copy never replaces a member"
+    } else if owner.cluster_id != source.cluster.id.to_string() {
+        "the backup is from a cluster with another ID"
+    } else {
+        return Ok(Some(owner));
+    };
+    let (node, cluster) = (owner.node_name.clone(), owner.cluster_name.clone());
+    Err(RecoverError::OtherMember { path: directory.path().to_owned(), node, cluster, why })
+}
+
+/// Returns the distinct CAs of these states.
+fn authorities<'a>(states: impl Iterator<Item = &'a State>) -> Result<Vec<Authority>, CertificateError> {
+    let mut found: Vec<Authority> = Vec::new();
+    for stored in states.flat_map(|state| &state.authorities) {
+        let authority = Authority::from_der(&stored.key.0, &stored.certificate)?;
+        if found.iter().all(|other| other.certificate() != authority.certificate()) {
+            found.push(authority);
+        }
+    }
+    Ok(found)
+}
+
+/// The base comes from the clock, so that it exceeds the lost part of the log, and differs for each restore of one backup.
+fn choose_base(
+    now: Timestamp,
+    last: Timestamp,
+    known: u64,
+    above: Option<u64>,
+) -> Result<Revision, RecoverError> {
+    if now < last && above.is_none() {
+        return Err(RecoverError::ClockBehind { now, last });
+    }
+    let base = now.0.saturating_mul(INDICES_PER_MS).max(above.map_or(0, |above| above.saturating_add(1)));
+    if base <= known { Err(RecoverError::BaseTooLow { base, known }) } else { Ok(Revision(base)) }
+}
+
+fn age(now: Timestamp, then: Timestamp) -> String {
+    match now.since(then).as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} minutes", seconds / 60),
+        seconds @ ..172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn list(mut names: impl Iterator<Item = impl ToString>) -> String {
+    let shown: Vec<String> = names.by_ref().take(NAMES_SHOWN).map(|name| name.to_string()).collect();
+    match names.count() {
+        _ if shown.is_empty() => "none".to_owned(),
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_base_exceeds_every_known_revision_and_needs_a_plausible_clock() {
+        let base = |now, known, above| choose_base(Timestamp(now), Timestamp(50), known, above);
+        assert_eq!(base(60, 7, None).unwrap(), Revision(60_000));
+        assert!(matches!(base(40, 7, None), Err(RecoverError::ClockBehind { .. })));
+        assert_eq!(base(40, 7, Some(9)).unwrap(), Revision(40_000));
+        assert!(matches!(base(60, 60_000, None), Err(RecoverError::BaseTooLow { .. })));
+        assert!(matches!(base(60, 70_000, Some(69_999)), Err(RecoverError::BaseTooLow { .. })));
+        assert_eq!(base(60, 70_000, Some(70_000)).unwrap(), Revision(70_001));
+    }
+}

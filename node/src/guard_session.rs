@@ -1,0 +1,108 @@
+//! Ends the session of this host's guard while no agent controls it (LEASES.md R18).
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_config::Config;
+use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
+use muster_guard::protocol::{
+    ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply, Request,
+    RequestFrame,
+};
+use muster_host::guard_link::door::{GuardDoor, GuardStream, LocalGuard};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The time limit for one response of the guard.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which the guard's progress is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const READ_BYTES: usize = 4096;
+
+/// Returns the way to this host's guard, which is not started if it is missing.
+pub(crate) fn local_guard(config: &Config) -> LocalGuard {
+    let (run_dir, data_dir) = (config.node.run_dir.clone(), config.node.data_dir.clone());
+    LocalGuard { run_dir, data_dir, guard_exe: PathBuf::new(), autostart_guard: false }
+}
+
+/// Returns whether a guard is running and has ever held a session.
+pub(crate) async fn has_session(guard: &dyn GuardDoor) -> io::Result<bool> {
+    let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else { return Ok(false) };
+    Ok(matches!(connection.call(Request::LeaseStatus).await?, Reply::Lease(lease) if lease.session.is_some()))
+}
+
+/// Has the guard kill its exclusive tasks, and waits up to `limit` until they are cleaned up. Other tasks keep running.
+/// Without a guard there are no tasks.
+pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()> {
+    let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
+    let ending = async {
+        loop {
+            let Reply::Lease(lease) = connection.call(Request::LeaseStatus).await? else {
+                return Err(io::Error::other("the guard's response does not match the request"));
+            };
+            match lease.session {
+                Some(session) if lease.phase < LeasePhase::Killing => {
+                    drop(connection.call(Request::CloseSession { session }).await?)
+                }
+                Some(_) if lease.phase == LeasePhase::Killing => tokio::time::sleep(POLL_INTERVAL).await,
+                Some(_) | None => return Ok(()),
+            }
+        }
+    };
+    let late =
+        || io::Error::other(format!("exclusive tasks were not cleaned up within {} s", limit.as_secs()));
+    tokio::time::timeout(limit, ending).await.map_err(|_| late())?
+}
+
+struct Connection {
+    stream: Box<dyn GuardStream>,
+    decoder: FrameDecoder,
+    last_id: u64,
+}
+
+impl Connection {
+    /// Returns `None` if no guard is running.
+    async fn open(guard: &dyn GuardDoor, role: ClientRole) -> io::Result<Option<Self>> {
+        let stream = match guard.connect().await {
+            Ok(stream) => stream,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let mut connection = Self { stream, decoder: FrameDecoder::new(), last_id: 0 };
+        let name = format!("muster recover {}", muster_guard::version::get());
+        let hello = Hello { lowest: PROTOCOL_LOWEST, highest: PROTOCOL_HIGHEST, role, events: false, name };
+        connection.call(Request::Hello(hello)).await?;
+        Ok(Some(connection))
+    }
+
+    async fn call(&mut self, request: Request) -> io::Result<Reply> {
+        self.last_id += 1;
+        let frame = encode_frame(&RequestFrame { id: self.last_id, request }).map_err(io::Error::other)?;
+        let exchange = async {
+            self.stream.write_all(&frame).await?;
+            self.reply().await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, exchange)
+            .await
+            .map_err(|_| io::Error::other("the guard does not respond"))?
+    }
+
+    async fn reply(&mut self) -> io::Result<Reply> {
+        let mut bytes = vec![0; READ_BYTES];
+        loop {
+            match self.decoder.next().map_err(io::Error::other)? {
+                Some(GuardFrame::Reply { outcome: Outcome::Done(reply), .. }) => return Ok(reply),
+                Some(GuardFrame::Reply { outcome: Outcome::Refused(refusal), .. }) => {
+                    return Err(io::Error::other(refusal));
+                }
+                Some(GuardFrame::Event(_)) => {}
+                None => match self.stream.read(&mut bytes).await? {
+                    0 => return Err(ErrorKind::UnexpectedEof.into()),
+                    count => self.decoder.push(&bytes[..count]),
+                },
+            }
+        }
+    }
+}

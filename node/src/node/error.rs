@@ -1,0 +1,95 @@
+//! The errors that prevent an agent from starting, or end it.
+
+use std::path::PathBuf;
+
+use muster_auth::store::StoreError;
+use muster_cluster::raft;
+use muster_cluster::secrets::KeyringError;
+use muster_config::ConfigError;
+use muster_core::calendar::UtcTime;
+use muster_core::id::NodeName;
+use muster_storage::directory::DirectoryError;
+use muster_storage::keys::KeyError;
+use muster_storage::superseded::Superseded;
+
+/// Why an agent could not start or had to end.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// Neither `init` nor `join` ran here.
+    #[error(
+        "{} does not belong to a cluster yet: run 'muster init' for a new cluster, or 'muster join' with \
+         a token from 'musterctl token create'",
+        .0.display()
+    )]
+    NoCluster(PathBuf),
+    /// A socket.
+    #[error("cannot listen on {address}: {source}{hint}")]
+    Listen {
+        /// Where.
+        address: String,
+        /// Why.
+        source: std::io::Error,
+        /// What to do.
+        hint: &'static str,
+    },
+    /// The directory of sockets.
+    #[error("cannot use the run directory {}: {source}", path.display())]
+    RunDir {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// The log or a snapshot.
+    #[error("{0}")]
+    Raft(#[from] raft::StartError),
+    /// The seed file.
+    #[error("cannot read seed.json: {0}")]
+    Seed(#[source] std::io::Error),
+    /// A thread.
+    #[error("cannot start a thread: {0}")]
+    Thread(#[source] std::io::Error),
+    /// The node's key and certificates.
+    #[error(transparent)]
+    Credentials(#[from] StoreError),
+    /// They can't be made or used.
+    #[error("the node's certificate: {0}")]
+    Certificate(#[from] muster_tls::CertificateError),
+    /// The key of this node's storage.
+    #[error(transparent)]
+    StorageKey(#[from] KeyError),
+    /// The keys of the secrets.
+    #[error(transparent)]
+    Keyring(#[from] KeyringError),
+    /// Randomness.
+    #[error("cannot get random bytes from the system: {0}")]
+    Random(#[from] getrandom::Error),
+    /// Somebody else answers as this voter.
+    #[error(
+        "another agent has started as node {0}: this data directory was cloned, or restored from a copy \
+         that is older than the cluster. Two agents must never act as the same voter. No action is \
+         needed on the host that you keep. On the other host, stop Muster, move its data directory away, \
+         remove its node if that is a different node, and run 'muster join'"
+    )]
+    Twin(NodeName),
+    /// Raft ended underneath.
+    #[error(
+        "the agent is stopping because its Raft log failed: {0}. Free space on the disk of its data \
+         directory, or repair the disk, and start the agent again: all acknowledged writes are kept"
+    )]
+    RaftStopped(String),
+    /// A disaster recovery has replaced this node's cluster.
+    #[error(
+        "this node's cluster was replaced by a disaster recovery at {}, so this agent must not run. Run 'muster recover \
+         --follow {}' on this host, with a token from 'musterctl token create' on the recovered cluster",
+        UtcTime(.0.time_ms),
+        .0.addresses.join(" ")
+    )]
+    Superseded(Superseded),
+}

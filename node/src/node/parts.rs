@@ -1,0 +1,348 @@
+//! Starts the components of an agent whose storage and Raft are open.
+
+use std::sync::Arc;
+
+use futures::Stream;
+use muster_api::handles::Handles;
+use muster_auth::authorizer::Authorizer;
+use muster_auth::notice::VerifiedNotice;
+use muster_auth::principal::Caller;
+use muster_auth::recorder::Recorder;
+use muster_auth::store::Store;
+use muster_base::notify;
+use muster_cluster::address_book::AddressBook;
+use muster_cluster::follow;
+use muster_cluster::followers::Followers;
+use muster_cluster::leader_view::LeaderView;
+use muster_cluster::lease_voter::LeaseVoter;
+use muster_cluster::peers::{Peers, sender};
+use muster_cluster::proposer::Proposer;
+use muster_cluster::raft::{RaftHandle, RaftService};
+use muster_cluster::renewal::Renewal;
+use muster_cluster::replica::{NodeReplica, Published};
+use muster_cluster::secrets::Keyring;
+use muster_cluster::secrets::fetch::Fetcher;
+use muster_cluster::secrets::keeper::Keeper;
+use muster_cluster::session_health::Healths;
+use muster_config::ConfigError;
+use muster_controller::planner::Planner;
+use muster_core::id::SessionId;
+use muster_core::problem::HostReport;
+use muster_core::state::features;
+use muster_host::agent;
+use muster_host::guard_link::door::GuardDoor;
+use muster_storage::directory::DataDirectory;
+use muster_storage::history::History;
+use muster_storage::seed;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::transport::server::Connected;
+
+use super::boots::Boots;
+use super::node_io::NodeIo;
+use super::{NodeError, Origin, RunOptions, registration};
+use crate::monitor::Monitor;
+use crate::notices;
+
+/// Proofs of guards that wait for the controller: one for each session at most, repeated by the guards.
+const FENCED_QUEUE: usize = 256;
+
+pub(super) struct Parts {
+    pub(super) options: RunOptions,
+    pub(super) origin: Origin,
+    pub(super) directory: DataDirectory,
+    pub(super) boots: Boots,
+    pub(super) lease_voter: LeaseVoter,
+    pub(super) history: History,
+    pub(super) raft: RaftHandle,
+    pub(super) published: Published,
+    pub(super) address_book: AddressBook,
+    pub(super) store: Store,
+    pub(super) keyring: Keyring,
+    pub(super) superseded: watch::Sender<Option<VerifiedNotice>>,
+}
+
+pub(super) struct Started {
+    pub(super) agent: agent::AgentHandle,
+    pub(super) heartbeats: Box<dyn Send>,
+}
+
+impl Parts {
+    pub(super) fn start<I, C>(
+        &self,
+        node_io: NodeIo<I>,
+        service: RaftService,
+        follower: NodeReplica,
+        running: &CancellationToken,
+        tasks: &TaskTracker,
+    ) -> Result<Started, NodeError>
+    where
+        I: Stream<Item = std::io::Result<C>> + Send + 'static,
+        C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
+    {
+        let me = self.origin.me;
+        let state = self.published.state.clone();
+        let peers = Peers::new(self.address_book.clone(), node_io.agent_dialer);
+        let (rejections, recorder) = (node_io.rejections, Recorder::default());
+        let name = self.origin.identity.node_name.as_str();
+        let leader_view = LeaderView::new(me, self.raft.clone(), state.clone());
+        let proposer =
+            Proposer::new(me, name, self.raft.clone(), leader_view.clone(), peers.clone(), state.clone());
+        let (fenced_tx, fenced) = mpsc::channel(FENCED_QUEUE);
+        let (healths, healths_rx) = watch::channel(Healths::default());
+        let heartbeats =
+            (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
+        let options = self.agent_options(node_io.guard, &peers);
+        let agent =
+            agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
+        let followers = Followers::default();
+        let controller =
+            self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
+        let (stalled, report) = (controller.stalled.subscribe(), watch::Sender::default());
+        tasks.spawn(muster_controller::run(controller, running.clone()));
+        let (is_in_touch, in_touch) = watch::channel(false);
+        let handles = Handles {
+            me,
+            name: name.into(),
+            data_dir: self.directory.path().to_owned(),
+            published: self.published.clone(),
+            is_in_touch: in_touch,
+            followers,
+            proposer: proposer.clone(),
+            leader_view,
+            raft: self.raft.clone(),
+            peers: peers.clone(),
+            lease_voter: self.lease_voter.clone(),
+            history: self.history.clone(),
+            healths: healths_rx,
+            stalled,
+            report: report.subscribe(),
+            fenced: fenced_tx,
+            agent: agent.clone(),
+            warnings: self.warnings().into(),
+            authorizer: Authorizer::new(me, state.clone(), rejections.clone(), recorder.clone()),
+            joins: muster_auth::join_rate::JoinRate::default(),
+            live: node_io.live.clone(),
+            keyring: self.keyring.clone(),
+            rejections,
+            recorder: recorder.clone(),
+            superseded: self.superseded.clone(),
+        };
+        tasks.spawn(recorder.run(me, Arc::new(proposer.clone()), running.clone()));
+        if let Some(live) = node_io.live {
+            tasks.spawn(self.renewal(live, &handles).run(running.clone()));
+        }
+        if node_io.is_real_host {
+            self.start_host_tasks(report, &handles, running, tasks);
+        }
+        let incoming = (node_io.incoming)(self.published.state.clone(), running);
+        let api = muster_api::serve(handles.clone(), incoming, node_io.unix, service, running.clone());
+        tasks.spawn_on(api, &node_io.raft_runtime);
+        let details = self.options.config.http.details;
+        tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
+        let follower = self.follower(follower, peers.clone(), is_in_touch);
+        tasks.spawn(follower.run(running.clone()));
+        self.start_duties(&proposer, peers, running, tasks)?;
+        notify::ready();
+        tracing::info!(node = name, id = %me, "the agent is listening");
+        Ok(Started { agent, heartbeats })
+    }
+
+    /// Starts the tasks that need a real disk, network and process table.
+    fn start_host_tasks(
+        &self,
+        report: watch::Sender<Arc<HostReport>>,
+        handles: &Handles,
+        running: &CancellationToken,
+        tasks: &TaskTracker,
+    ) {
+        tasks.spawn(self.monitor(report, handles).run(running.clone()));
+        tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
+        tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
+        let notifying = notices::notify_old_hosts(
+            handles.me,
+            self.raft.clone(),
+            self.published.structural_changes.clone(),
+        );
+        tasks.spawn(running.clone().run_until_cancelled_owned(notifying));
+    }
+
+    fn renewal(&self, live: muster_tls::ReloadableCredentials, handles: &Handles) -> Renewal {
+        Renewal {
+            me: handles.me,
+            live,
+            store: self.store.clone(),
+            state: handles.published.state.clone(),
+            proposer: handles.proposer.clone(),
+            peers: handles.peers.clone(),
+        }
+    }
+
+    fn monitor(&self, report: watch::Sender<Arc<HostReport>>, handles: &Handles) -> Monitor {
+        Monitor {
+            me: handles.me,
+            name: self.origin.name.clone(),
+            raft_dir: self.directory.raft(),
+            state: handles.published.state.clone(),
+            proposer: handles.proposer.clone(),
+            raft: handles.raft.clone(),
+            peers: handles.peers.clone(),
+            agent: handles.agent.clone(),
+            rejections: handles.rejections.clone(),
+            report,
+        }
+    }
+
+    fn follower(
+        &self,
+        replica: NodeReplica,
+        peers: Peers,
+        is_in_touch: watch::Sender<bool>,
+    ) -> follow::Follower {
+        let (me, state) = (self.origin.me, self.published.structural_changes.clone());
+        let mut who = sender(&state.borrow(), me);
+        who.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
+        who.incarnation = self.origin.incarnation.0;
+        let seeds = self.origin.seed.peers.clone();
+        let told = self.options.config.node.peers.iter().map(ToString::to_string).collect();
+        follow::Follower {
+            me,
+            sender: who,
+            peers,
+            address_book: self.address_book.clone(),
+            seeds,
+            told,
+            raft: self.raft.clone(),
+            replica,
+            state,
+            is_in_touch,
+        }
+    }
+
+    fn start_duties(
+        &self,
+        proposer: &Proposer,
+        peers: Peers,
+        running: &CancellationToken,
+        tasks: &TaskTracker,
+    ) -> Result<(), NodeError> {
+        let me = self.origin.me;
+        let state = self.published.structural_changes.clone();
+        let keeper = Keeper {
+            me,
+            keyring: self.keyring.clone(),
+            state: state.clone(),
+            raft: self.raft.clone(),
+            proposer: proposer.clone(),
+            peers,
+        };
+        tasks.spawn(keeper.run(running.clone()));
+        let data_dir = self.directory.path().to_owned();
+        let undone = self.origin.seed.bootstrap.clone();
+        tasks.spawn(seed::keep(data_dir, me, undone, state.clone(), running.clone()));
+        tasks.spawn(registration::announce_voter(
+            self.lease_voter.identity(),
+            self.boots.clone(),
+            state.clone(),
+            proposer.clone(),
+            running.clone(),
+        ));
+        let config = self.options.config.clone();
+        tasks.spawn(registration::compare_timing(config, state.clone(), running.clone()));
+        let host = self.host()?;
+        tasks.spawn(host.clone().describe(me, state, proposer.clone(), running.clone()));
+        if let Some(token) = self.origin.seed.bootstrap.clone() {
+            let bootstrap = registration::Bootstrapping {
+                identity: self.origin.identity.clone(),
+                cluster: self.origin.cluster,
+                timing: self.origin.seed.timing,
+                host,
+                token,
+                store: self.store.clone(),
+            };
+            let (raft, proposer, state) = (self.raft.clone(), proposer.clone(), self.published.state.clone());
+            tasks.spawn(registration::bootstrap(bootstrap, raft, proposer, state, running.clone()));
+        } else {
+            // A start that made the cluster may have been cut short.
+            let (store, proposer, stop) = (self.store.clone(), proposer.clone(), running.clone());
+            let state = self.published.state.clone();
+            tasks.spawn(async move {
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    _done = registration::hand_over_authority(&store, &proposer, state) => {}
+                }
+            });
+        }
+        Ok(())
+    }
+
+    fn controller_options(
+        &self,
+        proposer: &Proposer,
+        peers: &Peers,
+        followers: &Followers,
+        fenced: mpsc::Receiver<SessionId>,
+        healths: watch::Sender<Healths>,
+        planner: Arc<dyn Planner>,
+    ) -> muster_controller::Options {
+        muster_controller::Options {
+            me: self.origin.me,
+            raft: self.raft.clone(),
+            proposer: proposer.clone(),
+            peers: peers.clone(),
+            followers: followers.clone(),
+            lease_voter: self.lease_voter.clone(),
+            state: self.published.state.clone(),
+            to_control: self.published.to_control.clone(),
+            fenced,
+            healths,
+            stalled: watch::Sender::default(),
+            planner,
+        }
+    }
+
+    fn agent_options(&self, guard: Arc<dyn GuardDoor>, peers: &Peers) -> agent::Options {
+        let secrets = Fetcher {
+            me: self.origin.me,
+            keyring: self.keyring.clone(),
+            state: self.published.state.clone(),
+            peers: peers.clone(),
+        };
+        agent::Options {
+            node: self.origin.me,
+            node_name: self.origin.name.clone(),
+            cluster: self.origin.cluster,
+            incarnation: self.origin.incarnation,
+            data_dir: self.directory.path().to_owned(),
+            journal: self.options.config.log.tasks_in_journal,
+            guard,
+            secrets: Arc::new(secrets),
+        }
+    }
+
+    fn host(&self) -> Result<registration::Host, ConfigError> {
+        let config = &self.options.config;
+        let description = muster_core::command::NodeDescription {
+            addresses: Vec::new(),
+            labels: config.labels(),
+            capacity: config.capacity(),
+            version: muster_guard::version::get().to_owned(),
+            features: (features::LOWEST, features::HIGHEST),
+        };
+        Ok(registration::Host { addresses: config.own_addresses()?, description })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let torn = self.raft.status().torn_tail_bytes;
+        if torn > 0 {
+            warnings.push(format!(
+                "{torn} bytes at the end of the log were partially written and were truncated at \
+                 startup; no acknowledged write was lost"
+            ));
+        }
+        warnings
+    }
+}

@@ -130,6 +130,16 @@ impl Cluster {
         self.operator.become_user(&self.context())
     }
 
+    /// Gives the operator a certificate of the current CA, as after a disaster recovery.
+    ///
+    /// # Errors
+    /// When no agent issues it in time.
+    pub fn replace_operator(&mut self) -> Result<(), HarnessError> {
+        self.operator = Operator::default();
+        self.api = self.second_api()?;
+        self.make_operator()
+    }
+
     /// A host on the network that does not count as one of the cluster's; its name.
     ///
     /// # Errors
@@ -147,6 +157,15 @@ impl Cluster {
     pub fn outside(&self, name: &str) -> Result<&Host, HarnessError> {
         let found = self.outsiders.iter().find(|h| h.name() == name);
         found.ok_or_else(|| HarnessError::NoHost(name.to_owned()))
+    }
+
+    /// An outsider, to start or end its processes.
+    ///
+    /// # Errors
+    /// When there is none of that name.
+    pub fn outside_mut(&mut self, name: &str) -> Result<&mut Host, HarnessError> {
+        let found = self.outsiders.iter_mut().find(|host| host.name() == name);
+        found.ok_or_else(|| HarnessError::broken(format!("there is no outsider {name}")))
     }
 
     fn make_host(&mut self, name: &str) -> Result<Host, HarnessError> {

@@ -1,9 +1,219 @@
-//! recover
+//! Disaster recovery: from a surviving member, from a backup, and as a rehearsal.
+
+mod site;
+
+use std::time::Duration;
 
 use libtest_mimic::Trial;
+use muster_harness::wait::{Moment, millis};
+use muster_harness::{Cluster, HarnessError, Metronome, wait};
 
-use crate::stage::Stage;
+use self::site::{Site, ensure};
+use crate::expect::{comes_to_say, said, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::{Played, Stage};
 
-pub fn trials(_stage: &Stage) -> Vec<Trial> {
-    Vec::new()
+/// From the first command until the services run on three hosts.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
+/// The exit status of a superseded agent.
+const SUPERSEDED: i32 = 109;
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    vec![
+        stage.own("recover::a_survivor_continues_and_the_old_majority_is_superseded", 3, from_survivor),
+        stage.own("recover::a_backup_is_restored_repeatedly_and_rehearsed", 3, from_backup),
+    ]
+}
+
+fn from_survivor(cluster: &mut Cluster) -> Played {
+    let mut site = Site::open(cluster, "n1")?;
+    says(&site.recover("n1", &[])?, 107, &["an agent is using", "systemctl stop muster"])?;
+    site.cluster.api().make_leader("n2")?;
+    site.cluster.host("n1")?.stop_agent()?;
+    says(&site.recover("n1", &[])?, 107, &["still has a leader"])?;
+    site.crash(&["n2", "n3"])?;
+
+    let before = site.membership_files("n1")?;
+    says(
+        &site.recover("n1", &["--dry-run"])?,
+        0,
+        &["the log of n1", "no answer    n2, n3", "nothing was changed"],
+    )?;
+    says(&site.cluster.host("n1")?.muster_told("recover", &[], "other")?, 64, &["--confirm test"])?;
+    ensure(site.membership_files("n1")? == before, "a refused recovery changed the directory")?;
+    says(&site.cluster.host("n1")?.muster_told("recover", &[], "test")?, 0, &["retired"])?;
+    // The first token may have been lost with the terminal.
+    let token = site.recover_and_start("n1", &[])?;
+
+    comes_to_say(START_TIMEOUT, &["held", "can still form"], || site.ctl("n1", &["recover", "status"]))?;
+    says(&site.ctl("n1", &["-o", "json", "status"])?, 0, &["restore_pending"])?;
+    says(&site.ctl("n1", &["recover", "finish"])?, 107, &["n2, n3", "--confirm-off"])?;
+    says(
+        &site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n2"])?,
+        107,
+        &["n3", "again in 62 minutes"],
+    )?;
+    site.exclusive_is_down()?;
+    let finished = site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n3"])?;
+    says(&finished, 0, &["recovery is finished", "Keep them off"])?;
+    site.check_recovered("n1")?;
+    site.cluster.stamps().untouched("web", &site.web)?;
+
+    old_majority_returns(&mut site)?;
+    let wrong = format!("muster1.00000000{}", &token["muster1.00000000".len()..]);
+    let before = site.membership_files("n2")?;
+    says(&site.follow("n2", "n1", &wrong)?, 77, &["MU1008"])?;
+    ensure(site.membership_files("n2")? == before, "a refused follow changed the directory")?;
+    for host in ["n2", "n3"] {
+        says(&site.follow(host, "n1", &token)?, 0, &["follows the recovered cluster"])?;
+        site.cluster.host(host)?.start()?;
+    }
+    site.cluster.whole()?;
+    says(&site.ctl("n2", &["recover", "status"])?, 0, &["finished", "block every majority"])?;
+    site.check_failover_from("n1")
+}
+
+/// The two old voters start where the recovered cluster cannot reach them, and stop once it can.
+fn old_majority_returns(site: &mut Site<'_>) -> Played {
+    for host in ["n2", "n3"] {
+        site.cluster.network().separate("n1", host)?;
+    }
+    for host in ["n2", "n3"] {
+        site.cluster.host(host)?.start()?;
+    }
+    let back = Moment::now();
+    let stale = wait::until(START_TIMEOUT, "the old majority to run the service", || {
+        let runs = site.cluster.stamps().runs("db").map_err(|error| error.to_string())?;
+        runs.into_iter()
+            .find(|run| run.node != "n1" && run.first_ns > back.0)
+            .ok_or_else(|| "no run".to_owned())
+    })?;
+    ensure(stale.generation < site.generation, "the old cluster issued a token above the recovered one's")?;
+
+    let healed = Moment::now();
+    for host in ["n1", "n2", "n3"] {
+        site.cluster.network().heal(host)?;
+    }
+    for host in ["n2", "n3"] {
+        let (status, log) = site.cluster.host(host)?.agent_ends(START_TIMEOUT)?;
+        said("muster agent", status, &log, SUPERSEDED, &["muster recover --follow"])?;
+    }
+    let stopped = Moment::now();
+    let runs = site.cluster.stamps().runs("db")?;
+    let last = runs.iter().filter(|run| run.node != "n1").map(|run| run.last_ns).max().unwrap_or_default();
+    println!(
+        "    the old copy stopped {:.0} ms after the network healed",
+        millis(Moment(last).since(healed))
+    );
+
+    says(&site.cluster.host("n2")?.muster("agent", &[])?, SUPERSEDED, &["muster recover --follow"])?;
+    says(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
+    // Without the mark, a starting agent learns it from its peers before it listens. A loaded machine can miss the time limit.
+    wait::until(START_TIMEOUT, "a starting agent to ask its peers", || {
+        let host = site.cluster.host("n3").map_err(|error| error.to_string())?;
+        std::fs::remove_file(host.data_dir().join("superseded.json")).map_err(|error| error.to_string())?;
+        let ended = host.muster("agent", &[]).map_err(|error| error.to_string())?;
+        (ended.status == SUPERSEDED && !ended.text().contains("is listening"))
+            .then_some(())
+            .ok_or(ended.text())
+    })?;
+    let runs = site.cluster.stamps().runs("db")?;
+    ensure(runs.iter().all(|run| run.node == "n1" || run.last_ns < stopped.0), "the old copy still runs")
+}
+
+fn from_backup(cluster: &mut Cluster) -> Played {
+    let mut site = Site::open(cluster, "n3")?;
+    let (file, key) = site.save_backup()?;
+    let from = ["--from", file.as_str(), "--key", key.as_str()];
+    // The backup misses this change, and the fencing token that it causes.
+    site.ctl("n1", &["--yes", "service", "restart", "db"])?.success()?;
+    site.generation = site.cluster.stamps().running("db", START_TIMEOUT)?.generation;
+    rehearse(&mut site, &from)?;
+
+    for host in ["n1", "n2"] {
+        site.cluster.host(host)?.stop_agent()?;
+    }
+    wait::until(START_TIMEOUT, "n3 to have lost its leader", || {
+        let refused = site.recover("n1", &from).map_err(|error| error.to_string())?;
+        says(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
+    })?;
+    site.cluster.host("n3")?.stop_agent()?;
+    refuses_damage(&mut site, &file, &key)?;
+
+    let (metronome, start) = (Metronome::start(), Moment::now());
+    let token = site.recover_and_start("n1", &from)?;
+    for host in ["n2", "n3"] {
+        site.follow_when_ready(host, "n1", &token)?;
+        site.cluster.host(host)?.start()?;
+    }
+    says(&site.ctl("n1", &["recover", "finish"])?, 0, &["recovery is finished"])?;
+    let (took, late) = (start.elapsed(), metronome.late(start, Moment::now()));
+    println!("    services run {:.0} ms after the first command", millis(took));
+    ensure(took <= RECOVERY_LIMIT + late, "the recovery took too long")?;
+    site.check_recovered("n1")?;
+    site.cluster.whole()?;
+    site.cluster.stamps().untouched("web", &site.web)?;
+    site.cluster.stamps().only("web", &[&site.web])?;
+
+    for _ in 0..muster_test_support::length::number("MUSTER_RESTORES", 1, 10) {
+        restore_on_blank_hosts(&mut site, &from)?;
+    }
+    Ok(())
+}
+
+/// All disks are lost. The hosts are installed again under their old names.
+fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> Played {
+    site.crash(&["n1", "n2", "n3"])?;
+    site.cluster.hosts().iter().try_for_each(muster_harness::Host::forget)?;
+    let token = site.recover_and_start("n1", from)?;
+    says(&site.follow("n2", "n1", &token)?, 78, &["nothing to retire", "muster join"])?;
+    let finish = ["--yes", "recover", "finish", "--detach", "--confirm-off", "n1", "n2", "n3"];
+    comes_to_say(START_TIMEOUT, &["finished"], || site.ctl("n1", &finish))?;
+    let first = site.cluster.host("n1")?.endpoint();
+    for host in ["n2", "n3"] {
+        site.cluster.host(host)?.join(&token, &first)?;
+        site.cluster.host(host)?.start()?;
+    }
+    site.check_recovered("n1")?;
+    site.cluster.whole()
+}
+
+fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> Played {
+    let before = site.membership_files("n1")?;
+    let whole = std::fs::read(file).map_err(HarnessError::io("reading the backup"))?;
+    let mut flipped = whole.clone();
+    flipped[whole.len() - 20] ^= 1;
+    let damaged = format!("{file}.damaged");
+    for bytes in [&flipped[..], &whole[..whole.len() - 1], &[]] {
+        std::fs::write(&damaged, bytes).map_err(HarnessError::io("writing a file"))?;
+        says(&site.recover("n1", &["--from", &damaged, "--key", key])?, 78, &["cannot use the backup"])?;
+    }
+    says(
+        &site.recover("n1", &["--from", file, "--key", key, "--as-copy"])?,
+        108,
+        &["never replaces a member"],
+    )?;
+    ensure(site.membership_files("n1")? == before, "a refused backup changed the directory")
+}
+
+/// A copy runs next to the original, can decrypt the secrets, and does not disturb it.
+fn rehearse(site: &mut Site<'_>, from: &[&str]) -> Played {
+    let db = site.cluster.stamps().running("db", START_TIMEOUT)?;
+    let name = site.cluster.outsider()?;
+    let host = site.cluster.outside(&name)?;
+    says(&host.muster("recover", &[from, &["--as-copy", "--confirm", "test"]].concat())?, 0, &["copy"])?;
+    site.cluster.outside_mut(&name)?.start()?;
+    let host = site.cluster.outside(&name)?;
+    comes_to_say(START_TIMEOUT, &["rehearsal copy"], || host.musterctl(&["recover", "status"]))?;
+    says(&host.musterctl(&["service", "list"])?, 0, &["db", "web", "stopped"])?;
+    let id = site.cluster.api().status()?.id;
+    ensure(
+        !host.musterctl(&["-o", "json", "status"])?.success()?.stdout.contains(&id),
+        "the copy has the original's ID",
+    )?;
+    host.musterctl(&["service", "start", "vault"])?.success()?;
+    site.secret_is_seen(Some(&name))?;
+    site.cluster.outside_mut(&name)?.end()?;
+    site.cluster.whole()?;
+    site.cluster.stamps().untouched("db", &db)
 }

@@ -1,0 +1,174 @@
+//! A cluster with services, a secret, a label and a user, and the checks that they survive a recovery.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_dev::demo_service::Run;
+use muster_harness::tool::Finished;
+use muster_harness::{Cluster, HarnessError, stamps, wait};
+
+use crate::expect::{comes_to_say, says};
+use crate::scene::START_TIMEOUT;
+use crate::stage::Played;
+
+const PASSWORD: &str = "correct-horse-battery-staple";
+/// A service stamps every millisecond, so it is down if it has not done so for this long.
+const SILENCE: Duration = Duration::from_millis(300);
+
+/// The services are `db` (exclusive), `web` (replicated, on one host) and `vault` (exclusive, with a secret).
+pub struct Site<'a> {
+    pub cluster: &'a mut Cluster,
+    /// The first run of `web`.
+    pub web: Run,
+    /// The highest fencing token of `db` so far.
+    pub generation: u64,
+    /// `vault` writes its secret into a file in this directory that is named after its node.
+    seen: PathBuf,
+}
+
+pub fn ensure(holds: bool, otherwise: &str) -> Played {
+    if holds { Ok(()) } else { Err(HarnessError::broken(otherwise.to_owned())) }
+}
+
+impl<'a> Site<'a> {
+    pub fn open(cluster: &'a mut Cluster, web_host: &str) -> Result<Self, HarnessError> {
+        cluster.form()?;
+        let seen = cluster.dir().join("seen");
+        std::fs::create_dir(&seen).map_err(HarnessError::io("a directory"))?;
+        let password = cluster.hosts()[0].write("password", PASSWORD)?.display().to_string();
+        cluster.musterctl(&["secret", "create", "password", "--from-file", &password])?.success()?;
+        cluster.musterctl(&["node", "label", "n3", "rack=r7"])?.success()?;
+        let stamping = |name, head: &str| {
+            stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), name, head)
+        };
+        let web = format!(
+            "mode = \"replicated\"\ncount = 1\n[service.placement]\nrequire = [\"zone == {web_host}\"]"
+        );
+        let script = format!("printf %s \"$PASSWORD\" > {}/$MUSTER_NODE; exec sleep 100000", seen.display());
+        let vault = format!(
+            "[[service]]\nname = \"vault\"\n[[service.task]]\nname = \"server\"\n[service.task.exec]\n\
+             command = [\"/bin/sh\", \"-c\", {script:?}]\nenv = {{ PASSWORD = {{ secret = \"password\" }} }}\n"
+        );
+        cluster.api().apply(&[stamping("db", ""), stamping("web", &web), vault].concat())?;
+        let generation = cluster.stamps().running("db", START_TIMEOUT)?.generation;
+        let web = cluster.stamps().running("web", START_TIMEOUT)?;
+        let site = Self { cluster, web, generation, seen };
+        site.secret_is_seen(None)?;
+        site.cluster.whole()?;
+        Ok(site)
+    }
+
+    fn host(&self, name: &str) -> Result<&muster_harness::Host, HarnessError> {
+        let found = self.cluster.hosts().iter().find(|host| host.name() == name);
+        found.ok_or_else(|| HarnessError::broken(format!("there is no host {name}")))
+    }
+
+    /// Runs `musterctl` as root on a host.
+    pub fn ctl(&self, host: &str, args: &[&str]) -> Result<Finished, HarnessError> {
+        self.host(host)?.musterctl(args)
+    }
+
+    pub fn crash(&mut self, hosts: &[&str]) -> Played {
+        hosts.iter().try_for_each(|host| self.cluster.host(host)?.crash())
+    }
+
+    pub fn recover(&self, host: &str, args: &[&str]) -> Result<Finished, HarnessError> {
+        self.host(host)?.muster("recover", &[args, &["--confirm", "test"]].concat())
+    }
+
+    /// Returns the token for the other hosts.
+    pub fn recover_and_start(&mut self, host: &str, args: &[&str]) -> Result<String, HarnessError> {
+        let text = self.recover(host, args)?.success()?.text();
+        self.forget_seen()?;
+        self.cluster.host(host)?.start()?;
+        let token = text.split_whitespace().find(|word| word.starts_with("muster1."));
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| HarnessError::broken(format!("recover printed no token: {text}")))
+    }
+
+    pub fn follow(&self, host: &str, leader: &str, token: &str) -> Result<Finished, HarnessError> {
+        self.host(host)?.muster_told("recover", &["--follow", &self.host(leader)?.endpoint()], token)
+    }
+
+    /// Follows as soon as the recovered agent listens.
+    pub fn follow_when_ready(&self, host: &str, leader: &str, token: &str) -> Played {
+        comes_to_say(START_TIMEOUT, &["follows the recovered cluster"], || self.follow(host, leader, token))
+    }
+
+    /// Returns the backup and its key.
+    pub fn save_backup(&self) -> Result<(String, String), HarnessError> {
+        let [file, key] =
+            ["backup.age", "backup.key"].map(|name| self.cluster.dir().join(name).display().to_string());
+        let made = self.cluster.musterctl(&["snapshot", "keygen", &key])?.success()?.text();
+        let recipient = made.split_whitespace().find(|word| word.starts_with("age1"));
+        let recipient = recipient.ok_or_else(|| HarnessError::broken(format!("no public key in: {made}")))?;
+        self.cluster.musterctl(&["snapshot", "save", &file, "--recipient", recipient])?.success()?;
+        Ok((file, key))
+    }
+
+    /// The identity and credentials of a host, and the names in its data directory.
+    pub fn membership_files(&self, host: &str) -> Result<Vec<Vec<u8>>, HarnessError> {
+        let directory = self.host(host)?.data_dir();
+        let read = || -> std::io::Result<Vec<Vec<u8>>> {
+            let names =
+                std::fs::read_dir(&directory)?.map(|entry| Ok(entry?.file_name().into_encoded_bytes()));
+            let contents = ["identity.json", "tls/node.pem"].map(|name| std::fs::read(directory.join(name)));
+            let mut all = names.chain(contents).collect::<std::io::Result<Vec<_>>>()?;
+            all.sort();
+            Ok(all)
+        };
+        read().map_err(HarnessError::io("reading the data directory"))
+    }
+
+    pub fn exclusive_is_down(&self) -> Played {
+        ensure(
+            self.cluster.stamps().running("db", SILENCE).is_err(),
+            "an exclusive service runs during the hold",
+        )
+    }
+
+    fn forget_seen(&self) -> Played {
+        let emptied = std::fs::remove_dir_all(&self.seen).and_then(|()| std::fs::create_dir(&self.seen));
+        emptied.map_err(HarnessError::io("emptying a directory"))
+    }
+
+    /// Waits until `vault` has started with its secret, on that node or on any.
+    pub fn secret_is_seen(&self, on: Option<&str>) -> Played {
+        let nodes = on.map_or_else(|| self.cluster.others(&[]), |node| vec![node.to_owned()]);
+        wait::until(START_TIMEOUT, "vault to see its secret", || {
+            let sees = |node: &String| {
+                std::fs::read_to_string(self.seen.join(node)).is_ok_and(|seen| seen == PASSWORD)
+            };
+            nodes.iter().any(sees).then_some(()).ok_or_else(|| "it has not".to_owned())
+        })
+    }
+
+    /// Checks everything that must survive, and gives the operator a new certificate.
+    pub fn check_recovered(&mut self, host: &str) -> Played {
+        let db = self.cluster.stamps().running("db", START_TIMEOUT)?;
+        ensure(db.generation > self.generation, "the fencing token did not increase")?;
+        self.generation = db.generation;
+        self.cluster.stamps().never_two("db")?;
+        self.secret_is_seen(None)?;
+        says(&self.ctl(host, &["node", "show", "n3"])?, 0, &["rack=r7"])?;
+        says(&self.ctl(host, &["user", "list"])?, 0, &["operator", "admin"])?;
+        ensure(
+            self.cluster.musterctl(&["--timeout", "1s", "status"])?.status != 0,
+            "an old user certificate is accepted",
+        )?;
+        self.cluster.replace_operator()
+    }
+
+    /// Checks that the followers vote and hold the key of the secrets.
+    pub fn check_failover_from(&mut self, host: &str) -> Played {
+        self.forget_seen()?;
+        self.crash(&[host])?;
+        let db = self.cluster.stamps().running("db", START_TIMEOUT)?;
+        ensure(
+            db.node != host && db.generation > self.generation,
+            "db did not fail over with a higher token",
+        )?;
+        self.secret_is_seen(None)
+    }
+}

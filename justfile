@@ -12,8 +12,14 @@ verify:
 # Runs the long forms of the tests and the tests of the tools; needs root and the packages that .ci/run installs.
 test-long:
     .ci/long-forms all
-    MUSTER_LONG=1 cargo test --workspace --test real members::upgrade
+    just real-long
     cargo test --workspace --all-features --lib --bins
+
+# The long forms of the tests with real processes: upgrades, voter changes, pauses, backups, recovery, drills and fencing.
+real-long:
+    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog::; do \
+        MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
+    done
 
 # Formats, and applies clippy's automatic fixes.
 fix:
@@ -43,7 +49,7 @@ mutants *ARGS:
 
 # The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root.
 soak MINUTES="60" *ARGS:
-    MUSTER_LONG=1 cargo test --workspace --test real members::upgrade
+    just real-long
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 

@@ -34,12 +34,46 @@ groups:
         annotations:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
       - alert: MusterHostProblem
-        expr: max by (node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy"}) > 0
+        expr: max by (node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} reports {{ $labels.kind }} {{ $labels.service }}"
           description: "'musterctl check' shows the cause and the remedy."
+      - alert: MusterPausedTooLong
+        expr: max(muster_paused) == 1
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster is paused, and lost hosts are not replaced
+          description: "Run 'musterctl cluster resume' if the maintenance is over."
+      - alert: MusterRtoMissed
+        expr: max(increase(muster_recoveries_rto_missed_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A failover took longer than its service's recovery time objective
+          description: "'musterctl recoveries --missed' shows which phase was slow."
+      - alert: MusterFencePending
+        expr: max(muster_fence_held_instances and on (instance) muster_raft_is_leader == 1) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A service is down until its previous host is fenced
+          description: Follow docs/runbooks/fence-failed.md.
+      - alert: MusterFenceDeviceBroken
+        expr: max by (state) (muster_fence_plugs{state=~"failed|refuted"} and on (instance) muster_raft_is_leader == 1) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A fence device is in the state {{ $labels.state }}"
+          description: "'musterctl check' names the device and the remedy."
+      - alert: MusterFenceDeviceUntested
+        expr: max(muster_fence_plugs{kind="power",state="untested"} and on (instance) muster_raft_is_leader == 1) > 0
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: A power device is untested and releases no instance
+          description: "Run 'musterctl node fence NODE --test'."
       - alert: MusterNodeLost
         expr: max(muster_nodes{state="lost"}) > 0
         for: 1m

@@ -12,7 +12,7 @@ use super::ConfigError;
 /// The value of `watchdog` that disables it.
 const OFF: &str = "off";
 const DEFAULT_TIMEOUT: Time = Time(Duration::from_secs(10));
-/// The accepted watchdog timeouts, in seconds. A failover waits for twice the timeout.
+/// The accepted watchdog timeouts, in seconds. A failover waits for three times the timeout.
 const TIMEOUTS_S: RangeInclusive<u32> = 1..=600;
 
 /// `[guard]`.

@@ -282,6 +282,7 @@ async fn a_node_speaks_for_itself_only() {
     let fenced = Command::Fenced {
         session: muster_core::id::SessionId(1),
         plan: muster_core::plan::Plan { base: muster_core::id::Revision(1), actions: Vec::new() },
+        last_heartbeat: None,
     };
     let wish = || Command::RevokeToken { id: "t".to_owned() };
     for (node, credentials, command, allowed) in [

@@ -43,6 +43,7 @@ async fn a_standby_that_is_gone_leaves_raft_and_the_cluster_unless_somebody_is_s
         least: headroom,
         overdue: true,
         agent: AgentHeard::Present,
+        guard: None,
     };
     solo.healths.send_replace(Arc::new([(SessionId(7), suspect)].into()));
     for really in [false, true] {

@@ -265,7 +265,7 @@ async fn who_comes_under_the_name_of_a_lost_host_is_told_how_to_replace_it() {
     let hint = |status| solo::meta(&status, "muster-hint");
     let how = hint(muster_auth::api_error::ApiError::NameOfLostNode("w1".into()).into());
     assert_ne!(hint(told().await), how);
-    solo.write(Command::Fenced { session, plan: Default::default() }).await;
+    solo.write(Command::Fenced { session, plan: Default::default(), last_heartbeat: None }).await;
     assert_eq!(hint(told().await), how);
     solo.stop().await;
 }

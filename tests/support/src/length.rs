@@ -8,6 +8,7 @@
 //! | `fullstack` | 20 seeds | 200 |
 //! | `campaign` | 8 faults | 20 |
 //! | `real`, `members::upgrade` | three hosts, 20 writes per stage | five hosts, 500 writes; snapshots between the two versions |
+//! | `real`: voters, pause, backup, recover, drills, fence, watchdog | one round each | several rounds; an outage of 90 s |
 //!
 //! `just soak` goes on for as long as one likes.
 

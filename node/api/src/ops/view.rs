@@ -26,7 +26,6 @@ use muster_core::time::Timestamp;
 use muster_proto::v1;
 
 pub(super) use self::page::Page;
-#[allow(unused_imports, reason = "temporary")]
 pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
 pub(super) use self::token::token_view;

@@ -204,11 +204,12 @@ pub struct FenceHold {
 
 impl FenceHold {
     /// How long a leader has to wait on its monotonic clock, after it first saw this hold, before the watchdog has reset the host.
-    /// The timeout counts twice, because a guard may stall for almost a whole timeout between its last check and its last feed.
+    /// The timeout counts three times: a guard may stall for almost a whole timeout between its last check and its last feed, and if
+    /// it then crashes, the kernel restarts the timer once more when it closes the device.
     #[must_use]
     pub fn watchdog_wait(&self) -> Option<Duration> {
         self.watchdog_ms
-            .map(|timeout_ms| 2 * Duration::from_millis(closing_age_ms(timeout_ms)) + RESET_MARGIN)
+            .map(|timeout_ms| 3 * Duration::from_millis(closing_age_ms(timeout_ms)) + RESET_MARGIN)
     }
 }
 

@@ -286,7 +286,7 @@ fn a_watchdog_releases_only_the_slots_that_wait_for_it() {
         let (node, session) = hold(&mut world, required);
         let wait = world.state.fencing.holds[&slot("db", 0)].watchdog_wait();
         let waits = required == Fence::Watchdog;
-        assert_eq!(wait.is_some_and(|wait| wait > Duration::from_secs(11)), waits);
+        assert_eq!(wait.is_some_and(|wait| wait > Duration::from_secs(16)), waits);
         assert_eq!(world.state.automatic_fence_devices(node).is_empty(), waits);
         world.must(Command::Fence(FenceCommand::WatchdogExpired(session)));
         assert_eq!(is_held(&mut world), !waits);

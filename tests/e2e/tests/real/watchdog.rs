@@ -51,7 +51,7 @@ fn failover(cluster: &mut Cluster) -> Played {
     let mut run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
     for round in 0..length::number("MUSTER_WATCHDOG_ROUNDS", 1, 4) {
         cluster.network().cut(&run.node)?;
-        let (new, gap) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT + 2 * TIMEOUT)?;
+        let (new, gap) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT + 3 * TIMEOUT)?;
         println!("    round {round}: running on {} after {:.0} ms", new.node, wait::millis(gap));
         let reset = watchdogs.remove(&run.node).and_then(|watchdog| watchdog.reset.get().copied());
         let survivor = watchdogs.get(&new.node).map(|watchdog| watchdog.device.timer());

@@ -97,6 +97,9 @@ impl Parts {
         let options = self.agent_options(node_io.guard, &peers);
         let agent =
             agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
+        if let Some((device, timeout_s)) = self.options.config.guard.watchdog_settings() {
+            agent.use_watchdog(agent::WatchdogConfig { device, timeout_s });
+        }
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use muster_config::Config;
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
-    ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply, Request,
-    RequestFrame,
+    Binding, ClientRole, GuardFrame, Hello, LeasePhase, Outcome, PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Reply,
+    Request, RequestFrame, TaskReport, TaskState,
 };
 use muster_host::guard_link::door::{GuardDoor, GuardStream, LocalGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,6 +45,8 @@ pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()
                     drop(connection.call(Request::CloseSession { session }).await?)
                 }
                 Some(_) if lease.phase == LeasePhase::Killing => tokio::time::sleep(POLL_INTERVAL).await,
+                // The successor of a crashed guard has no session, but may still be cleaning up.
+                None if connection.has_exclusive_tasks().await? => tokio::time::sleep(POLL_INTERVAL).await,
                 Some(_) | None => return Ok(()),
             }
         }
@@ -75,6 +77,13 @@ impl Connection {
         let hello = Hello { lowest: PROTOCOL_LOWEST, highest: PROTOCOL_HIGHEST, role, events: false, name };
         connection.call(Request::Hello(hello)).await?;
         Ok(Some(connection))
+    }
+
+    async fn has_exclusive_tasks(&mut self) -> io::Result<bool> {
+        let remains = |task: &TaskReport| {
+            task.binding == Binding::Exclusive && !matches!(task.state, TaskState::Exited { .. })
+        };
+        Ok(matches!(self.call(Request::ListTasks).await?, Reply::Tasks(tasks) if tasks.iter().any(remains)))
     }
 
     async fn call(&mut self, request: Request) -> io::Result<Reply> {

@@ -69,13 +69,7 @@ impl Plan {
             None => config.node_name(),
         };
         let name = name.map_err(NodeError::from)?;
-        let others = source.known.hosts.iter().filter(|(host, _)| **host != name && !args.as_copy);
-        let others: Vec<String> = others.flat_map(|(_, addresses)| addresses.clone()).collect();
-        let addresses = if others.is_empty() {
-            own_addresses(config).await
-        } else {
-            join::own_addresses(config, &others).await
-        };
+        let addresses = own_addresses(args, config, &source, &name).await?;
 
         // This host's log can know hosts, CAs and revisions that are newer than the backup.
         let own = args
@@ -105,7 +99,7 @@ impl Plan {
         let base = choose_base(now, source.time, known.max().unwrap_or_default(), args.above)?;
         Ok(Self {
             name,
-            description: join::description_of(config, addresses?),
+            description: join::description_of(config, addresses),
             is_same_host: member.is_some(),
             is_copy: args.as_copy,
             base,
@@ -197,8 +191,19 @@ impl Plan {
     }
 }
 
-async fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
-    Ok(config.own_addresses()?.now().await?)
+/// Returns this host's addresses, which the other hosts must be able to reach.
+async fn own_addresses(
+    args: &Recover,
+    config: &Config,
+    source: &Source,
+    name: &NodeName,
+) -> Result<Vec<String>, NodeError> {
+    let others = source.known.hosts.iter().filter(|(host, _)| *host != name && !args.as_copy);
+    let others: Vec<String> = others.flat_map(|(_, addresses)| addresses.clone()).collect();
+    if others.is_empty() {
+        return Ok(config.own_addresses()?.now().await?);
+    }
+    join::own_addresses(config, &others).await
 }
 
 /// Returns the identity that the recovery replaces, if the directory has one.

@@ -134,7 +134,8 @@ fn from_backup(cluster: &mut Cluster) -> Played {
         site.cluster.host(host)?.stop_agent()?;
     }
     wait::until(START_TIMEOUT, "n3 to have lost its leader", || {
-        let refused = site.recover("n1", &from).map_err(|error| error.to_string())?;
+        let refused =
+            site.recover("n1", &[&from[..], &["--dry-run"]].concat()).map_err(|error| error.to_string())?;
         says(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
     })?;
     site.cluster.host("n3")?.stop_agent()?;

@@ -30,6 +30,7 @@ use muster_host::guard_link::door::GuardDoor;
 use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::keys::{self, KeyError};
 use muster_storage::seed::Seed;
+use muster_storage::switch::FOLLOW_FILE;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -191,6 +192,9 @@ async fn run_until_stopped(
 impl Origin {
     fn read(directory: &DataDirectory) -> Result<Self, NodeError> {
         let no_cluster = || NodeError::NoCluster(directory.path().to_owned());
+        if directory.identity().is_none() && directory.path().join(FOLLOW_FILE).exists() {
+            return Err(NodeError::FollowUnfinished(directory.path().to_owned()));
+        }
         let identity = directory.identity().cloned().ok_or_else(no_cluster)?;
         let cluster = u128::from_str_radix(&identity.cluster_id, 16).map_err(|_| no_cluster())?;
         let seed = Seed::read(directory.path()).map_err(NodeError::Seed)?;

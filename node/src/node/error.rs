@@ -28,6 +28,9 @@ pub enum NodeError {
         .0.display()
     )]
     NoCluster(PathBuf),
+    /// `muster recover --follow` has retired the old membership, but has not joined.
+    #[error("{} has left its old cluster but has not joined the recovered one: run 'muster recover --follow' again", .0.display())]
+    FollowUnfinished(PathBuf),
     /// A socket.
     #[error("cannot listen on {address}: {source}{hint}")]
     Listen {

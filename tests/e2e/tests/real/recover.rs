@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_harness::wait::{Moment, millis};
-use muster_harness::{Cluster, HarnessError, Metronome, wait};
+use muster_harness::{Cluster, HarnessError, Metronome, processes, wait};
+use nix::sys::signal::Signal;
 
 use self::site::{Site, ensure};
 use crate::expect::{comes_to_say, said, says};
@@ -47,6 +48,7 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
 
     comes_to_say(START_TIMEOUT, &["held", "can still form"], || site.ctl("n1", &["recover", "status"]))?;
     says(&site.ctl("n1", &["-o", "json", "status"])?, 0, &["restore_pending"])?;
+    ensure(!site.ctl("n1", &["check"])?.text().contains("muster join"), "check advises old hosts to join")?;
     says(&site.ctl("n1", &["recover", "finish"])?, 107, &["n2, n3", "--confirm-off"])?;
     says(
         &site.ctl("n1", &["--yes", "recover", "finish", "--confirm-off", "n2"])?,
@@ -64,6 +66,7 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     let before = site.membership_files("n2")?;
     says(&site.follow("n2", "n1", &wrong)?, 77, &["MU1008"])?;
     ensure(site.membership_files("n2")? == before, "a refused follow changed the directory")?;
+    interrupt_follow(&mut site, "n2", &token)?;
     for host in ["n2", "n3"] {
         says(&site.follow(host, "n1", &token)?, 0, &["follows the recovered cluster"])?;
         site.cluster.host(host)?.start()?;
@@ -71,6 +74,17 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     site.cluster.whole()?;
     says(&site.ctl("n2", &["recover", "status"])?, 0, &["finished", "block every majority"])?;
     site.check_failover_from("n1")
+}
+
+/// A guard that does not respond makes the command fail after the old membership is retired.
+fn interrupt_follow(site: &mut Site<'_>, host: &str, token: &str) -> Played {
+    let guard =
+        site.cluster.host(host)?.guard_pid().ok_or_else(|| HarnessError::broken("there is no guard"))?;
+    processes::signal(guard, Signal::SIGSTOP);
+    let failed = site.follow(host, "n1", token);
+    processes::signal(guard, Signal::SIGCONT);
+    says(&failed?, 1, &["retired", "cannot end the old session"])?;
+    says(&site.cluster.host(host)?.muster("agent", &[])?, 78, &["'muster recover --follow' again"])
 }
 
 /// The two old voters start where the recovered cluster cannot reach them, and stop once it can.

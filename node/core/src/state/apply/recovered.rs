@@ -62,7 +62,7 @@ impl State {
         self.cluster = Some(crate::state::Cluster { id, incarnation: Incarnation(inputs.base.0), ..cluster });
         self.end_old_sessions()?;
         let me = self.become_only_voter(&inputs)?;
-        self.replace_trust(me, &inputs.authority)?;
+        self.replace_trust(&inputs.authority)?;
         if inputs.copy.is_some() {
             self.isolate_copy(me)?;
         } else if inputs.is_same_host {
@@ -160,12 +160,14 @@ impl State {
     }
 
     /// Nobody knows which certificates were revoked after the source ended, so none remains valid.
-    fn replace_trust(&mut self, me: NodeId, authority: &NewAuthority) -> Result<(), Refusal> {
+    fn replace_trust(&mut self, authority: &NewAuthority) -> Result<(), Refusal> {
         let id = CertificateId(self.revision.0);
         let (none, own) =
             (Certificates::first(id, self.now), Certificates::first(id, self.end_of_node_certificate()));
+        // The other nodes get a certificate when they follow. Until then they must not be reported as expired, because
+        // the remedy for that is a plain join.
         for node in self.nodes.clone().keys() {
-            self.edit_node(*node, |node| node.certificates = if node.id == me { own } else { none });
+            self.edit_node(*node, |node| node.certificates = own);
         }
         for name in self.users.clone().keys() {
             self.users.get_mut(name).into_iter().for_each(|user| user.certificates = none);

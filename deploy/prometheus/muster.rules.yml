@@ -40,6 +40,31 @@ groups:
         annotations:
           summary: "{{ $labels.node }} reports {{ $labels.kind }} {{ $labels.service }}"
           description: "'musterctl check' shows the cause and the remedy."
+      - alert: MusterBackupFailing
+        expr: max(muster_backup_last_failure_timestamp_seconds and on (instance) muster_raft_is_leader == 1) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Scheduled backups fail
+          description: "'musterctl snapshot status' shows the cause."
+      - alert: MusterBackupStale
+        expr: >-
+          time() - max(muster_backup_last_success_timestamp_seconds)
+          > 2 * max(muster_backup_interval_seconds > 0) + 60
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: There has been no good backup for two intervals
+          description: "'musterctl snapshot status' shows the last good backup and the last failure."
+      - alert: MusterNoBackup
+        expr: >-
+          max(muster_backup_interval_seconds) == 0
+          and time() - max(muster_backup_last_success_timestamp_seconds) > 7 * 86400
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: Backups are not scheduled, and none was saved in the last week
+          description: See docs/how-to/backup.md.
       - alert: MusterPausedTooLong
         expr: max(muster_paused) == 1
         for: 2h

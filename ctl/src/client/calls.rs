@@ -87,8 +87,6 @@ writes! {
     pin_vote(PinVoteRequest) -> ActReply;
     /// Pauses the cluster.
     pause(PauseRequest) -> ActReply;
-    /// Ends a pause.
-    resume(ResumeRequest) -> ActReply;
     /// Sets or removes the backup schedule.
     set_backup_schedule(SetBackupScheduleRequest) -> ActReply;
     /// Records that a backup was stored completely.
@@ -148,6 +146,12 @@ impl Client {
         request: pb::RenewCertificateRequest,
     ) -> Result<pb::IssuedUser, Failure> {
         self.write(request, |mut grpc, request| async move { grpc.renew_certificate(request).await }).await
+    }
+
+    /// Ends a pause.
+    pub async fn resume(&mut self) -> Result<pb::ActReply, Failure> {
+        let request = pb::ResumeRequest { request: self.next_request() };
+        self.write(request, |mut grpc, request| async move { grpc.resume(request).await }).await
     }
 
     /// Encrypts all secrets with another key.

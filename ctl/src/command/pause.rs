@@ -47,7 +47,7 @@ pub(super) async fn pause(run: &mut Run, length: Duration, reason: String) -> Re
 }
 
 pub(super) async fn resume(run: &mut Run) -> Result<(), Failure> {
-    let mut reply = run.client.resume(pb::ResumeRequest::default()).await?;
+    let mut reply = run.client.resume().await?;
     report_new_lease(run, &mut reply).await?;
     run.acted(reply, "cluster", "")
 }

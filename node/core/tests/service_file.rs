@@ -190,6 +190,7 @@ fn every_key_is_read() {
             restart: Restart::OnFailure,
             on_failure: OnTaskFailure::Restart,
         }],
+        fence: None,
     };
     assert_eq!(read(FULL).unwrap(), [expected]);
 }

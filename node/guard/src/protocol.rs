@@ -69,6 +69,7 @@ pub enum GuardFrame {
 /// What came of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "one value exists at a time, and is serialized at once")]
 pub enum Outcome {
     /// Done.
     Done(Reply),

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use muster_core::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Revision, SessionId};
+use muster_core::id::{BootId, ClusterId, Epoch, Incarnation, MembershipId, NodeId, Revision, SessionId};
 use muster_core::lease::{
-    Ack, Answer, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterAddresses,
-    VoterList,
+    Ack, AckTerms, Answer, Closed, Fenced, Heartbeat, LeaseReport, ListVersion, Membership, SessionIdentity,
+    VoterAddresses, VoterList,
 };
 use muster_guard::datagram::{self, DATAGRAM_BYTES_MAX, DatagramError, FromGuard};
 use muster_guard::key::SessionKey;
@@ -52,21 +52,28 @@ fn list(voters: usize, addresses: usize) -> impl Strategy<Value = VoterList> {
 }
 
 fn from_guard() -> impl Strategy<Value = FromGuard> {
-    let heartbeat =
-        (tenure(), any::<u64>(), version(), any::<bool>()).prop_map(|(tenure, seq, list, agent_present)| {
-            FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present })
-        });
+    let heartbeat = (tenure(), version(), any::<(u64, bool, Option<(u64, u32)>)>()).prop_map(
+        |(tenure, list, (seq, agent_present, lease))| {
+            let lease = lease.map(|(epoch, remaining_ms)| LeaseReport { epoch: Epoch(epoch), remaining_ms });
+            FromGuard::Heartbeat(Heartbeat { tenure, seq, list, agent_present, lease })
+        },
+    );
     prop_oneof![heartbeat, tenure().prop_map(|tenure| FromGuard::Fenced(Fenced { tenure }))]
+}
+
+fn ack_terms(epoch: u64, [grant_ms, limit_ms, heartbeat_ms, kill_budget_ms]: [u32; 4]) -> AckTerms {
+    AckTerms { epoch: Epoch(epoch), grant_ms, limit_ms, heartbeat_ms: heartbeat_ms.max(1), kill_budget_ms }
 }
 
 prop_compose! {
     fn ack(voters: usize, addresses: usize)(
         tenure in tenure(), voter: u64, boot: u64, seq: u64, release: bool, version in version(),
-        list in proptest::option::of(list(voters, addresses)),
+        list in proptest::option::of(list(voters, addresses)), terms: Option<(u64, [u32; 4])>,
     ) -> Answer {
         let list_version = list.as_ref().map_or(version, VoterList::version);
         let (voter, boot) = (NodeId(voter), BootId(boot));
-        Answer::Ack(Ack { tenure, voter, boot, seq, list_version, release, list: list.map(Arc::new) })
+        let terms = terms.map(|(epoch, values)| ack_terms(epoch, values));
+        Answer::Ack(Ack { tenure, voter, boot, seq, list_version, release, list: list.map(Arc::new), terms })
     }
 }
 
@@ -220,6 +227,7 @@ fn addresses_that_no_heartbeat_may_go_to_are_left_out() {
         session: SessionId(1),
     };
     let ack = Answer::Ack(Ack {
+        terms: Some(ack_terms(1, [1; 4])),
         tenure,
         voter: NodeId(1),
         boot: BootId(1),
@@ -266,10 +274,20 @@ fn what_a_guard_sends_is_as_long_as_the_plain_answer() {
     };
     let list = ListVersion { membership: MembershipId(1), addresses: Revision(1) };
     let voter = NodeId(1);
-    let heartbeat = FromGuard::Heartbeat(Heartbeat { tenure, seq: 1, list, agent_present: true });
-    let boot = BootId(1);
-    let ack = Ack { tenure, voter, boot, seq: 1, list_version: list, release: false, list: None };
-    assert_eq!(sealed(&heartbeat, &key).len(), sealed_answer(&Answer::Ack(ack), &key).len());
+    for (lease, terms) in [(None, None), (Some(LeaseReport::default()), Some(ack_terms(1, [1; 4])))] {
+        let heartbeat = FromGuard::Heartbeat(Heartbeat { tenure, seq: 1, list, agent_present: true, lease });
+        let ack = Ack {
+            tenure,
+            voter,
+            boot: BootId(1),
+            seq: 1,
+            list_version: list,
+            release: false,
+            list: None,
+            terms,
+        };
+        assert_eq!(sealed(&heartbeat, &key).len(), sealed_answer(&Answer::Ack(ack), &key).len());
+    }
     let fenced = FromGuard::Fenced(Fenced { tenure });
     let closed = Answer::Closed(Closed { tenure, voter });
     assert_eq!(sealed(&fenced, &key).len(), sealed_answer(&closed, &key).len());

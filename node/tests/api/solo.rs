@@ -208,9 +208,8 @@ impl Solo {
         let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
         let lease_voter = LeaseVoter::new(VoterIdentity { cluster, incarnation, node: id, boot });
         let (replica, published) = NodeReplica::new(lease_voter.clone(), history.clone());
-        let (raft, service) =
-            raft::start(raft_options(&member, directory.path(), &live, &lease_voter, replica)).await.unwrap();
-        let state = published.state.clone();
+        let options = raft_options(&member, directory.path(), &live, &lease_voter, replica);
+        let ((raft, service), state) = (raft::start(options).await.unwrap(), published.state.clone());
         let peers = Peers::new(state.clone(), Arc::new(SecureDial(live.clone())));
         let leader_view = LeaderView::new(id, raft.clone(), state.clone());
         let proposer =

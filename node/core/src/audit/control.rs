@@ -12,6 +12,10 @@ use crate::state::restore::RestoreCommand;
 use crate::state::voting::{Pin, VotingCommand};
 
 /// Returns `None` for steps that the cluster takes by itself. Parameters of devices and commands may be secret, and are omitted.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "`Act::of` matches every command, and passes only these on"
+)]
 pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
     let (verb, target) = match command {
         Command::Voting(VotingCommand::SetCount(count)) => ("cluster set", format!("voters={count}")),

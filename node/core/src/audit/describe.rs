@@ -63,10 +63,7 @@ impl Act {
             Command::RollbackService { service } => Self::new("service rollback", service.as_str()),
             Command::DecideRollout { service, decision } => Self::new(of_rollout(*decision), service.as_str()),
             Command::RollbackTo { service, made } => Self::new("service rollback", format!("{service} to={made}")),
-            Command::AnnotateService { service, key, value } => {
-                let mark = if value.is_some() { '=' } else { '-' };
-                Self::new("service annotate", format!("{service} {key}{mark}"))
-            }
+            Command::AnnotateService { service, key, value } => of_annotation(service, key, value.is_some()),
             Command::MoveInstance { slot, to: Some(to) } => Self::new("move", format!("{slot} to={}", name(to))),
             Command::MoveInstance { slot, to: None } => Self::new("move", slot.to_string()),
             Command::ClearFailures { service } => Self::new("service clear-failures", service.as_str()),
@@ -104,6 +101,10 @@ impl Act {
 
 fn joined(services: &[ServiceName]) -> String {
     services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" ")
+}
+
+fn of_annotation(service: &ServiceName, key: &str, is_set: bool) -> Act {
+    Act::new("service annotate", format!("{service} {key}{}", if is_set { '=' } else { '-' }))
 }
 
 fn of_rollout(decision: RolloutDecision) -> &'static str {

@@ -162,29 +162,29 @@ impl Refused {
     }
 }
 
+fn loss(cause: LostCause, time: Duration) -> String {
+    match cause {
+        LostCause::Joining => "has not opened a session yet".to_owned(),
+        LostCause::Silent => format!("lost {}", ago(time)),
+        LostCause::Fenced => format!("closed its session cleanly {}", ago(time)),
+        LostCause::PoweredOff => format!("fenced {}", ago(time)),
+    }
+}
+
+fn missing_fence(fence: Fence) -> &'static str {
+    match fence {
+        Fence::Watchdog => "has no watchdog; the service requires fence = \"watchdog\"",
+        Fence::Power => "has no tested power device; see 'musterctl node fence --test'",
+        Fence::Storage => "has no storage fence device; see 'musterctl fence add'",
+    }
+}
+
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSession { lost: None } => write!(f, "has no session"),
-            Self::NoSession { lost: Some((LostCause::Joining, _)) } => {
-                write!(f, "has not opened a session yet")
-            }
-            Self::NoSession { lost: Some((LostCause::Silent, time)) } => write!(f, "lost {}", ago(*time)),
-            Self::NoSession { lost: Some((LostCause::Fenced, time)) } => {
-                write!(f, "closed its session cleanly {}", ago(*time))
-            }
-            Self::NoSession { lost: Some((LostCause::PoweredOff, time)) } => {
-                write!(f, "fenced {}", ago(*time))
-            }
-            Self::NoFence(Fence::Watchdog) => {
-                write!(f, "has no watchdog; the service requires fence = \"watchdog\"")
-            }
-            Self::NoFence(Fence::Power) => {
-                write!(f, "has no tested power device; see 'musterctl node fence --test'")
-            }
-            Self::NoFence(Fence::Storage) => {
-                write!(f, "has no storage fence device; see 'musterctl fence add'")
-            }
+            Self::NoSession { lost: Some((cause, time)) } => f.write_str(&loss(*cause, *time)),
+            Self::NoFence(fence) => f.write_str(missing_fence(*fence)),
             Self::FenceHold(description) => write!(f, "the instance {description}"),
             Self::RestoreHold => write!(f, "takes no instance until 'musterctl recover finish'"),
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),

@@ -66,6 +66,7 @@ impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
     /// know. Commands of levels up to 8 are checked by their proposers.
     #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands are older than level 9")]
     pub fn required_level(&self) -> Option<u32> {
         match self {
             Self::Voting(_) => Some(LEVEL_9_VOTER_COUNT),

@@ -231,7 +231,11 @@ fn apply_refuses_to_assign_a_held_slot() {
 fn a_late_proof_of_the_guard_releases_the_slot() {
     let (mut world, _) = tested_cluster();
     let (_, session) = hold(&mut world, Fence::Power);
-    world.must(Command::Fenced { session, plan: Plan { base: world.state.topology, actions: Vec::new() } });
+    world.must(Command::Fenced {
+        session,
+        plan: Plan { base: world.state.topology, actions: Vec::new() },
+        last_heartbeat: None,
+    });
     assert!(!is_held(&mut world));
 }
 

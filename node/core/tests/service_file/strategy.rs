@@ -6,9 +6,9 @@ use std::time::Duration;
 use muster_core::id::{ServiceName, TaskName};
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
-    Check, CleanUp, Driver, Enforcement, ExecSpec, Failback, HealthSpec, HostPath, KillMode, Limits, Mode,
-    OnQuorumLoss, OnTaskFailure, OnUpdateFailure, PlacementSpec, Preference, Reload, Resources, Restart,
-    RestartPolicy, ServiceSpec, TaskSpec, UpdatePolicy,
+    Check, CleanUp, Driver, Enforcement, ExecSpec, Failback, Fence, HealthSpec, HostPath, KillMode, Limits,
+    Mode, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, PlacementSpec, Preference, Reload, Resources,
+    Restart, RestartPolicy, ServiceSpec, TaskSpec, UpdatePolicy,
 };
 use proptest::option;
 use proptest::prelude::*;
@@ -227,6 +227,9 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
                 },
                 enforcement: if user && exclusive { Enforcement::User } else { Enforcement::Kernel },
                 fenced_by_operator: user && exclusive,
+                fence: [None, Some(Fence::Power), Some(Fence::Storage), Some(Fence::Watchdog)]
+                    [usize::from(user) + 2 * usize::from(runs_on)]
+                .filter(|_| exclusive),
                 replace_after,
                 failback,
                 rto,

@@ -82,6 +82,7 @@ fn wait_for_margin(cluster: &Cluster, target: &str) -> Played {
 }
 
 /// Converts a moment to milliseconds since 1970.
+#[expect(clippy::disallowed_methods, reason = "the records are compared with this machine's wall clock")]
 fn wall_ms(moment: Moment) -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.saturating_sub(moment.elapsed()).as_millis()).unwrap_or(u64::MAX)

@@ -140,6 +140,7 @@ fn each_key_of_a_task_reaches_the_guard() {
     let expected = guard::TaskSpec {
         release_signal: None,
         among_held: false,
+        watchdog: false,
         argv: exec.command.clone(),
         user: exec.user.clone(),
         group: exec.group.clone(),

@@ -102,9 +102,15 @@ impl Instance {
             return self.begin(Step::Revoke);
         }
         while !self.wanted.is_paused
-            && let Some((task, _)) = life.deferred_failure()
+            && let Some((task, why)) = life.deferred_failure()
         {
+            let message = Some(format!("task {} is unhealthy ({why})", life.spec.tasks[task].name));
             life.on(Happened::Health(task, false), now);
+            // The life cycle stops the task before it reports. The instance must not appear healthy in between.
+            if let Some(seen) = &mut self.seen {
+                (seen.state, seen.message) = (InstanceState::Unhealthy, message);
+                life.on(Happened::Reported(seen.clone()), now);
+            }
         }
         self.advance(run, now, view, node)
     }

@@ -95,8 +95,8 @@ fn wrong_usage_is_json_too_when_asked_for() {
 fn help_and_version_are_answers() {
     let help = ctl(&["--help"]).expect(0);
     assert!(help.stdout.contains("musterctl drain n1"), "{}", help.stdout);
-    for later in ["snapshot", "fence", "promote"] {
-        assert!(!help.stdout.contains(later), "{later} is not part of this version");
+    for command in ["snapshot", "fence", "recover", "drill"] {
+        assert!(help.stdout.contains(command), "{command} is missing from the help");
     }
     assert!(ctl(&["--version"]).expect(0).stdout.starts_with("musterctl "));
     assert!(ctl(&["service", "apply", "--help"]).expect(0).stdout.contains("--if-revision"));

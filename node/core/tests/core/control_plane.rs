@@ -286,7 +286,7 @@ fn the_number_of_voters_changes_by_two_in_each_step() {
 fn auto_chooses_five_from_seven_nodes_on_and_a_loss_does_not_lower_it() {
     let mut world = World::new(6, 3);
     set_count(&mut world, "auto");
-    assert_eq!(sizes(&mut world), []);
+    assert_eq!(sizes(&mut world), [3], "n1 and n4 share a zone, so one of them is replaced");
     let seventh = add_in_zone(&mut world, "east");
     assert_eq!(sizes(&mut world), [5]);
     lose(&mut world, seventh);

@@ -114,8 +114,11 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
     // The quorum margin already reports a loss that stops everything.
     let unplaced =
         worst.items.iter().filter(|item| worst.keeps_quorum && item.action == ItemAction::Unplaced);
-    let services: BTreeMap<_, _> =
-        unplaced.filter_map(|item| Some((&item.service, item.node.as_ref()?))).collect();
+    // A node without a session has already failed.
+    let is_up = |name: &str| state.node_named(name).is_some_and(|node| node.session.is_some());
+    let services: BTreeMap<_, _> = unplaced
+        .filter_map(|item| Some((&item.service, item.node.as_ref().filter(|node| is_up(node.as_str()))?)))
+        .collect();
     let problem = |(service, node)| {
         let message = format!(
             "an instance of {service} could not be placed if {node} failed; 'musterctl simulate --lose {node}' shows why"

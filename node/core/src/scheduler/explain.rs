@@ -131,11 +131,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
     let reason = match (planned, placement) {
         (Some(action), _) => action.reason.clone(),
         (None, Some(p)) => why_kept(context, slot, p),
-        (None, None) => match context.state.fencing.holds.get(slot) {
-            Some(hold) => context.state.describe_hold(hold),
-            None if context.state.is_held() => "waits for 'musterctl recover finish'".to_owned(),
-            None => why_unplaced(context, slot),
-        },
+        (None, None) => why_unplaced(context, slot),
     };
     let weakly = context.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec));
     let told = if weakly {
@@ -210,6 +206,12 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::
 pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
     if !context.state.wants(slot) {
         return "it is not set to run".to_owned();
+    }
+    if let Some(hold) = context.state.fencing.holds.get(slot) {
+        return context.state.describe_hold(hold);
+    }
+    if context.state.is_held() {
+        return "waits for 'musterctl recover finish'".to_owned();
     }
     let candidates = candidates(context, slot);
     let is_pending = |c: &Candidate| !c.refusals.is_empty() && c.refusals.iter().all(Refused::is_pending);

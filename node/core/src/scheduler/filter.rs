@@ -112,7 +112,7 @@ fn in_place(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 
 fn held(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {
     let state = &query.context.state;
-    let hold = state.fencing.holds.get(query.slot).map(|hold| Refused::FenceHold(state.describe_hold(hold)));
+    let hold = state.fencing.holds.get(query.slot).map(|hold| Refused::FenceHold(state.name_of(hold.node)));
     hold.into_iter().chain(state.is_held().then_some(Refused::RestoreHold)).collect()
 }
 

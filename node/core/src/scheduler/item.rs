@@ -152,7 +152,7 @@ fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, bu
         to: None,
         action: ItemAction::Unplaced,
         reason: why_unplaced(context, &slot),
-        refusals: candidates(context, &slot).iter().map(|c| NodeVerdict::of(&context.state, c)).collect(),
+        refusals: verdicts(context, &slot),
     });
     let told = Item {
         service: slot.service.clone(),
@@ -165,6 +165,14 @@ fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, bu
     };
     *last = is_alike.then_some(item);
     told
+}
+
+/// The objections of each node. A hold applies to all nodes alike, and the reason already states it.
+fn verdicts(context: &PlanContext<'_>, slot: &SlotId) -> Vec<NodeVerdict> {
+    if context.state.is_held() || context.state.fencing.holds.contains_key(slot) {
+        return Vec::new();
+    }
+    candidates(context, slot).iter().map(|c| NodeVerdict::of(&context.state, c)).collect()
 }
 
 pub(super) fn of_action(state: &State, action: &Action) -> Item {

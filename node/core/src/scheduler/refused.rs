@@ -56,7 +56,7 @@ pub enum Refused {
     Enforcement,
     /// It has no device or watchdog for the fence that the service requires.
     NoFence(Fence),
-    /// The slot waits for the fence of its previous host, as described.
+    /// The slot waits for the fence of its previous host, which is named.
     FenceHold(String),
     /// A disaster recovery is not finished.
     RestoreHold,
@@ -185,7 +185,7 @@ impl fmt::Display for Refused {
             Self::NoSession { lost: None } => write!(f, "has no session"),
             Self::NoSession { lost: Some((cause, time)) } => f.write_str(&loss(*cause, *time)),
             Self::NoFence(fence) => f.write_str(missing_fence(*fence)),
-            Self::FenceHold(description) => write!(f, "the instance {description}"),
+            Self::FenceHold(host) => write!(f, "must wait for the fence of {host}"),
             Self::RestoreHold => write!(f, "takes no instance until 'musterctl recover finish'"),
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
             Self::NotReplicating { time } => write!(f, "has not replicated the log for {}", span(*time)),

@@ -197,7 +197,7 @@ impl Failure {
             }
             Self::NoAgent { .. } => Some(
                 "start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
-                 --context NAME|FILE"
+                 --context NAME|FILE; if the agent does not start, see 'journalctl -u muster'"
                     .to_owned(),
             ),
             Self::NoCertificate { .. } => Some(

@@ -55,7 +55,7 @@ pub enum Command {
     /// Join this host to a cluster
     #[command(
         after_help = "Example:\n  muster join 10.0.0.1:7420 && muster agent      # prompts for the token\n  muster join \
-                                  10.0.0.1:7420 < token-file"
+                                  10.0.0.1:7420 < token-file\n\nTo add a witness, use a token from 'musterctl token create --role witness'."
     )]
     Join(Join),
     /// Rebuild a cluster that has permanently lost a majority of its voters

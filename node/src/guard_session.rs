@@ -56,6 +56,17 @@ pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()
     tokio::time::timeout(limit, ending).await.map_err(|_| late())?
 }
 
+/// Fails if no guard is running and the last one left a virtual IP, a mount or another resource of its tasks behind.
+pub(crate) async fn check_nothing_is_left(guard: &LocalGuard) -> io::Result<()> {
+    let is_running = Connection::open(guard, ClientRole::Observer).await?.is_some();
+    if !is_running && muster_guard::has_unclean_resources(&guard.run_dir)? {
+        return Err(io::Error::other(
+            "the guard exited before it had cleaned up its tasks; 'systemctl start muster-guard' completes the clean-up",
+        ));
+    }
+    Ok(())
+}
+
 struct Connection {
     stream: Box<dyn GuardStream>,
     decoder: FrameDecoder,

@@ -95,7 +95,7 @@ fn set(timing: Timing, text: &str) -> Result<Timing, Failure> {
         }
         _ => {
             let near = nearest_name(&full, KEYS.into_iter()).or_else(|| nearest_name(key, KEYS.into_iter()));
-            let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
+            let near = near.map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
             return Err(Failure::Usage(format!(
                 "there is no key '{key}'{near}; valid keys: {}",
                 KEYS.join(", ")

@@ -70,7 +70,7 @@ fn next_steps(status: &RestoreStatus) -> String {
         ),
     };
     format!(
-        "On each unknown host, run: muster recover --follow {}\n\
+        "On each unknown host, run: muster recover --follow {} --now\n\
          For hosts that are powered off, run: musterctl recover finish --confirm-off HOST...\n{wait}",
         status.addresses.join(" ")
     )

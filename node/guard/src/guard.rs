@@ -54,6 +54,7 @@ use crate::report::report;
 use cgroup::Cgroups;
 use client::{CLIENTS_MAX, Client};
 use crash_recovery::CrashRecovery;
+pub use crash_recovery::has_unclean_resources;
 use ending::Stopping;
 use handover::Reload;
 use network::Network;

@@ -42,6 +42,8 @@ pub mod within;
 use std::path::Path;
 use std::process::ExitCode;
 
+pub use guard::has_unclean_resources;
+
 /// The guard's process and its roles. `arguments` are those behind `guard`:
 /// `--run-dir DIR --data-dir DIR [--foreground]`, or `--upgrade --run-dir DIR`. Call it before the process starts any thread.
 pub fn run(arguments: &[String]) -> ExitCode {

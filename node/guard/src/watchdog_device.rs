@@ -22,7 +22,7 @@ const WDIOF_SETTIMEOUT: u32 = 0x0080;
 const WDIOF_MAGICCLOSE: u32 = 0x0100;
 const MAGIC_CLOSE: &[u8] = b"V";
 const KEEP_ALIVE: &[u8] = b"\0";
-/// The longest timeout that is accepted from a driver, in seconds. A failover waits twice as long.
+/// The longest timeout that is accepted from a driver, in seconds. A failover waits three times as long.
 const MAX_TIMEOUT_S: u32 = 3600;
 
 /// `struct watchdog_info`.

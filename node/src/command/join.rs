@@ -8,6 +8,7 @@ use muster_core::command::NodeDescription;
 use muster_core::state::features;
 use muster_proto::v1;
 use muster_proto::v1::joining_client::JoiningClient;
+use muster_storage::superseded::Superseded;
 use muster_tls::{ConnectError, Credentials, KeyPair, Pinned, SecureConnector};
 use tonic::transport::Channel;
 
@@ -143,6 +144,9 @@ fn returning(
             cluster: owner.cluster_name.clone(),
         })
     };
+    if let Some(superseded) = Superseded::read(store.data_dir()).map_err(NodeError::from)? {
+        return Err(NodeError::Superseded(superseded).into());
+    }
     let credentials = store.load().map_err(|_| taken())?;
     if credentials.identity().ends > clock::wall_now() {
         return Err(taken().into());

@@ -85,7 +85,13 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         write_missing_config(args, backup).await?;
     }
     let config = load_config(args)?;
-    let mut directory = open_directory(&config)?;
+    let mut directory = open_directory(&config).map_err(|error| match error {
+        // Stopping a production agent would not help.
+        CommandError::Recover(RecoverError::AgentRunning(path)) if args.as_copy => {
+            RecoverError::CopyOnMember(path).into()
+        }
+        other => other,
+    })?;
     let source = match backup {
         Some(backup) => backup,
         None => Source::from_member(&directory)?,
@@ -97,7 +103,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         return Ok(());
     }
     confirm(args, &plan.source.cluster.name)?;
-    let token = build::stage(&directory, &plan)?;
+    let tokens = build::stage(&directory, &plan)?;
     if !args.as_copy {
         end_old_session(&config).await?;
     }
@@ -107,9 +113,9 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         "cluster '{}' is recovered on {} at revision {}",
         plan.source.cluster.name, plan.name, plan.base
     ));
-    // The token must be shown even if the start fails.
+    // The tokens must be shown even if the start fails.
     let started = start(args, &config).await;
-    say(&plan.next_steps(&token, args.now));
+    say(&plan.next_steps(tokens.as_ref(), args.now));
     started
 }
 
@@ -144,16 +150,16 @@ fn open_directory(config: &Config) -> Result<DataDirectory, CommandError> {
 fn confirm(args: &Recover, cluster: &str) -> Result<(), CommandError> {
     let given = match &args.confirm {
         Some(given) => given.clone(),
-        None => join::prompt(&format!("\nto continue, type the cluster's name ({cluster}):"))?,
+        None => join::prompt(&format!("to continue, type the cluster's name ({cluster}):"))?,
     };
     if given == cluster { Ok(()) } else { Err(RecoverError::Unconfirmed(cluster.to_owned()).into()) }
 }
 
 async fn end_old_session(config: &Config) -> Result<(), RecoverError> {
     say("ending the old session of this host's guard");
-    guard_session::end(&guard_session::local_guard(config), CLEAN_UP_TIMEOUT)
-        .await
-        .map_err(RecoverError::Guard)
+    let guard = guard_session::local_guard(config);
+    guard_session::end(&guard, CLEAN_UP_TIMEOUT).await.map_err(RecoverError::Guard)?;
+    guard_session::check_nothing_is_left(&guard).await.map_err(RecoverError::Guard)
 }
 
 fn switch(directory: &mut DataDirectory) -> Result<(), NodeError> {

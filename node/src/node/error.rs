@@ -90,7 +90,7 @@ pub enum NodeError {
     /// A disaster recovery has replaced this node's cluster.
     #[error(
         "this node's cluster was replaced by a disaster recovery at {}, so this agent must not run. Run 'muster recover \
-         --follow {}' on this host, with a token from 'musterctl token create' on the recovered cluster",
+         --follow {} --now' on this host, with a token from 'musterctl token create' on the recovered cluster",
         UtcTime(.0.time_ms),
         .0.addresses.join(" ")
     )]

@@ -231,6 +231,14 @@ impl DataDirectory {
         self.identity = read_identity(&self.path)?;
         Ok(retired)
     }
+
+    /// Checks that [`Self::switch_to_staged`] can retire the membership's files.
+    ///
+    /// # Errors
+    /// [`DirectoryError`] if one of them is a separate file system.
+    pub fn check_switch(&self) -> Result<(), DirectoryError> {
+        Ok(switch::check(&self.path)?)
+    }
 }
 
 impl Identity {

@@ -38,18 +38,23 @@ pub(crate) fn stage(data_dir: &Path) -> Result<PathBuf, FileError> {
     Ok(staged)
 }
 
-pub(crate) fn commit(data_dir: &Path) -> Result<(), FileError> {
-    // A rename fails for a mount point. Find that out while the old membership is still valid.
+/// A rename fails for a mount point. That must be known while the old membership is still valid.
+pub(crate) fn check(data_dir: &Path) -> Result<(), FileError> {
     let device = |path: &Path| {
         fs::symlink_metadata(path).ok().map(|found| std::os::unix::fs::MetadataExt::dev(&found))
     };
     for path in ENTRIES.map(|name| data_dir.join(name)) {
-        if path.is_dir() && device(&path) != device(&data_dir.join(STAGED)) {
+        if path.is_dir() && device(&path) != device(&data_dir.join(".")) {
             let cause =
                 "it is a separate file system; copy its content into the data directory and unmount it";
             return Err(FileError::of("retire", path)(std::io::Error::other(cause)));
         }
     }
+    Ok(())
+}
+
+pub(crate) fn commit(data_dir: &Path) -> Result<(), FileError> {
+    check(data_dir)?;
     durable::sync_directory(&data_dir.join(STAGED))?;
     durable::rename(&data_dir.join(STAGED), &data_dir.join(RETIRING))
 }

@@ -21,6 +21,7 @@ impl Service {
             state: "leader".into(),
             term: 4,
             last_log_index: 130,
+            last_log_term: 4,
             committed_index: 130,
             applied_index: 130,
             snapshot_index: 100,

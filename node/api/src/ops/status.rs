@@ -91,7 +91,11 @@ impl Operations {
 
     fn raft_view(&self, state: &State) -> v1::RaftView {
         let view = raft_view(state, &self.handles.raft.status(), self.handles.me);
-        v1::RaftView { clock_ms: clock::wall_now().0, ..view }
+        v1::RaftView {
+            clock_ms: clock::wall_now().0,
+            last_log_term: self.handles.raft.last_log_term(),
+            ..view
+        }
     }
 
     /// What this node sees besides the replicated state.

@@ -247,6 +247,12 @@ impl RaftHandle {
         status
     }
 
+    /// The term of the last log entry, or zero if the log is empty.
+    #[must_use]
+    pub fn last_log_term(&self) -> u64 {
+        self.raft.data_metrics().borrow_watched().last_log.as_ref().map_or(0, |last| position(last).term)
+    }
+
     /// Who leads, as far as this node ever heard: it may be gone. Unlike [`Self::status`] it copies nothing and takes no lock of the log, so
     /// that every write may ask.
     #[must_use]

@@ -210,6 +210,7 @@ fn a_held_slot_is_released_only_by_the_fence_that_it_requires() {
         (Fence::Storage, Automatic, SAN, Succeeded, true),
         (Fence::Storage, Automatic, PDU, Succeeded, true),
         (Fence::Storage, Unfence, SAN, Succeeded, false),
+        (Fence::Storage, Test, SAN, Succeeded, false),
     ] {
         let (mut world, _) = tested_cluster();
         let (node, _) = hold(&mut world, required);
@@ -339,4 +340,11 @@ fn a_device_cannot_smuggle_lines_into_the_input_of_its_agent() {
         let command = put(DeviceConfig { parameters, ..config(&world, "other", DeviceKind::Power) });
         assert!(matches!(world.apply(command).reply, Err(Refusal::InvalidSetting { .. })), "{name}");
     }
+}
+
+#[test]
+fn a_disaster_recovery_voids_every_test() {
+    let (mut world, nodes) = tested_cluster();
+    world.state = world.state.clone().recovered(super::restore::inputs("n1", 2_000_000_000)).unwrap().0;
+    assert!(nodes.iter().all(|node| !world.state.fencing.devices["pdu"].proves_off(*node)));
 }

@@ -35,7 +35,7 @@ fn description() -> NodeDescription {
     }
 }
 
-fn inputs(name: &str, base: u64) -> RecoveryInputs {
+pub(super) fn inputs(name: &str, base: u64) -> RecoveryInputs {
     RecoveryInputs {
         base: Revision(base),
         now: Timestamp(base / 1000),
@@ -227,4 +227,30 @@ fn a_copy_has_its_own_id_one_node_stopped_services_and_no_notice() {
     );
     assert!(!world.state.is_held() && restore(&world).notice.is_empty());
     assert!(matches!(follow(&mut world, "n3", &[]), Err(Refusal::Restore(_))));
+}
+
+#[test]
+fn a_host_that_joined_after_the_backup_does_not_wait_for_itself() {
+    let (world, _) = recover(&source().state, inputs("late", BASE));
+    assert_eq!(restore(&world).hosts[&host("late")].status, OldHostStatus::Followed);
+}
+
+#[test]
+fn a_worker_token_cannot_follow_as_a_voter_and_a_configured_role_is_kept() {
+    let (mut world, _) = recover(&source().state, inputs("n1", BASE));
+    let grant = TokenGrant {
+        id: "worker".into(),
+        hash: [8; 32],
+        role: Role::Worker,
+        expires: Timestamp(u64::MAX),
+        uses: 9,
+    };
+    world.must(Command::CreateToken(grant));
+    let command =
+        |add| Command::Restore(RestoreCommand::Follow { add, hosts: [].into(), voters: Vec::new() });
+    let refused = world.apply(command(AddNode { token_hash: [8; 32], ..add("n3") })).reply;
+    assert!(matches!(refused, Err(Refusal::Restore(_))), "{refused:?}");
+    assert!(unknown(&world).contains(&"n3"));
+    world.must(command(AddNode { role: Role::Worker, ..add("n3") }));
+    assert_eq!(world.state.node_named("n3").unwrap().role, Role::Worker);
 }

@@ -187,6 +187,15 @@ impl Guard {
     }
 }
 
+/// Whether the last guard of this kernel boot recorded resources, such as a virtual IP or a mount, that it has not cleaned up.
+/// The result is meaningful only while no guard is running.
+///
+/// # Errors
+/// If the crash recovery file cannot be read.
+pub fn has_unclean_resources(run_dir: &Path) -> io::Result<bool> {
+    read(&run_dir.join(FILE)).map(|note| !note.unclean.is_empty())
+}
+
 fn kernel_boot() -> io::Result<String> {
     fs::read_to_string(BOOT_ID).map(|id| id.trim().to_owned())
 }

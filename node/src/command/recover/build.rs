@@ -25,8 +25,16 @@ use crate::command::CommandError;
 use crate::command::init::{TOKEN_TTL, TOKEN_USES, node_credentials};
 use crate::node::NodeError;
 
-/// Writes the new membership next to the old one, which remains valid. Returns the token for the other hosts.
-pub(super) fn stage(directory: &DataDirectory, plan: &Plan) -> Result<String, CommandError> {
+/// The join tokens for the other hosts.
+pub(super) struct Tokens {
+    /// For hosts that may join the control plane.
+    pub(super) any_role: String,
+    /// For workers, which must not obtain the cluster's keys.
+    pub(super) worker: String,
+}
+
+/// Writes the new membership next to the old one, which remains valid. A copy gets no tokens.
+pub(super) fn stage(directory: &DataDirectory, plan: &Plan) -> Result<Option<Tokens>, CommandError> {
     let staged = directory.stage().map_err(|error| NodeError::from(DirectoryError::from(error)))?;
     let keyring = Keyring::open(&staged).map_err(NodeError::from)?;
     for key in plan.source.keys.iter().filter_map(|key| SealingKey::from_bytes(key.bytes())) {
@@ -38,7 +46,12 @@ pub(super) fn stage(directory: &DataDirectory, plan: &Plan) -> Result<String, Co
     if plan.is_copy {
         reseal(&plan.source.state, &mut state, &keyring).map_err(RecoverError::from)?;
     }
-    let token = add_token(plan, &mut state, &authority)?;
+    let mut token = |role| add_token(plan, &mut state, &authority, role);
+    let tokens = if plan.is_copy {
+        None
+    } else {
+        Some(Tokens { any_role: token(Role::Auto)?, worker: token(Role::Worker)? })
+    };
     let identity = Identity {
         cluster_id: cluster.to_string(),
         cluster_name: plan.source.cluster.name.clone(),
@@ -59,7 +72,7 @@ pub(super) fn stage(directory: &DataDirectory, plan: &Plan) -> Result<String, Co
         Ok(seed.write(&staged).and_then(|()| identity.write(&staged)).map_err(DirectoryError::from)?)
     };
     write()?;
-    Ok(token)
+    Ok(tokens)
 }
 
 fn random_cluster_id() -> Result<ClusterId, NodeError> {
@@ -119,17 +132,14 @@ fn reseal(original: &State, copy: &mut State, keyring: &Keyring) -> Result<(), S
     Ok(())
 }
 
-/// Creates a token with one use for each old host, and spare uses for retries. A copy gets none.
-fn add_token(plan: &Plan, state: &mut State, authority: &Authority) -> Result<String, NodeError> {
-    if plan.is_copy {
-        return Ok(String::new());
-    }
+/// Creates a token with one use for each old host, and spare uses for retries.
+fn add_token(plan: &Plan, state: &mut State, authority: &Authority, role: Role) -> Result<String, NodeError> {
     let token = Token::generate(authority.certificate().pin())?;
     let uses = u32::try_from(plan.source.known.hosts.len()).unwrap_or(u32::MAX).saturating_add(TOKEN_USES);
     let grant = TokenGrant {
         id: token.id.clone(),
         hash: token.hash(),
-        role: Role::Auto,
+        role,
         expires: plan.now.plus(TOKEN_TTL),
         uses,
     };

@@ -21,6 +21,9 @@ pub enum RecoverError {
         .0.display()
     )]
     AgentRunning(PathBuf),
+    /// A copy was requested in the data directory of a running agent.
+    #[error("an agent is using {}, and a copy never replaces a member: rehearse on another host, or give the copy its own data_dir and run_dir", .0.display())]
+    CopyOnMember(PathBuf),
     /// There is no log from which to recover.
     #[error(
         "{} has no Raft log: run this command on a voter or standby, or restore a backup with --from FILE --key FILE",
@@ -74,7 +77,7 @@ pub enum RecoverError {
     },
     /// Another host is a better source.
     #[error(
-        "{host} has a newer log (index {theirs}; the source ends at {own}): run 'muster recover' on {host}. To discard its \
+        "{host} has a newer log (it ends at index {theirs}, the source at {own}; a later term counts first): run 'muster recover' on {host}. To discard its \
          changes, stop its agent first"
     )]
     NewerLog {
@@ -155,6 +158,7 @@ impl RecoverError {
             Self::Unconfirmed(_) => 64,
             Self::Secret(_) | Self::Guard(_) => 1,
             Self::AgentRunning(_)
+            | Self::CopyOnMember(_)
             | Self::GuardInUse(_)
             | Self::AlreadyRecovered(_)
             | Self::LeaderAlive { .. }

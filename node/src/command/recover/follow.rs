@@ -30,6 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) async fn run(args: &Recover) -> Result<(), CommandError> {
     let config = super::load_config(args)?;
     let mut directory = super::open_directory(&config)?;
+    directory.check_switch().map_err(NodeError::from)?;
     let record = match directory.identity() {
         Some(identity) => record_of(identity, &directory)?,
         None => read_record(&directory)?,

@@ -13,6 +13,7 @@ use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::superseded::Superseded;
 use muster_tls::{Authority, CertificateError};
 
+use super::build::Tokens;
 use super::probe::{self, Response};
 use super::source::{self, Source};
 use super::{Recover, RecoverError};
@@ -53,6 +54,7 @@ impl Plan {
         mut source: Source,
     ) -> Result<Self, CommandError> {
         let member = check_owner(args, directory, &source)?;
+        directory.check_switch().map_err(NodeError::from)?;
         let superseded = Superseded::read(directory.path()).map_err(NodeError::from)?;
         if let Some(superseded) = superseded.clone().filter(|_| args.above.is_none()) {
             return Err(RecoverError::AlreadyRecovered(superseded).into());
@@ -81,7 +83,7 @@ impl Plan {
         let states = || std::iter::once(&source.state).chain(&own);
         let old_authorities = authorities(states()).map_err(NodeError::from)?;
         let earlier_notices =
-            states().filter_map(|state| state.restore.as_ref()).last().map(|it| it.notice.to_vec());
+            states().filter_map(|state| state.restore.as_ref()).next_back().map(|it| it.notice.to_vec());
         let mut responses = BTreeMap::new();
         if !args.as_copy {
             note("contacting the hosts of the old cluster");
@@ -176,14 +178,15 @@ impl Plan {
     }
 
     /// The instructions after the switch.
-    pub(super) fn next_steps(&self, token: &str, is_systemd: bool) -> String {
-        if self.is_copy {
+    pub(super) fn next_steps(&self, tokens: Option<&Tokens>, is_systemd: bool) -> String {
+        let Some(Tokens { any_role, worker }) = tokens else {
             return "\nthis is a copy with all services stopped; inspect it with:\n  musterctl status"
                 .to_owned();
-        }
+        };
         format!(
             "\non every other host, stop the agent and run (it prompts for the token):\n  muster recover {}--follow {}\n\n\
-             token: {token}\n(valid for one day; 'musterctl token create' creates another)\n\n\
+             token: {any_role}\ntoken for hosts with the role worker: {worker}\n\
+             (valid for one day; 'musterctl token create' creates another)\n\n\
              then, on this host:\n  musterctl recover status\n  musterctl recover finish",
             if is_systemd { "--now " } else { "" },
             self.description.addresses.join(" ")

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use muster_cluster::peers::settings;
+use muster_cluster::raft::Position;
 use muster_core::id::{CertificateId, NodeId, NodeName};
 use muster_core::state::restore::MAX_BASE;
 use muster_core::time::Timestamp;
@@ -108,15 +109,42 @@ pub(super) fn check(source: &Source, responses: &BTreeMap<NodeName, Response>) -
         }
     }
     let logs = responses.iter().filter_map(|(host, response)| Some((host, response.raft.as_ref()?)));
-    // A longer log from an earlier term contains only entries that were overwritten.
-    let newer =
-        logs.filter(|(_, view)| view.last_log_index > source.last.index && view.term >= source.last.term);
-    match newer.max_by_key(|(_, view)| view.last_log_index) {
+    // Terms of an earlier incarnation cannot be compared with those of the source.
+    let logs = logs.filter(|(_, view)| view.last_log_index >= source.cluster.incarnation.0);
+    let newer = logs.filter(|(_, view)| is_newer(view, source.last));
+    match newer.max_by_key(|(_, view)| (view.last_log_term, view.last_log_index)) {
         Some((host, view)) => Err(RecoverError::NewerLog {
             host: host.to_string(),
             theirs: view.last_log_index,
             own: source.last.index,
         }),
         None => Ok(()),
+    }
+}
+
+/// Compares logs as Raft does: by the term of the last entry, then by length.
+fn is_newer(view: &v1::RaftView, source: Position) -> bool {
+    if view.last_log_term == 0 || source.term == 0 {
+        // Older agents and backups do not state that term.
+        return view.last_log_index > source.index && view.term >= source.term;
+    }
+    (view.last_log_term, view.last_log_index) > (source.term, source.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_log_from_a_later_term_is_newer() {
+        let newer = |last_log_term, last_log_index, term, index| {
+            let view = v1::RaftView { term: 6, last_log_term, last_log_index, ..Default::default() };
+            is_newer(&view, Position { term, index })
+        };
+        assert!(newer(6, 110, 5, 120));
+        assert!(!newer(5, 120, 6, 110));
+        assert!(newer(6, 111, 6, 110) && !newer(6, 110, 6, 110));
+        assert!(newer(6, 111, 0, 110) && !newer(6, 110, 0, 110), "the source is a backup");
+        assert!(newer(0, 111, 6, 110) && !newer(0, 110, 5, 120), "the agent is older");
     }
 }

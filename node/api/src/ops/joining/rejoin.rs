@@ -64,7 +64,7 @@ impl Operations {
         let hosts = muster_wire::old_hosts_from_proto(request.hosts)?;
         let voters = muster_wire::voter_sets_from_proto(&request.voters)?;
         if request.check_only {
-            state.node_for_follower(&add.name)?;
+            state.node_for_follower(&add)?;
             return Ok(v1::JoinReply::default());
         }
         let actor = Actor { name: format!("joining node {}", join.name), ..context.actor.clone() };

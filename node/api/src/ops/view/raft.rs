@@ -34,6 +34,7 @@ pub(crate) fn raft_view(state: &State, status: &RaftStatus, me: NodeId) -> v1::R
         joint: status.voters.len() > 1,
         feature_level: features::HIGHEST,
         clock_ms: 0,
+        last_log_term: 0,
     }
 }
 

@@ -154,7 +154,9 @@ impl State {
         let is_covered = |hold: &FenceHold| {
             attempt.session.is_some() || attempt.device.is_some() || hold.since < attempt.since
         };
-        let frees = |hold: &FenceHold| is_off || device.as_ref().is_some_and(|d| d.satisfies(id, hold.fence));
+        // After a test, access to the storage is restored at once, so the test is no evidence for a held slot.
+        let lasting = device.as_ref().filter(|_| attempt.purpose != FencePurpose::Test);
+        let frees = |hold: &FenceHold| is_off || lasting.is_some_and(|d| d.satisfies(id, hold.fence));
         let releases = |hold: &FenceHold| is_evidence && hold.node == id && is_covered(hold) && frees(hold);
         let released = self.release_holds(releases, "its previous host was fenced", events);
         let (finished, message, closed_session) = (self.now, message.to_owned(), closed.is_some());

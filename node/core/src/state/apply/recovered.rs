@@ -9,7 +9,7 @@ use crate::lease::membership::Membership;
 use crate::refusal::Refusal;
 use crate::state::backup::Backups;
 use crate::state::failover::Failovers;
-use crate::state::fence::Fencing;
+use crate::state::fence::{FenceDevice, Fencing};
 use crate::state::node::LostCause;
 use crate::state::restore::{MAX_BASE, OldHost, OldHostStatus, Restore};
 use crate::state::trust::Certificates;
@@ -70,6 +70,9 @@ impl State {
         }
         self.restore = Some(Arc::new(restore));
         self.failovers.abandon_all();
+        self.void_fence_tests();
+        // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
+        (self.backups.last_scheduled, self.backups.last_failure) = (None, None);
         self.restart_future_timers();
         self.mark_all_modified();
         Ok((self, me))
@@ -95,6 +98,12 @@ impl State {
             notice: Arc::clone(&inputs.notice),
             finished: None,
         };
+        if inputs.is_same_host {
+            // The host may have joined after the backup was taken.
+            let own =
+                OldHost { addresses: inputs.description.addresses.clone(), status: OldHostStatus::Followed };
+            restore.hosts.entry(inputs.name.clone()).or_insert(own);
+        }
         // The source may itself be an unfinished recovery, whose unknown hosts and old voters still count.
         if let Some(earlier) = self.restore.as_ref().filter(|earlier| earlier.finished.is_none()) {
             for name in earlier.unknown_hosts() {
@@ -123,6 +132,15 @@ impl State {
         }
         (self.pause, self.fencing.attempts) = Default::default();
         Ok(())
+    }
+
+    /// Another machine may take over a node's name, while the node's plug still controls the old machine.
+    fn void_fence_tests(&mut self) {
+        for (name, device) in &self.fencing.devices.clone() {
+            let mut device = FenceDevice::clone(device);
+            device.tested.clear();
+            self.fencing.devices.insert(name.clone(), Arc::new(device));
+        }
     }
 
     fn become_only_voter(&mut self, inputs: &RecoveryInputs) -> Result<NodeId, Refusal> {

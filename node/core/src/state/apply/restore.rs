@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Applied, Effect, ReplyValue};
-use crate::command::AddNode;
+use crate::command::{AddNode, Role};
 use crate::event::{Event, EventKind};
 use crate::id::{CertificateId, NodeId, NodeName};
 use crate::lease::membership::MAX_VOTERS;
@@ -44,7 +44,7 @@ impl State {
         if restore.finished.is_none() {
             restore.learn(hosts, voters)?;
         }
-        let id = match self.node_for_follower(&add.name)? {
+        let id = match self.node_for_follower(add)? {
             Some(id) => self.take_over_node(id, add, events)?,
             None => self.add_new_node(add, events)?,
         };
@@ -60,9 +60,19 @@ impl State {
     /// Returns the node that a following host of that name takes over, or `None` if it becomes a new node.
     ///
     /// # Errors
-    /// [`Refusal::NodeNameTaken`] if another host has run as that node since the recovery.
-    pub fn node_for_follower(&self, name: &NodeName) -> Result<Option<NodeId>, Refusal> {
+    /// [`Refusal::NodeNameTaken`] if another host has run as that node since the recovery; [`Refusal::Restore`] if the
+    /// token is restricted to another role.
+    pub fn node_for_follower(&self, add: &AddNode) -> Result<Option<NodeId>, Refusal> {
+        let name = &add.name;
         let Some(node) = self.node_named(name.as_str()) else { return Ok(None) };
+        // Following counts as proof that the old host has stopped. A worker must not give that proof for a voter.
+        let token = self.tokens.values().find(|token| token.hash == add.token_hash);
+        if token.is_some_and(|token| token.role != Role::Auto && token.role != node.role) {
+            return Err(Refusal::Restore(format!(
+                "the token is restricted to a role that node {name} does not have; use the first token that 'muster \
+                 recover' printed, or one from 'musterctl token create'"
+            )));
+        }
         // A host that the source did not know follows again if it never received the first reply.
         let host = self.restore.as_ref().and_then(|restore| restore.hosts.get(name));
         let is_repeated = host.is_some_and(|host| host.status == OldHostStatus::Followed)
@@ -96,8 +106,8 @@ impl State {
         self.edit_node(id, |node| {
             node.certificates = certificates;
             // A token for a worker never yields a node that may vote.
-            if token.role != crate::command::Role::Auto {
-                node.role = token.role;
+            if let Some(role) = [token.role, add.role].into_iter().find(|role| *role != Role::Auto) {
+                node.role = role;
             }
         });
         Ok(id)

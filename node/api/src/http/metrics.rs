@@ -180,8 +180,12 @@ fn agent(handles: &Handles) {
     let sessions = handles.published.state.borrow().sessions.len();
     gauge!("muster_sessions").set(float(u64::try_from(sessions).unwrap_or(u64::MAX)));
     let healths = handles.healths.borrow().clone();
-    let known = healths.values().filter(|health| health.lease_age.is_some());
-    if let Some(least) = known.map(|health| health.headroom).min() {
+    let state = handles.published.state.borrow().clone();
+    let known = healths.iter().filter(|(id, health)| {
+        health.lease_age.is_some()
+            && !state.sessions.get(*id).is_some_and(|session| session.is_silent_with_long_lease(health))
+    });
+    if let Some(least) = known.map(|(_, health)| health.headroom).min() {
         gauge!("muster_lease_headroom_min_seconds").set(least.as_secs_f64());
     }
 }

@@ -218,3 +218,25 @@ fn how_little_was_left_of_a_lease_is_remembered_for_a_while() {
     assert_eq!([after(0, 10), after(100, 800), after(200, 20)], [990, 200, 200]);
     assert_eq!([after(600_000, 20), after(600_400, 20)], [200, 980]);
 }
+
+#[test]
+fn a_gap_under_a_long_lease_is_not_remembered() {
+    let mut detector = detector();
+    detector.session_closed(SESSION);
+    let terms = crate::lease::terms::Terms {
+        bound_ms: 900_000,
+        ..crate::lease::terms::Terms::initial(Timing::LAN.into())
+    };
+    detector.session_opened(OpenSession {
+        session: SESSION,
+        node: NodeId(8),
+        ttl_ms: 1000,
+        reopens: Reopens(0),
+        terms: Some(terms),
+    });
+    for (ms, age_ms) in [(0, 10), (7000, 6000), (7100, 20)] {
+        detector.poll(at(ms));
+        (1..=3).for_each(|voter| report(&mut detector, ms, voter, age_ms, None));
+    }
+    assert_eq!(detector.health(at(7100), SESSION).expect("open").least.as_millis(), 980);
+}

@@ -110,7 +110,10 @@ impl Watched {
         let answered = |voter| {
             self.report_of(voter).is_some_and(|report| asked.is_none_or(|asked| reached(report.at, asked)))
         };
-        let age = self.lease_age(membership, now);
+        // Under a longer lease, a gap in the heartbeats says nothing about the configured TTL.
+        let age = self
+            .lease_age(membership, now)
+            .filter(|_| !self.open.terms.is_some_and(|terms| terms.may_exceed_ttl()));
         if age > self.oldest_since(now) && membership.is_majority(answered) {
             self.oldest = age.map(|age| (age, now));
         }

@@ -76,6 +76,12 @@ impl Terms {
         self.bound_ms <= self.limit_ms()
     }
 
+    /// Whether the guard may hold a lease above the configured TTL, from a pause or from earlier timing.
+    #[must_use]
+    pub fn may_exceed_ttl(&self) -> bool {
+        self.bound_ms > self.timing.ttl_ms
+    }
+
     /// The terms after the guard has confirmed `epoch`; `None` if that epoch is no longer current.
     #[must_use]
     pub fn settled<R: Rules>(&self, epoch: Epoch) -> Option<Self> {

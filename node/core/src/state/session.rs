@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::command::SessionKey;
+use crate::detector::SessionHealth;
 use crate::id::{BootId, NodeId, Reopens, Revision, SessionId};
 use crate::lease::terms::Terms;
 use crate::lease::voter::OpenSession;
@@ -59,6 +60,12 @@ impl Session {
     #[must_use]
     pub fn current_terms(&self) -> Terms {
         self.terms.unwrap_or_else(|| Terms::initial(self.timing.into()))
+    }
+
+    /// Whether the host is not responding, and may hold a lease above the configured TTL. Its headroom is then unknown.
+    #[must_use]
+    pub fn is_silent_with_long_lease(&self, health: &SessionHealth) -> bool {
+        health.overdue && self.current_terms().may_exceed_ttl()
     }
 
     /// The session as voters and the failure detector track it.

@@ -91,7 +91,10 @@ impl View<'_> {
             cluster_problem(kind::PAUSED, message)
         });
         let remedies = [
-            (LeaseState::Pending, "a lost host is replaced only after its previous lease has expired"),
+            (
+                LeaseState::Pending,
+                "a lost host is replaced only after its previous lease has expired, or after 'musterctl node fence'",
+            ),
             (
                 LeaseState::OldGuard,
                 "their guards are too old to change it; run 'muster guard --upgrade' there",

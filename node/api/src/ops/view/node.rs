@@ -26,6 +26,7 @@ impl View<'_> {
         let timing = session
             .map(|s| leases::timing_in_use(s, health))
             .or(state.cluster.as_ref().map(|c| c.timing.into()));
+        let measured = health.filter(|health| !session.is_some_and(|s| s.is_silent_with_long_lease(health)));
         v1::NodeStatus {
             name: node.name.to_string(),
             id: node.id.to_string(),
@@ -41,8 +42,8 @@ impl View<'_> {
             version: node.description.version.clone(),
             guard_version: self.report_of(node).guard_version.clone(),
             lease_ttl_ms: timing.map(|t| t.ttl_ms).unwrap_or_default(),
-            lease_headroom_ms: health.and_then(|h| left_ms(h, h.headroom)),
-            lease_least_ms: health.and_then(|h| left_ms(h, h.least)),
+            lease_headroom_ms: measured.and_then(|h| left_ms(h, h.headroom)),
+            lease_least_ms: measured.and_then(|h| left_ms(h, h.least)),
             instances: load.instances,
             capacity: Some(muster_wire::resources_to_proto(node.capacity())),
             used: Some(muster_wire::resources_to_proto(load.used)),

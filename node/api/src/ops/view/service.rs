@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::id::{ServiceName, SlotId};
+use muster_core::id::{NodeId, ServiceName, SlotId};
 use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec};
 use muster_core::state::State;
 use muster_core::state::labels::suits;
@@ -61,10 +61,20 @@ impl View<'_> {
         let node = placement.node;
         let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
         match service.spec.on_quorum_loss {
-            _ if !self.lacks_quorum => None,
+            _ if !self.lacks_quorum => self.outlasts_lease(node).then_some("its host is not responding"),
             OnQuorumLoss::Stop => Some("stopped: no quorum"),
             OnQuorumLoss::Continue => (!answers).then_some("its host is not responding"),
         }
+    }
+
+    /// Whether a host has been silent for the configured TTL, and only a longer lease, as in a pause, keeps its session open.
+    fn outlasts_lease(&self, node: NodeId) -> bool {
+        let session = self.state.nodes.get(&node).and_then(|node| self.state.sessions.get(&node.session?));
+        session.is_some_and(|session| {
+            let health = self.live_status.healths.get(&session.id);
+            health
+                .is_some_and(|health| session.is_silent_with_long_lease(health) && health.headroom.is_zero())
+        })
     }
 
     /// How many instances there should be. `everywhere` counts the nodes that satisfy its requirements and are

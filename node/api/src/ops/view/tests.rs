@@ -241,6 +241,30 @@ fn what_was_just_started_is_settling() {
 }
 
 #[test]
+fn an_instance_on_a_host_that_is_silent_in_a_pause_is_not_shown_as_running() {
+    let mut log = Log::of_three();
+    log.declare("db", Mode::Exclusive);
+    log.report("db/0", InstanceState::Running);
+    for session in log.state.sessions.clone().values() {
+        let terms = muster_core::lease::terms::Terms { bound_ms: 900_000, ..session.current_terms() };
+        let paused = muster_core::state::session::Session { terms: Some(terms), ..session.clone() };
+        log.state.sessions.insert(session.id, paused);
+    }
+    assert_eq!(service(&log.status(), "db").running, 1);
+    let mut live = log.live_status();
+    for health in live.healths.values_mut() {
+        (health.overdue, health.headroom) = (true, Duration::ZERO);
+    }
+    let status = View::new(&log.state, &live).cluster(&Page::default());
+    let db = service(&status, "db");
+    assert_eq!((db.running, db.instances[0].message.as_str()), (0, "its host is not responding"));
+    assert!(
+        status.nodes.iter().all(|node| node.lease_headroom_ms.is_none()),
+        "the long lease has not expired"
+    );
+}
+
+#[test]
 fn what_has_no_place_says_why() {
     let mut log = Log::of_three();
     for node in [NodeId(1), NodeId(3), NodeId(4)] {

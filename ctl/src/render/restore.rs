@@ -69,9 +69,17 @@ fn next_steps(status: &RestoreStatus) -> String {
             time_format::span(ms)
         ),
     };
+    let replaced = status
+        .hosts
+        .iter()
+        .filter(|host| host.status == "unknown")
+        .find(|host| host.addresses.iter().any(|address| status.addresses.contains(address)));
+    let replaced = replaced.map_or_else(String::new, |host| {
+        format!("{} is the previous installation at this address. If it no longer exists, name it with --confirm-off.\n", host.name)
+    });
     format!(
         "On each unknown host, run: muster recover --follow {} --now\n\
-         For hosts that are powered off, run: musterctl recover finish --confirm-off HOST...\n{wait}",
+         For hosts that are powered off, run: musterctl recover finish --confirm-off HOST...\n{replaced}{wait}",
         status.addresses.join(" ")
     )
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_api::handles::Handles;
-use muster_base::catch_up;
+use muster_base::{catch_up, clock};
 use muster_core::command::{Command, Proposal};
 use muster_core::control_plane::successor;
 use muster_core::id::{NodeId, RequestId};
@@ -130,7 +130,16 @@ impl Job {
         while message.len() > MAX_FENCE_MESSAGE_BYTES {
             message.pop();
         }
-        let command = FenceCommand::Finish { node: self.node, attempt: self.attempt.id, result, message };
+        let age =
+            self.attempt.session.and_then(|session| self.handles.healths.borrow().get(&session)?.lease_age);
+        let last_heartbeat = age.map(|age| clock::wall_now().minus(age));
+        let command = FenceCommand::Finish {
+            node: self.node,
+            attempt: self.attempt.id,
+            result,
+            message,
+            last_heartbeat,
+        };
         if let Err(error) = propose(&self.handles, command).await {
             tracing::warn!(node = %self.node, %error, "the result of a fence was not recorded");
             sleep(RETRY_PAUSE).await;
@@ -169,7 +178,12 @@ impl Job {
     /// A leader that was just elected may not have heard from every voter yet, so this is tried more than once.
     async fn check_quorum(&self) -> Result<(), Failure> {
         for _ in 0..MAX_TRIES {
-            if self.state().has_quorum_after_fence(self.node, &self.handles.raft.status().up()) {
+            let state = self.state();
+            if state.has_quorum_after_fence(
+                self.node,
+                &self.handles.raft.status().up(),
+                self.handles.proposer.now(&state),
+            ) {
                 return Ok(());
             }
             sleep(RETRY_PAUSE).await;

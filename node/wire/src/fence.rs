@@ -26,12 +26,15 @@ pub(crate) fn command_to_proto(command: &FenceCommand) -> v1::FenceCommand {
             device: device.clone(),
             replaces: replaces.map(|attempt| attempt.0),
         }),
-        FenceCommand::Finish { node, attempt, result, message } => Change::Finish(v1::FinishFence {
-            node: node.0,
-            attempt: attempt.0,
-            result: *result as u32,
-            message: message.clone(),
-        }),
+        FenceCommand::Finish { node, attempt, result, message, last_heartbeat } => {
+            Change::Finish(v1::FinishFence {
+                node: node.0,
+                attempt: attempt.0,
+                result: *result as u32,
+                message: message.clone(),
+                last_heartbeat_ms: last_heartbeat.map(|at| at.0),
+            })
+        }
         FenceCommand::ReportWatchdog { node, session, watchdog } => {
             Change::ReportWatchdog(v1::ReportWatchdog {
                 node: node.0,
@@ -60,6 +63,7 @@ pub(crate) fn command_from_proto(command: v1::FenceCommand) -> Result<FenceComma
             attempt: Revision(finish.attempt),
             result: at_position(&FenceResult::ALL, finish.result, "fence.result")?,
             message: finish.message,
+            last_heartbeat: finish.last_heartbeat_ms.map(Timestamp),
         },
         Change::ReportWatchdog(report) => FenceCommand::ReportWatchdog {
             node: NodeId(report.node),

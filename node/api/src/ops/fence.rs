@@ -111,7 +111,11 @@ impl Operations {
         let device =
             state.fencing.devices.get(&request.device).filter(|_| purpose != FencePurpose::Unfence)?;
         if device.config.kind == DeviceKind::Power
-            && !state.has_quorum_after_fence(node.id, &self.handles.raft.status().up())
+            && !state.has_quorum_after_fence(
+                node.id,
+                &self.handles.raft.status().up(),
+                self.handles.proposer.now(state),
+            )
         {
             return Some("the cluster would lose its quorum; restore or add other voters first".to_owned());
         }

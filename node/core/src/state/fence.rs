@@ -252,6 +252,8 @@ pub enum FenceCommand {
         result: FenceResult,
         /// Details.
         message: String,
+        /// When a majority last acknowledged a heartbeat of the node's session, for the recovery record.
+        last_heartbeat: Option<Timestamp>,
     },
     /// An agent reports the watchdog that the guard of its session feeds.
     ReportWatchdog {

@@ -16,6 +16,7 @@ use muster_core::state::fence::{
     DeviceConfig, DeviceKind, FenceCommand, FencePurpose, FenceResult, KEPT_FENCES, PlugState, Watchdog,
 };
 use muster_core::state::pause::LeaseCommand;
+use muster_core::time::Timestamp;
 
 use super::world::{World, slot, spec};
 
@@ -83,7 +84,13 @@ fn begin(
 }
 
 fn finish(node: NodeId, attempt: Revision, result: FenceResult) -> Command {
-    Command::Fence(FenceCommand::Finish { node, attempt, result, message: "details".to_owned() })
+    Command::Fence(FenceCommand::Finish {
+        node,
+        attempt,
+        result,
+        message: "details".to_owned(),
+        last_heartbeat: Some(Timestamp(7)),
+    })
 }
 
 fn fence(world: &mut World, node: NodeId, purpose: FencePurpose, device: Option<&str>, result: FenceResult) {
@@ -302,13 +309,17 @@ fn a_watchdog_releases_only_the_slots_that_wait_for_it() {
 fn the_quorum_counts_voters_that_are_down_or_being_powered_off() {
     let (mut world, [a, b, c]) = cluster();
     let all = BTreeSet::from([a, b, c]);
-    assert!(world.state.has_quorum_after_fence(a, &all));
-    assert!(world.state.has_quorum_after_fence(a, &[b, c].into()));
-    assert!(!world.state.has_quorum_after_fence(a, &[a, b].into()));
+    assert!(world.state.has_quorum_after_fence(a, &all, world.now));
+    assert!(world.state.has_quorum_after_fence(a, &[b, c].into(), world.now));
+    assert!(!world.state.has_quorum_after_fence(a, &[a, b].into(), world.now));
     begin(&mut world, b, Operator, SAN).unwrap();
-    assert!(world.state.has_quorum_after_fence(a, &all));
-    begin(&mut world, b, Operator, PDU).unwrap();
-    assert!(!world.state.has_quorum_after_fence(a, &all));
+    assert!(world.state.has_quorum_after_fence(a, &all, world.now));
+    let attempt = begin(&mut world, b, Operator, PDU).unwrap();
+    assert!(!world.state.has_quorum_after_fence(a, &all, world.now));
+    world.must(finish(b, attempt, Succeeded));
+    assert!(!world.state.has_quorum_after_fence(a, &all, world.now), "its last response is still recent");
+    world.wait(Duration::from_secs(3));
+    assert!(world.state.has_quorum_after_fence(a, &all, world.now), "it has responded since");
 }
 
 #[test]
@@ -347,4 +358,14 @@ fn a_disaster_recovery_voids_every_test() {
     let (mut world, nodes) = tested_cluster();
     world.state = world.state.clone().recovered(super::restore::inputs("n1", 2_000_000_000)).unwrap().0;
     assert!(nodes.iter().all(|node| !world.state.fencing.devices["pdu"].proves_off(*node)));
+}
+
+#[test]
+fn the_recovery_record_of_a_fence_begins_at_the_last_heartbeat() {
+    let (mut world, _) = cluster();
+    world.put(spec("db", Mode::Exclusive)).reply.unwrap();
+    world.come_to_rest();
+    let node = home(&world).unwrap();
+    fence(&mut world, node, Confirm, None, Succeeded);
+    assert_eq!(world.state.failovers.open[&slot("db", 0)].last_heartbeat, Some(Timestamp(7)));
 }

@@ -260,9 +260,14 @@ fn fence_command() -> impl Strategy<Value = FenceCommand> {
         device_config().prop_map(|config| FenceCommand::PutDevice(Arc::new(config))),
         text().prop_map(FenceCommand::RemoveDevice),
         begin,
-        (node_id(), revision(), select(FenceResult::ALL.to_vec()), text()).prop_map(
-            |(node, attempt, result, message)| FenceCommand::Finish { node, attempt, result, message }
-        ),
+        (node_id(), revision(), select(FenceResult::ALL.to_vec()), text(), option::of(any::<u64>()))
+            .prop_map(|(node, attempt, result, message, at)| FenceCommand::Finish {
+                node,
+                attempt,
+                result,
+                message,
+                last_heartbeat: at.map(muster_core::time::Timestamp)
+            }),
         (node_id(), session_id(), watchdog())
             .prop_map(|(node, session, watchdog)| FenceCommand::ReportWatchdog { node, session, watchdog }),
         session_id().prop_map(FenceCommand::WatchdogExpired),

@@ -174,7 +174,13 @@ fn fences(state: &State) -> Vec<Command> {
     // An attempt is named by the index of its entry.
     let finish = |node, position: u64| {
         let (attempt, result) = (Revision(state.revision.0 + position), FenceResult::Succeeded);
-        Command::Fence(FenceCommand::Finish { node, attempt, result, message: "off".to_owned() })
+        Command::Fence(FenceCommand::Finish {
+            node,
+            attempt,
+            result,
+            message: "off".to_owned(),
+            last_heartbeat: None,
+        })
     };
     let other = state.sessions.values().rfind(|other| other.id != session).expect("there are four");
     let watchdog = Watchdog { timeout_ms: 5000, identity: "softdog".to_owned() };

@@ -15,6 +15,7 @@ use crate::state::fence::{
 };
 use crate::state::node::LostCause;
 use crate::state::session::Session;
+use crate::time::Timestamp;
 
 const TOO_LONG: Refusal = Refusal::Limit { what: "bytes in a fence message", limit: MAX_FENCE_MESSAGE_BYTES };
 
@@ -32,8 +33,8 @@ impl State {
                 let attempt = FenceAttempt { id, session: *session, purpose: *purpose, device, since };
                 self.begin_fence(*node, attempt, *replaces, events)
             }
-            FenceCommand::Finish { node, attempt, result, message } => {
-                self.finish_fence(*node, *attempt, *result, message, events)
+            FenceCommand::Finish { node, attempt, result, message, last_heartbeat } => {
+                self.finish_fence(*node, *attempt, *result, message, *last_heartbeat, events)
             }
             FenceCommand::ReportWatchdog { node, session, watchdog } => {
                 self.report_watchdog(*node, *session, watchdog)
@@ -120,6 +121,7 @@ impl State {
         attempt: Revision,
         result: FenceResult,
         message: &str,
+        last_heartbeat: Option<Timestamp>,
         events: &mut Vec<Event>,
     ) -> Applied {
         let name = self.existing_node(id)?.name.clone();
@@ -148,7 +150,7 @@ impl State {
                 || device.as_ref().is_some_and(|d| d.proves_off(id)));
         let closed = attempt.session.filter(|session| is_off && self.sessions.contains_key(session));
         if let Some(session) = closed {
-            self.close_session(session, LostCause::PoweredOff, None, events);
+            self.close_session(session, LostCause::PoweredOff, last_heartbeat, events);
         }
         // A confirmation that names no session says nothing about one that was closed after it began.
         let is_covered = |hold: &FenceHold| {

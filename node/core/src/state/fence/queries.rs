@@ -1,6 +1,7 @@
 //! Derives from the state which fences are due or permitted, and the condition of each device.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{DeviceKind, FenceDevice, FencePurpose, FenceRecord, FenceResult};
 use crate::id::NodeId;
@@ -8,6 +9,9 @@ use crate::scheduler::is_brake_on;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::time::Timestamp;
+
+/// For this long after its power was cut, a voter may still be listed as up because of its last response.
+const POWER_OFF_MEMORY: Duration = Duration::from_secs(2);
 
 /// The condition of a device for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,13 +117,21 @@ impl State {
         }
     }
 
-    /// Whether the voters in `up` remain a majority without this node and those that are being powered off.
+    /// Whether the voters in `up` remain a majority without this node and those that are being, or have just been, powered off.
     #[must_use]
-    pub fn has_quorum_after_fence(&self, node: NodeId, up: &BTreeSet<NodeId>) -> bool {
+    pub fn has_quorum_after_fence(&self, node: NodeId, up: &BTreeSet<NodeId>, now: Timestamp) -> bool {
         let is_losing_power = |voter: NodeId| {
-            let attempt = self.fencing.attempts.get(&voter).filter(|it| it.purpose != FencePurpose::Unfence);
-            let device = attempt.and_then(|attempt| self.fencing.devices.get(attempt.device.as_ref()?));
-            device.is_some_and(|device| device.config.kind == DeviceKind::Power)
+            let last =
+                self.fencing.history.iter().rev().find(|last| last.node.as_str() == self.name_of(voter));
+            let recent = last.filter(|last| {
+                last.result == FenceResult::Succeeded && now.since(last.finished) < POWER_OFF_MEMORY
+            });
+            let attempts =
+                self.fencing.attempts.get(&voter).into_iter().chain(recent.map(|last| &last.attempt));
+            attempts
+                .filter(|attempt| attempt.purpose != FencePurpose::Unfence)
+                .filter_map(|attempt| self.fencing.devices.get(attempt.device.as_ref()?))
+                .any(|device| device.config.kind == DeviceKind::Power)
         };
         self.membership.is_majority(|voter| voter != node && up.contains(&voter) && !is_losing_power(voter))
     }

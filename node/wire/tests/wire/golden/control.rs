@@ -109,8 +109,13 @@ fn fences() -> impl Iterator<Item = FenceCommand> {
         device: Some("san".to_owned()),
         replaces: Some(Revision(4)),
     };
-    let finish =
-        |result| FenceCommand::Finish { node: NODE, attempt: Revision(5), result, message: "off".to_owned() };
+    let finish = |result| FenceCommand::Finish {
+        node: NODE,
+        attempt: Revision(5),
+        result,
+        message: "off".to_owned(),
+        last_heartbeat: None,
+    };
     let watchdog = Watchdog { timeout_ms: 5000, identity: "iTCO_wdt".to_owned() };
     [
         FenceCommand::PutDevice(Arc::new(device)),

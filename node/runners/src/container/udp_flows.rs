@@ -75,15 +75,21 @@ pub(super) fn forget(ports: &[Published]) -> io::Result<()> {
 fn deletion(flow: &[u8], ports: &[Published], own: &[IpAddr]) -> Option<Vec<u8>> {
     let (family, attributes) = flow.split_at_checked(FAMILY_BYTES)?;
     let original = attribute(attributes, CTA_TUPLE_ORIG)?;
-    let transport = attribute(original, CTA_TUPLE_PROTO)?;
-    let port = u16::from_be_bytes(attribute(transport, CTA_PROTO_DST_PORT)?.try_into().ok()?);
-    let to = address(original, CTA_IP_DST)?;
-    let is_translated = address(attribute(attributes, CTA_TUPLE_REPLY)?, CTA_IP_SRC)? != to;
+    let reply = attribute(attributes, CTA_TUPLE_REPLY)?;
+    let is_own = |address: IpAddr| address.is_loopback() || own.contains(&address);
+    let is_published = |(to, port): (IpAddr, u16)| {
+        ports.iter().any(|(only, published)| *published == port && only.is_none_or(|only| only == to))
+    };
+    let (to, port) = destination(original)?;
+    let is_translated = address(reply, CTA_IP_SRC)? != to;
     // This host and its containers may be clients of the same port elsewhere.
-    let is_inbound = is_translated || to.is_loopback() || own.contains(&to);
-    let is_published =
-        |(only, published): &Published| *published == port && only.is_none_or(|only| only == to);
-    if attribute(transport, CTA_PROTO_NUM)? != [UDP] || !is_inbound || !ports.iter().any(is_published) {
+    let is_inbound = (is_translated || is_own(to)) && is_published((to, port));
+    // A late response, as from Docker's proxy, begins a flow in the other direction. The client's datagrams then count as its
+    // replies, and are never translated.
+    let is_reversed = destination(reply).is_some_and(|back| is_own(back.0) && is_published(back));
+    if attribute(attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)? != [UDP]
+        || !(is_inbound || is_reversed)
+    {
         return None;
     }
     let mut body = [family, &encoded(CTA_TUPLE_ORIG | NLA_F_NESTED, original)?].concat();
@@ -144,6 +150,11 @@ fn encoded(kind: u16, value: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+fn destination(tuple: &[u8]) -> Option<(IpAddr, u16)> {
+    let port = attribute(attribute(tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_DST_PORT)?;
+    Some((address(tuple, CTA_IP_DST)?, u16::from_be_bytes(port.try_into().ok()?)))
+}
+
 fn address(tuple: &[u8], [v4, v6]: [u16; 2]) -> Option<IpAddr> {
     let addresses = attribute(tuple, CTA_TUPLE_IP)?;
     match attribute(addresses, v4) {
@@ -177,5 +188,23 @@ mod tests {
         assert!(!is_deleted(flow(UDP, OTHER, 53, OTHER)), "this host's own query");
         assert!(!is_deleted(flow(UDP, HOST, 54, HOST)), "published on another address");
         assert!(!is_deleted(flow(UDP, HOST, 55, HOST)) && !is_deleted(flow(6, HOST, 53, HOST)));
+    }
+
+    #[test]
+    fn a_flow_that_began_with_a_response_from_a_published_port_is_deleted() {
+        let of = |kind, value: &[u8]| encoded(kind, value).unwrap();
+        let tuple = |from: [u8; 4], to: [u8; 4], port: u16| {
+            let addresses = [of(CTA_IP_SRC[0], &from), of(CTA_IP_DST[0], &to)].concat();
+            let transport = [of(CTA_PROTO_NUM, &[UDP]), of(CTA_PROTO_DST_PORT, &port.to_be_bytes())].concat();
+            [of(CTA_TUPLE_IP, &addresses), of(CTA_TUPLE_PROTO, &transport)].concat()
+        };
+        let is_deleted = |from, source_port| {
+            let (original, reply) = (tuple(from, OTHER, 40_053), tuple(OTHER, from, source_port));
+            let flow =
+                [vec![2, 0, 0, 0], of(CTA_TUPLE_ORIG, &original), of(CTA_TUPLE_REPLY, &reply)].concat();
+            deletion(&flow, &[(None, 53)], &[HOST.into()]).is_some()
+        };
+        assert!(is_deleted(HOST, 53));
+        assert!(!is_deleted(HOST, 54) && !is_deleted([10, 0, 0, 7], 53));
     }
 }

@@ -25,8 +25,9 @@ const CLIENT: &str = "$s = IO::Socket::INET->new(PeerAddr => shift, LocalPort =>
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let perl = stage.needing(&[PERL]);
     vec![
-        perl.shared("drivers::container_podman_restarts", |c| with_engine(c, Brand::Podman, restarts)),
+        // In this order, Podman's container meets a flow that Docker's proxy began.
         perl.shared("drivers::container_docker_restarts", |c| with_engine(c, Brand::Docker, restarts)),
+        perl.shared("drivers::container_podman_restarts", |c| with_engine(c, Brand::Podman, restarts)),
         stage.shared("drivers::container_podman_reason", |c| with_engine(c, Brand::Podman, reason)),
         stage.shared("drivers::container_docker_reason", |c| with_engine(c, Brand::Docker, reason)),
     ]

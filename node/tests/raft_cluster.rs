@@ -374,10 +374,10 @@ async fn a_second_address_is_used_when_the_first_is_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unsafe_changes_of_the_voters_are_refused() {
+async fn a_stranger_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
     let directories = directories();
     let nodes = three(&directories, 10_000).await;
-    let refused = nodes[0].raft.change_voters(BTreeSet::from([1])).await;
+    let refused = nodes[0].raft.change_voters(BTreeSet::from([1, 2, 9])).await;
     assert!(matches!(refused, Err(ChangeError::Refused { .. })), "{refused:?}");
     nodes[0].raft.change_voters(BTreeSet::from([1, 2])).await.unwrap();
     nodes[0].raft.remove_learner(3).await.unwrap();

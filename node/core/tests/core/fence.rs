@@ -217,13 +217,21 @@ fn a_held_slot_is_released_only_by_the_fence_that_it_requires() {
         (Fence::Storage, Automatic, SAN, Succeeded, true),
         (Fence::Storage, Automatic, PDU, Succeeded, true),
         (Fence::Storage, Unfence, SAN, Succeeded, false),
-        (Fence::Storage, Test, SAN, Succeeded, false),
     ] {
         let (mut world, _) = tested_cluster();
         let (node, _) = hold(&mut world, required);
         fence(&mut world, node, purpose, device, result);
         assert_eq!(!is_held(&mut world), releases, "{required:?} {purpose:?} {device:?} {result:?}");
     }
+}
+
+#[test]
+fn a_test_of_a_storage_device_releases_no_slot() {
+    let (mut world, _) = tested_cluster();
+    let (node, _) = hold(&mut world, Fence::Storage);
+    world.open(node, Vec::new()).reply.unwrap();
+    fence(&mut world, node, Test, SAN, Succeeded);
+    assert!(is_held(&mut world));
 }
 
 #[test]

@@ -144,8 +144,9 @@ pub fn keeps_company(cluster: &mut Cluster, brand: Brand) -> Played {
 }
 
 fn company(cluster: &mut Cluster, brand: Brand) -> Played {
-    const SERVICE: &str = "company";
     const PORT: u16 = 8099;
+    // The logs of a removed service remain, and both engines may run this case in one cluster.
+    let service = &format!("company-{}", brand.name());
     let word = cluster.dir().join("company-word");
     fs::write(&word, "s3cret").map_err(HarnessError::io("writing a secret"))?;
     let word = word.display().to_string();
@@ -167,19 +168,19 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
     println!("    {} is told limits of: {controllers:?}", brand.name());
     let lines: String = limits.iter().map(|(_, line, ..)| *line).collect();
     let file = format!(
-        "[[service]]\nname = {SERVICE:?}\nstop_timeout = \"2s\"\n{}{}",
+        "[[service]]\nname = {service:?}\nstop_timeout = \"2s\"\n{}{}",
         task("db", server, &format!("secrets = {{ word = \"company-word\" }}\n{lines}")),
         task("web", client, &format!("user = \"app\"\nports = [\"{PORT}:8081\"]\n")),
     );
     cluster.api().apply(&file)?;
     comes_to_say(START_TIMEOUT, &["heard s3cret as 1000"], || {
-        cluster.musterctl(&["service", "logs", SERVICE])
+        cluster.musterctl(&["service", "logs", service])
     })?;
     let (host, known) = cluster
         .hosts()
         .iter()
         .find_map(|host| {
-            let name = format!("http://engine/containers/muster-{SERVICE}-0-db/json");
+            let name = format!("http://engine/containers/muster-{service}-0-db/json");
             let known = engines::ask(host, brand, &[&name]).ok()?;
             Some((host, serde_json::from_str::<serde_json::Value>(&known).ok()?))
         })
@@ -204,7 +205,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
     if !left.stdout.is_empty() {
         return Err(HarnessError::broken(format!("secrets lie around: {}", left.stdout)));
     }
-    cluster.api().remove_service(SERVICE)?;
+    cluster.api().remove_service(service)?;
     wait::until(START_TIMEOUT, "its port to be free again", || {
         let rules = host.machine().run(std::path::Path::new("iptables"), &["-w", "-t", "nat", "-S"]);
         let rules = rules.map_err(|error| error.to_string())?.text();

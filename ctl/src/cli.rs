@@ -191,19 +191,19 @@ pub enum Verb {
     },
     /// Save, schedule and inspect encrypted backups of the cluster state
     Snapshot {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         verb: snapshot::SnapshotVerb,
     },
     /// Show or finish a disaster recovery that 'muster recover' started
     Recover {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         verb: recover::RecoverVerb,
     },
     /// Manage fence devices and show the fence history
     Fence {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         verb: fence::FenceVerb,
     },

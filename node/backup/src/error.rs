@@ -19,7 +19,7 @@ pub enum BackupError {
     },
 }
 
-/// What is wrong with a backup.
+/// A defect in a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The system refused to open or read it.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 const PARTIAL_SUFFIX: &str = ".partial";
 
-/// What [`store`] does if the file exists.
+/// The behaviour of [`store`] if the file exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
     /// Fail with [`ErrorKind::AlreadyExists`].

@@ -72,7 +72,7 @@ impl TimerPage {
         self.set(PASSED_NS);
     }
 
-    /// After the guard has executed another binary over itself the page is mapped anew. Where that fails the inits keep
+    /// After an in-place upgrade of the guard, the page is mapped again. If that fails, the inits keep
     /// the last value. If the lease is shortened afterwards, the shim's timer kills them.
     fn page(&self) -> Option<&Page> {
         if self.page.get().is_none() {

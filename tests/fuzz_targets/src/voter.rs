@@ -1,6 +1,6 @@
 //! Datagrams as a voter takes them, most of them with a good MAC, between steps of the log and of time.
 //!
-//! What does not verify is never answered. A session that was promised away or is closed is never acked, and
+//! An unauthenticated datagram gets no reply. A session that was promised away or is closed is never acked, and
 //! no session is promised away before every grant has expired or a `Settled` has withdrawn it.
 
 use std::collections::BTreeMap;

@@ -77,8 +77,8 @@ pub(crate) struct CrashRecovery {
 }
 
 impl CrashRecovery {
-    /// Reads the predecessor's note and waits until all of its processes are gone, killing those that are not. Comes with
-    /// what they may have left in the kernel, and the predecessor's watchdog.
+    /// Reads the predecessor's note and waits until all of its processes are gone, killing those that are not. Also returns
+    /// the kernel resources that they may have left, and the predecessor's watchdog.
     pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>, Option<WatchdogConfig>) {
         let path = run_dir.join(FILE);
         // Whoever knows that nothing is left may remove a note that can't be understood.

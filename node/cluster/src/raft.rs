@@ -20,6 +20,7 @@ mod leader_transfer;
 mod log_store;
 pub mod network;
 pub mod offline;
+mod preconnect;
 mod prevote_tiebreak;
 mod read_quorum;
 mod replica;
@@ -162,7 +163,6 @@ pub async fn start_on(
     let config = Arc::new(config(&options)?);
     let stores = open_stores(&options, log).await?;
     let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);
-    let (read_quorum, tiebreak) = (network.read_quorum.clone(), network.tiebreak.clone());
     let snapshot_trigger = SnapshotTrigger::new(options.snapshot_bytes);
     let state_machine = StateMachine::new(
         options.replica,
@@ -171,7 +171,7 @@ pub async fn start_on(
         options.directory.clone(),
         snapshot_trigger.clone(),
     );
-    let raft = openraft::Raft::new(options.id, config, network, stores.log_store, state_machine)
+    let raft = openraft::Raft::new(options.id, config, network.clone(), stores.log_store, state_machine)
         .await
         .map_err(|error| StartError::Restore { detail: error.to_string() })?;
     let contact = Arc::new(Contact::new(&options.timing));
@@ -180,19 +180,12 @@ pub async fn start_on(
         options.group,
         raft.clone(),
         Arc::clone(&contact),
-        tiebreak,
+        network.tiebreak.clone(),
         Arc::clone(&stores.snapshots),
         options.directory,
     );
-    let handle = RaftHandle::new(
-        options.id,
-        raft,
-        stores.log,
-        contact,
-        read_quorum,
-        &options.timing,
-        snapshot_trigger,
-    );
+    let handle =
+        RaftHandle::new(options.id, raft, stores.log, contact, network, &options.timing, snapshot_trigger);
     handle.lead_if_alone().await;
     Ok((handle, service))
 }

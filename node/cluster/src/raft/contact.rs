@@ -32,6 +32,11 @@ impl Contact {
         *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
+    /// When a leader last sent something.
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether the leader that `status` names has shown lately that it leads: to this node, or, if this is the
     /// node, by the answers of a quorum.
     pub(super) fn confirms(&self, status: &RaftStatus) -> bool {
@@ -44,7 +49,6 @@ impl Contact {
 
     /// Whether a leader has sent something lately.
     pub(super) fn is_fresh(&self) -> bool {
-        let heard_at = *self.heard_at.lock().unwrap_or_else(PoisonError::into_inner);
-        heard_at.is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)
+        self.heard_at().is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)
     }
 }

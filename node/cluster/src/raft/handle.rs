@@ -18,6 +18,8 @@ use super::contact::Contact;
 use super::error::{ChangeError, ProposeError, ReadError, Refusal, change_error, propose_error};
 use super::group_commit::GroupCommit;
 use super::heartbeats::send_while_leading;
+use super::network::Network;
+use super::preconnect::Preconnect;
 use super::read_quorum::{ReadQuorum, Sent};
 use super::snapshot_trigger::SnapshotTrigger;
 use super::state_machine::StateMachine;
@@ -49,7 +51,7 @@ pub struct RaftHandle {
     /// Names successors until one leads.
     pub(super) hand_over: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
     /// They end with the last handle: a task must not keep Raft alive.
-    _tasks: Arc<[AbortOnDropHandle<()>; 3]>,
+    _tasks: Arc<[AbortOnDropHandle<()>; 4]>,
 }
 
 impl RaftHandle {
@@ -58,7 +60,7 @@ impl RaftHandle {
         raft: OpenRaft,
         log: Arc<dyn EntryLog>,
         contact: Arc<Contact>,
-        read_quorum: ReadQuorum,
+        network: Network,
         timing: &Timing,
         snapshot_trigger: SnapshotTrigger,
     ) -> Self {
@@ -68,7 +70,11 @@ impl RaftHandle {
         let heartbeats = tokio::spawn(send_while_leading(raft.clone(), leadership, heartbeat));
         let snapshots = tokio::spawn(snapshot_trigger.keep_small(raft.clone()));
         let (proposals, group_commit) = GroupCommit::new(raft.clone());
-        let tasks = Arc::new([heartbeats, snapshots, tokio::spawn(group_commit)].map(AbortOnDropHandle::new));
+        let read_quorum = network.read_quorum.clone();
+        let preconnect = Preconnect::new(id, network, Arc::clone(&contact), timing);
+        let preconnect = tokio::spawn(preconnect.run(raft.clone(), LeadershipWatch::of(&raft)));
+        let tasks = [heartbeats, snapshots, preconnect, tokio::spawn(group_commit)];
+        let tasks = Arc::new(tasks.map(AbortOnDropHandle::new));
         Self {
             id,
             raft,

@@ -40,6 +40,9 @@ use muster_storage::snapshot::SnapshotFile;
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// The metadata key under which every call carries its origin.
 const ORIGIN_KEY: &str = "muster-origin-bin";
+/// Calls that [`Client::connect`] makes at most: the first may only reveal that the peer has restarted, or that an address
+/// is unreachable.
+const CONNECT_ATTEMPTS: usize = 2;
 
 /// Which Raft group a node belongs to: peers of another one are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +60,8 @@ impl Group {
     }
 }
 
-/// Makes clients to peers.
+/// Makes clients to peers. Clones share their connections.
+#[derive(Clone)]
 pub(crate) struct Network {
     id: u64,
     group: Group,
@@ -90,17 +94,9 @@ impl Network {
             tiebreak: PrevoteTiebreak::new(timing),
         }
     }
-}
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Client;
-
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
-        let client = self.new_client(target, node).await;
-        Client { beats: true, ..client }
-    }
-
-    async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
+    /// A client on the connections that all clients of this peer share.
+    pub(super) fn client(&self, target: u64, node: &Peer) -> Client {
         let origin = self.group.origin(self.id, target).encode_to_vec();
         Client {
             id: self.id,
@@ -115,6 +111,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             beats: false,
             line: None,
         }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Client;
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
+        let client = self.new_client(target, node).await;
+        Client { beats: true, ..client }
+    }
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node)
     }
 }
 
@@ -146,6 +155,18 @@ impl Client {
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Ok((number, client))
+    }
+
+    /// Opens the connection if necessary, with an append stream that carries no request and so has no effect on the peer.
+    pub(super) async fn connect(&self) {
+        for _attempt in 0..CONNECT_ATTEMPTS {
+            let Ok((number, mut client)) = self.client() else { return };
+            let call = client.append(self.request(futures::stream::empty()));
+            match self.within(self.append_patience, RPCTypes::AppendEntries, number, call).await {
+                Ok(_) => return,
+                Err(error) => tracing::debug!(peer = self.target, %error, "cannot connect to a voter"),
+            }
+        }
     }
 
     fn request<T>(&self, message: T) -> tonic::Request<T> {

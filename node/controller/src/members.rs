@@ -83,9 +83,13 @@ impl Controller {
             return must && age < HAND_OVER_TIME;
         }
         let Some(to) = successor(state, &self.raft.successors()) else { return false };
-        // A witness finishes a failover first, and does not hand over to another witness.
-        let may =
-            || !should_hand_over(state, to) && leading.detector.membership_change_allowed(clock::host_now());
+        // A witness finishes a failover first, and does not hand over to another witness. A failover can need a
+        // plan after the close, which a transfer would reject and leave to the next leader.
+        let may = || {
+            !should_hand_over(state, to)
+                && leading.detector.membership_change_allowed(clock::host_now())
+                && leading.has_placed(state)
+        };
         if !must && !may() {
             return false;
         }
@@ -105,6 +109,14 @@ impl Controller {
                 tracing::warn!(%error, "the leadership transfer failed");
             }
         });
+    }
+}
+
+impl Leading {
+    /// Whether the scheduler has seen this topology and has nothing left to propose for now.
+    fn has_placed(&self, state: &State) -> bool {
+        let is_busy = self.thinking.is_some() || self.plan_in_flight;
+        !is_busy && self.planned_for.is_some_and(|(topology, _)| topology == state.topology)
     }
 }
 

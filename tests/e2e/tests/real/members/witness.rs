@@ -53,12 +53,26 @@ fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> Played) -> Play
         "stop_timeout = \"2s\"",
     ))?;
     let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    witness_catches_up(cluster)?;
     case(cluster, run)?;
     cluster.stamps().never_two(SERVICE)?;
     if cluster.stamps().runs(SERVICE)?.iter().any(|run| run.node == WITNESS) {
         return Err(HarnessError::broken("the service ran on the witness"));
     }
     relay.remove()
+}
+
+/// Waits until the witness has applied the entry that made it a voter. The main hosts commit that entry without it, and
+/// applying it resets the witness's ages (LEASES.md R6), so the lease of a host that crashed earlier would count from then.
+fn witness_catches_up(cluster: &mut Cluster) -> Played {
+    const MARK: &str = "after-formation";
+    cluster.api().annotate(SERVICE, "written", MARK)?;
+    let witness = cluster.host(WITNESS)?;
+    wait::until(START_TIMEOUT, "the witness to apply the log", || {
+        let shown = witness.musterctl(&["--stale", "-o", "json", "service", "show", SERVICE]);
+        let shown = shown.map_err(|error| error.to_string())?.stdout;
+        if shown.contains(MARK) { Ok(()) } else { Err(format!("it shows {shown:?}")) }
+    })
 }
 
 /// The service alternates between the main hosts, so each of them fails once as a follower and once as the leader.

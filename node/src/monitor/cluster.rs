@@ -93,6 +93,11 @@ impl Monitor {
                 record(findings, Probe::Failover, Vec::new());
                 continue;
             }
+            // The next simulation waits for a stable topology, which a busy cluster may not reach for minutes.
+            findings.send_if_modified(|all| {
+                all.get_mut(&Probe::Failover)
+                    .is_some_and(|problems| forget_removed_services(problems, &state))
+            });
             let is_stable = std::mem::replace(&mut seen, state.topology) == seen;
             if (is_stable && simulated.0 != seen) || clock::monotonic() - simulated.1 >= SIMULATE_AT_LEAST {
                 simulated = (seen, clock::monotonic());
@@ -103,6 +108,13 @@ impl Monitor {
             }
         }
     }
+}
+
+/// Drops the problems of services that no longer exist. Returns whether there were any.
+fn forget_removed_services(problems: &mut Vec<Problem>, state: &State) -> bool {
+    let before = problems.len();
+    problems.retain(|problem| problem.service.as_ref().is_none_or(|name| state.services.contains_key(name)));
+    problems.len() < before
 }
 
 fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {

@@ -172,6 +172,12 @@ impl Checker<'_> {
             Mode::Everywhere => {
                 self.demand(placement.node.0 == id.index, id, "is placed on the node of another slot")
             }
+            Mode::Promotable(_) => {
+                let member =
+                    self.state.replica_sets.get(&id.service).and_then(|set| set.members.get(&id.index));
+                let is_home = member.is_none_or(|member| member.node == Some(placement.node));
+                self.demand(is_home, id, "is placed on another node than its data")
+            }
             Mode::Replicated { .. } => {}
         }
     }

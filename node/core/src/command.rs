@@ -17,6 +17,7 @@ use crate::state::backup::BackupCommand;
 use crate::state::failover::DrillCommand;
 use crate::state::fence::FenceCommand;
 use crate::state::pause::LeaseCommand;
+use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
 use crate::state::slot::InstanceState;
 use crate::state::voting::VotingCommand;
@@ -150,6 +151,8 @@ pub enum Command {
     Drill(DrillCommand),
     /// Configures fence devices, or records a step of a fence (R20 to R22).
     Fence(FenceCommand),
+    /// A report or a request that concerns a promotable service (PROMOTION.md).
+    Promotion { service: ServiceName, command: PromotionCommand },
 }
 
 /// See [`Command::DecideRollout`].

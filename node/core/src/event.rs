@@ -178,4 +178,16 @@ event_kinds! {
     FenceAwaited,
     /// An exclusive instance no longer waits for a fence.
     FenceReleased,
+    /// The primary of a promotable service has stopped or failed, and an election has begun.
+    PrimaryLost,
+    /// An instance has won an election, or an operator has promoted it.
+    PrimaryPromoted,
+    /// A new primary accepts writes, and enough standbys follow it.
+    PrimaryReady,
+    /// A switchover has begun.
+    SwitchoverStarted,
+    /// The target of a switchover did not catch up.
+    SwitchoverAbandoned,
+    /// The members, the confirmations or the failover pause of a promotable service have changed.
+    ReplicationChanged,
 }

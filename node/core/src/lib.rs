@@ -16,6 +16,7 @@ pub mod lease;
 pub mod lifecycle;
 pub mod plan;
 pub mod problem;
+pub mod promotion;
 pub mod refusal;
 pub mod scheduler;
 pub mod spec;

@@ -157,7 +157,7 @@ pub enum Refusal {
     #[error("service {0} is declared twice")]
     DuplicateService(ServiceName),
     /// Only replicated services have a count.
-    #[error("service {0} is not replicated: only a replicated service can be scaled")]
+    #[error("service {0} is not replicated: only a replicated or promotable service can be scaled")]
     NotReplicated(ServiceName),
     /// There is no former declaration.
     #[error("service {0} has no former declaration to go back to")]
@@ -280,6 +280,14 @@ pub enum Refusal {
     /// A drill.
     #[error("cannot start the drill: {0}")]
     Drill(String),
+    /// A request that a promotable service cannot carry out in its present state.
+    #[error("service {service}: {why}")]
+    Promotion {
+        /// The service.
+        service: ServiceName,
+        /// The cause and the remedy.
+        why: String,
+    },
     /// A backup schedule or a fence device with an invalid value.
     #[error("invalid {object}: {why}")]
     InvalidSetting {
@@ -394,6 +402,7 @@ impl Refusal {
             Self::Restore(_) => ("MU1075", Conflict),
             Self::Drill(_) => ("MU1076", Conflict),
             Self::InvalidSetting { .. } => ("MU1077", Invalid),
+            Self::Promotion { .. } => ("MU1078", Conflict),
         }
     }
 }

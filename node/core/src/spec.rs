@@ -10,6 +10,7 @@ mod host_path;
 pub mod lint;
 pub mod mount;
 pub mod reload;
+pub mod replication;
 pub mod selector;
 pub mod task;
 mod update;
@@ -28,11 +29,13 @@ pub use driver::container::ContainerSpec;
 pub use driver::exec::{CleanUp, ExecSpec, KillMode, Limits};
 pub use driver::mount::HeldMount;
 pub use driver::ocf::OcfSpec;
+pub use driver::postgres::PostgresSpec;
 pub use driver::unit::UnitSpec;
 pub use driver::vip::VipSpec;
 pub use host_path::HostPath;
 pub use mount::Mount;
 pub use reload::Reload;
+pub use replication::{Replication, RoleSpec, WhenAlone};
 use selector::Requirement;
 pub use task::{Check, HealthSpec, OnTaskFailure, Restart, TaskSpec};
 pub use update::{OnUpdateFailure, UpdatePolicy};
@@ -88,6 +91,8 @@ pub enum Mode {
     },
     /// One on each eligible node.
     Everywhere,
+    /// Copies of a database, of which one is the primary.
+    Promotable(Replication),
 }
 
 impl Mode {
@@ -98,6 +103,7 @@ impl Mode {
             Self::Exclusive => "exclusive",
             Self::Replicated { .. } => "replicated",
             Self::Everywhere => "everywhere",
+            Self::Promotable(_) => "promotable",
         }
     }
 
@@ -105,6 +111,18 @@ impl Mode {
     #[must_use]
     pub fn is_exclusive(self) -> bool {
         matches!(self, Self::Exclusive)
+    }
+
+    /// Whether the instances are copies of a database, each bound to the node that holds its data.
+    #[must_use]
+    pub fn is_promotable(self) -> bool {
+        matches!(self, Self::Promotable(_))
+    }
+
+    /// Whether an instance, or the primary, must be killed when its host's lease expires.
+    #[must_use]
+    pub fn needs_lease(self) -> bool {
+        self.is_exclusive() || self.is_promotable()
     }
 }
 
@@ -244,7 +262,8 @@ impl ServiceSpec {
             enforcement: Enforcement::Kernel,
             fenced_by_operator: false,
             fence: None,
-            replace_after: Duration::from_secs(5),
+            // Replacing a database copies all of its data, which must not follow every reboot.
+            replace_after: Duration::from_secs(if mode.is_promotable() { 30 * 60 } else { 5 }),
             failback: Failback::Manual,
             rto: None,
             placement: PlacementSpec::default(),
@@ -261,11 +280,11 @@ impl ServiceSpec {
         self.tasks.iter().flat_map(|task| task.driver.secrets())
     }
 
-    /// Whether a host that can enforce so much has behind a placement what the service asks for. Only exclusive ones ask. `apply`
+    /// Whether a host that can enforce so much has behind a placement what the service asks for. Only exclusive and promotable ones ask. `apply`
     /// and the scheduler both judge by this.
     #[must_use]
     pub fn is_enforced_by(&self, host: Enforcement) -> bool {
-        !self.mode.is_exclusive() || host.min(self.best_enforcement()) >= self.enforcement
+        !self.mode.needs_lease() || host.min(self.best_enforcement()) >= self.enforcement
     }
 
     /// The best that stands behind a placement on any host.
@@ -314,6 +333,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.mode.is_promotable() => features::LEVEL_10_PROMOTABLE,
             _ if self.fence.is_some() => features::LEVEL_9_FENCING,
             _ if has_new_keys => features::LEVEL_4_TASK_OPTIONS,
             true => features::LEVEL_3_STRICT_APPLY,
@@ -328,7 +348,11 @@ impl ServiceSpec {
     pub fn needs_rollout(&self, new: &Self) -> bool {
         // The guard learns at the start of an instance that the watchdog covers it.
         let has_watchdog = |spec: &Self| spec.fence == Some(Fence::Watchdog);
-        self.tasks != new.tasks
+        !self
+            .tasks
+            .iter()
+            .map(TaskSpec::without_live_settings)
+            .eq(new.tasks.iter().map(TaskSpec::without_live_settings))
             || self.mode.is_exclusive() != new.mode.is_exclusive()
             || has_watchdog(self) != has_watchdog(new)
     }

@@ -13,6 +13,7 @@ pub mod labels;
 pub mod modified_revision;
 pub mod node;
 pub mod pause;
+pub mod replica_sets;
 pub mod restore;
 pub mod secret;
 pub mod service;
@@ -103,6 +104,8 @@ pub struct State {
     pub failovers: failover::Failovers,
     /// Fence devices, fences in progress, and slots that wait for one.
     pub fencing: fence::Fencing,
+    /// The members and the primary of each promotable service.
+    pub replica_sets: OrdMap<ServiceName, Arc<crate::promotion::ReplicaSet>>,
 }
 
 /// The cluster's identity and settings.
@@ -191,6 +194,9 @@ impl State {
         match service.spec.mode {
             Mode::Exclusive => slot.index == 0,
             Mode::Replicated { count } => slot.index < u64::from(count),
+            Mode::Promotable(_) => {
+                self.replica_sets.get(&slot.service).is_some_and(|set| set.members.contains_key(&slot.index))
+            }
             Mode::Everywhere => self.nodes.get(&NodeId(slot.index)).is_some_and(|node| {
                 let is_guarded = self.guards_secrets(&service.spec);
                 labels::suits(node, &node.all_labels(), is_guarded, &service.spec)

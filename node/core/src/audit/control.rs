@@ -1,13 +1,14 @@
-//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills and fencing.
+//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills, fencing and promotion.
 
 use super::Act;
 use crate::command::Command;
-use crate::id::NodeName;
+use crate::id::{NodeName, ServiceName};
 use crate::state::State;
 use crate::state::backup::BackupCommand;
 use crate::state::failover::DrillCommand;
 use crate::state::fence::{FenceCommand, FencePurpose};
 use crate::state::pause::LeaseCommand;
+use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
 use crate::state::voting::{Pin, VotingCommand};
 
@@ -59,7 +60,31 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
         {
             ("node fence", format!("{} {}", state.name_of(*node), purpose.as_str()))
         }
+        Command::Promotion { service, command } => describe_promotion(state, service, command)?,
         _ => return None,
     };
     Some(Act::new(verb, target))
+}
+
+fn describe_promotion(
+    state: &State,
+    service: &ServiceName,
+    command: &PromotionCommand,
+) -> Option<(&'static str, String)> {
+    let on = |node| format!("{service} node={}", state.name_of(node));
+    Some(match *command {
+        PromotionCommand::Report { .. }
+        | PromotionCommand::PrimaryExited { .. }
+        | PromotionCommand::Advance => return None,
+        PromotionCommand::Switchover { to } => {
+            ("service switchover", to.map_or_else(|| service.to_string(), on))
+        }
+        PromotionCommand::Promote { node, accept_loss: false } => ("service promote", on(node)),
+        PromotionCommand::Promote { node, accept_loss: true } => {
+            ("service promote", format!("{} accept-loss", on(node)))
+        }
+        PromotionCommand::Reinit { node } => ("service reinit", on(node)),
+        PromotionCommand::PauseFailover(true) => ("service pause-failover", service.to_string()),
+        PromotionCommand::PauseFailover(false) => ("service resume-failover", service.to_string()),
+    })
 }

@@ -236,6 +236,9 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
 pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId, String)> {
     let context = PlanContext::new(state, now);
     let stuck = |slot: &SlotId| {
+        if state.replica_sets.contains_key(&slot.service) {
+            return state.drain_obstacle(slot);
+        }
         let query = PlacementQuery::new(&context, slot, Purpose::Leave(node))?;
         if query.choose().is_some() {
             return None;

@@ -26,7 +26,7 @@ const OWN: [(Matters, Filter); 16] = [
     ),
     (has_place, in_place),
     (|query| !query.spec().placement.require.is_empty(), |query, site| query.fit.requirements(site)),
-    (|query| query.spec().mode.is_exclusive(), |query, site| query.fit.enforcement(site)),
+    (|query| query.spec().mode.needs_lease(), |query, site| query.fit.enforcement(site)),
     (|query| query.spec().fence.is_some(), fenceable),
     (|query| !query.fit.enemies.is_empty(), |query, site| query.fit.apart(site)),
     (|query| !query.spec().placement.with.is_empty(), |query, site| query.fit.with(site)),
@@ -68,7 +68,7 @@ impl PlacementQuery<'_> {
 /// Whether the slot has to do with one node more than with others.
 fn has_place(query: &PlacementQuery<'_>) -> bool {
     query.purpose != Purpose::Place
-        || query.spec().mode == Mode::Everywhere
+        || matches!(query.spec().mode, Mode::Everywhere | Mode::Promotable(_))
         || query.fit.entry.is_some_and(|entry| !entry.placements.is_empty())
 }
 
@@ -102,6 +102,17 @@ fn in_place(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     if query.spec().mode == Mode::Everywhere && query.slot.index != node.id.0 {
         let owner = query.context.state.node_name(NodeId(query.slot.index));
         return owner.map(Refused::OtherNode).into_iter().collect();
+    }
+    if let Some(set) = query.context.state.replica_sets.get(&query.slot.service) {
+        match set.members.get(&query.slot.index).and_then(|member| member.node) {
+            Some(own) if own != node.id => {
+                return vec![
+                    query.context.state.node_name(own).map_or(Refused::ToBeLeft, Refused::OtherNode),
+                ];
+            }
+            None if set.member_on(node.id).is_some() => return vec![Refused::Siblings { most: 1 }],
+            Some(_) | None => {}
+        }
     }
     if [Purpose::Leave(node.id), Purpose::Improve(node.id)].contains(&query.purpose) {
         return vec![Refused::ToBeLeft];

@@ -17,8 +17,13 @@ use crate::state::features;
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Placement};
 
-/// The placement that counts, if it is to run, its node is there, and it may be touched.
+/// The placement that counts, if it may be moved. An instance of a promotable service stays with its data.
 pub(super) fn settled(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
+    restartable(context, slot).filter(|_| !context.state.replica_sets.contains_key(&slot.service))
+}
+
+/// The placement that counts, if it is to run, its node is there, and it may be touched.
+pub(super) fn restartable(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
     let placement = context.slot(slot)?.current()?;
     let settled = matches!(placement.phase, Phase::Active)
         && placement.session.is_some()
@@ -70,7 +75,8 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
         let Phase::Revoking { target, .. } = last.phase else { continue };
         let stays = target.is_some_and(|t| is_good(context, id, t, last.node));
         let waits = last.session.is_none() || older.iter().any(|p| matches!(p.phase, Phase::Active));
-        if stays || waits || !context.state.wants(id) {
+        if stays || waits || !context.state.wants(id) || context.state.replica_sets.contains_key(&id.service)
+        {
             continue;
         }
         let choice = ask(context, id, Purpose::Leave(last.node))

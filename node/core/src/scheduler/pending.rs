@@ -48,7 +48,7 @@ impl PlacementQuery<'_> {
         let may_wait = match self.spec().mode {
             Mode::Exclusive => self.awaits_reports(),
             Mode::Replicated { .. } => self.is_first_placement(),
-            Mode::Everywhere => false,
+            Mode::Everywhere | Mode::Promotable(_) => false,
         };
         if !may_wait || self.version.spec.needs().next().is_none() {
             return None;

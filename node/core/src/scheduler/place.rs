@@ -81,7 +81,7 @@ pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot:
     let is_blank = |entry: &Slot| {
         entry.placements.is_empty() && entry.failures.is_empty() && entry.requested_node.is_none()
     };
-    service.spec.mode != Mode::Everywhere
+    !matches!(service.spec.mode, Mode::Everywhere | Mode::Promotable(_))
         && !context.state.fencing.holds.contains_key(slot)
         && context.slot(slot).is_none_or(is_blank)
 }

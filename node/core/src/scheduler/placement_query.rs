@@ -73,7 +73,7 @@ impl<'a> PlacementQuery<'a> {
         let fit = Fit::new(&context.state, &context.occupancy, slot, left)?;
         let placement = &fit.spec().placement;
         let missing = placement.after.iter().filter(|name| !context.is_running(name)).cloned().collect();
-        let is_replicated = matches!(fit.spec().mode, Mode::Replicated { .. });
+        let is_replicated = matches!(fit.spec().mode, Mode::Replicated { .. } | Mode::Promotable(_));
         let siblings = if is_replicated { context.siblings(slot) } else { Vec::new() };
         let label = placement.spread.as_ref().filter(|_| is_replicated);
         let spread = label.map(|label| Spread::of(context, label, &siblings));

@@ -292,6 +292,10 @@ impl<'a> PlanContext<'a> {
             _ if !service.wanted => (0, Vec::new()),
             Mode::Exclusive => (1, Vec::new()),
             Mode::Replicated { count } => (u64::from(count), Vec::new()),
+            Mode::Promotable(_) => {
+                let set = self.state.replica_sets.get(&service.spec.name);
+                (0, set.into_iter().flat_map(|set| set.members.keys().copied()).collect())
+            }
             Mode::Everywhere => {
                 let is_guarded = self.state.guards_secrets(&service.spec);
                 let suits = |site: &Site<'_>| suits(site.node, site.labels(), is_guarded, &service.spec);
@@ -308,7 +312,13 @@ impl<'a> PlanContext<'a> {
 
     /// Whether something of the service runs and is healthy.
     pub(super) fn is_running(&self, service: &ServiceName) -> bool {
-        self.state.slots_of(service).any(|(_, slot)| slot.placements.iter().any(Placement::is_running))
+        match self.state.replica_sets.get(service) {
+            Some(set) => set.primary().is_some_and(|primary| primary.is_open),
+            None => self
+                .state
+                .slots_of(service)
+                .any(|(_, slot)| slot.placements.iter().any(Placement::is_running)),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //! waits until the new instances have been healthy for a while; `apply` ends a rollout when one of them fails.
 
 use super::fit::Fit;
-use super::moves::{ask, has_looked, relocate, settled};
+use super::moves::{ask, has_looked, relocate, restartable};
 use super::placement_query::{Choice, Purpose};
 use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
@@ -25,11 +25,15 @@ pub(super) fn roll_out(context: &mut PlanContext<'_>) {
 fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[SlotId]) {
     let mut old: Vec<(SlotId, Placement)> = slots
         .iter()
-        .filter_map(|s| settled(context, s).map(|p| (s.clone(), p)))
+        .filter_map(|s| restartable(context, s).map(|p| (s.clone(), p)))
         .filter(|(_, p)| service.is_outdated(p) && !context.is_draining(p.node))
         .collect();
     if old.is_empty() || !may_go_on(context, service, &context.wanted_slots(service)) {
         return;
+    }
+    // The primary of a promotable service comes last, so that its role changes hands only once.
+    if old.len() > 1 {
+        old.retain(|(slot, _)| !context.state.is_primary(slot));
     }
     // What does not run anyway goes first: the change may be its remedy.
     old.sort_by_key(|(_, p)| p.is_running());

@@ -41,6 +41,7 @@ fn why_unwanted(context: &PlanContext<'_>, id: &SlotId) -> String {
         _ if !service.wanted => "the service was stopped".to_owned(),
         Mode::Replicated { count } => format!("the service now has {count} instances"),
         Mode::Everywhere => "the node no longer meets the service's requirements".to_owned(),
+        Mode::Promotable(_) => "it is no longer a member of the service".to_owned(),
         Mode::Exclusive => "an exclusive service has one instance".to_owned(),
     }
 }

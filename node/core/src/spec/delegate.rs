@@ -119,7 +119,7 @@ pub(super) fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
 /// Whether all work of the service must stop with its tasks.
 #[must_use]
 pub fn applies_to(spec: &ServiceSpec) -> bool {
-    spec.mode.is_exclusive() && !spec.fenced_by_operator
+    spec.mode.needs_lease() && !spec.fenced_by_operator
 }
 
 fn table_of(task: &TaskSpec) -> String {

@@ -5,6 +5,7 @@ pub mod container;
 pub mod exec;
 pub mod mount;
 pub mod ocf;
+pub mod postgres;
 pub mod unit;
 pub mod vip;
 
@@ -20,6 +21,7 @@ use container::ContainerSpec;
 use exec::ExecSpec;
 use mount::HeldMount;
 use ocf::OcfSpec;
+use postgres::PostgresSpec;
 use unit::UnitSpec;
 use vip::VipSpec;
 
@@ -56,6 +58,8 @@ pub enum Driver {
     Container(Box<ContainerSpec>),
     /// An address.
     Vip(VipSpec),
+    /// A PostgreSQL server.
+    Postgres(Box<PostgresSpec>),
 }
 
 /// What can be asked of any driver. What only some have, the others answer by the defaults.
@@ -164,13 +168,14 @@ impl Deref for Driver {
             Self::Unit(unit) => unit,
             Self::Container(container) => &**container,
             Self::Vip(vip) => vip,
+            Self::Postgres(postgres) => &**postgres,
         }
     }
 }
 
 impl Driver {
     /// The names of all drivers in files.
-    pub const NAMES: &'static [&'static str] = &["exec", "container", "ocf", "unit", "vip"];
+    pub const NAMES: &'static [&'static str] = &["exec", "container", "ocf", "postgres", "unit", "vip"];
 
     /// Takes the driver's table out of a task's; `at`: where that stands.
     pub(super) fn read(at: &str, task: &mut TaskEntry) -> Result<Self, SpecError> {
@@ -182,6 +187,9 @@ impl Driver {
                 container.read(&format!("{at}.container")).map(|spec| Self::Container(Box::new(spec)))
             }),
             task.vip.take().map(|vip| vip.read(&format!("{at}.vip")).map(Self::Vip)),
+            task.postgres.take().map(|postgres| {
+                postgres.read(&format!("{at}.postgres")).map(|spec| Self::Postgres(Box::new(spec)))
+            }),
         ];
         let mut declared = tables.into_iter().flatten();
         match (declared.next(), declared.next()) {
@@ -198,7 +206,12 @@ impl Driver {
     pub fn as_exec(&self) -> Option<&ExecSpec> {
         match self {
             Self::Exec(exec) => Some(exec),
-            Self::Container(_) | Self::Mount(_) | Self::Ocf(_) | Self::Unit(_) | Self::Vip(_) => None,
+            Self::Container(_)
+            | Self::Mount(_)
+            | Self::Ocf(_)
+            | Self::Unit(_)
+            | Self::Vip(_)
+            | Self::Postgres(_) => None,
         }
     }
 
@@ -207,15 +220,31 @@ impl Driver {
     pub fn as_container(&self) -> Option<&ContainerSpec> {
         match self {
             Self::Container(container) => Some(container),
-            Self::Exec(_) | Self::Mount(_) | Self::Ocf(_) | Self::Unit(_) | Self::Vip(_) => None,
+            Self::Exec(_)
+            | Self::Mount(_)
+            | Self::Ocf(_)
+            | Self::Unit(_)
+            | Self::Vip(_)
+            | Self::Postgres(_) => None,
         }
+    }
+
+    /// Its settings, if it is a PostgreSQL server.
+    #[must_use]
+    pub fn as_postgres(&self) -> Option<&PostgresSpec> {
+        if let Self::Postgres(postgres) = self { Some(postgres) } else { None }
     }
 
     /// The settings of a process, to be changed.
     pub fn as_exec_mut(&mut self) -> Option<&mut ExecSpec> {
         match self {
             Self::Exec(exec) => Some(exec),
-            Self::Container(_) | Self::Mount(_) | Self::Ocf(_) | Self::Unit(_) | Self::Vip(_) => None,
+            Self::Container(_)
+            | Self::Mount(_)
+            | Self::Ocf(_)
+            | Self::Unit(_)
+            | Self::Vip(_)
+            | Self::Postgres(_) => None,
         }
     }
 }

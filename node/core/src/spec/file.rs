@@ -14,10 +14,13 @@ use std::collections::BTreeSet;
 pub use super::driver::container::file::ContainerEntry;
 pub use super::driver::exec::file::{CleanUpEntry, ExecEntry, LimitsEntry};
 pub use super::driver::ocf::OcfEntry;
+pub use super::driver::postgres::{PostgresEntry, TlsEntry};
 pub use super::driver::unit::UnitEntry;
 pub use super::driver::vip::VipEntry;
 use super::duration::{Time, TimeRange};
 pub use super::mount::file::MountEntry;
+pub use super::replication::RoleEntry;
+use super::replication::{Only, WhenAlone};
 use super::selector::Requirement;
 use super::{Enforcement, Failback, Fence, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, Restart};
 use crate::id::{ServiceName, TaskName};
@@ -43,8 +46,14 @@ table!(
         name: Option<ServiceName>,
         /// Default: exclusive.
         mode: Option<Choice<ModeName>>,
-        /// Of a replicated service; default: 1.
+        /// Default: 1 for a replicated service, 3 for a promotable one.
         count: Option<u32>,
+        /// Of a promotable service; default: 1.
+        confirmed_by: Option<u32>,
+        /// Of a promotable service; default: wait.
+        when_alone: Option<Choice<WhenAlone>>,
+        /// Of a promotable service with `confirmed_by = 0`; default: 1 MiB.
+        max_lag: Option<Size>,
         /// Default: 50.
         priority: Option<u32>,
         /// Default: 30s.
@@ -86,12 +95,14 @@ pub enum ModeName {
     Replicated,
     /// One on each eligible node.
     Everywhere,
+    /// `count` copies of a database.
+    Promotable,
 }
 
 impl Named for ModeName {
     const KEY: &'static str = "mode";
-    const NAMES: &'static [&'static str] = &["exclusive", "replicated", "everywhere"];
-    const VALUES: &'static [Self] = &[Self::Exclusive, Self::Replicated, Self::Everywhere];
+    const NAMES: &'static [&'static str] = &["exclusive", "replicated", "everywhere", "promotable"];
+    const VALUES: &'static [Self] = &[Self::Exclusive, Self::Replicated, Self::Everywhere, Self::Promotable];
 }
 
 impl Named for OnQuorumLoss {
@@ -216,6 +227,8 @@ table!(
         restart: Option<Choice<Restart>>,
         /// Default: restart.
         on_failure: Option<Choice<OnTaskFailure>>,
+        /// In a promotable service; default: on every instance.
+        only: Option<Choice<Only>>,
         /// Paths that must exist before it is started.
         requires_path: Paths,
         /// The same, where something must be mounted.
@@ -232,6 +245,10 @@ table!(
         container: Option<ContainerEntry>,
         /// `[service.task.vip]`.
         vip: Option<VipEntry>,
+        /// `[service.task.postgres]`.
+        postgres: Option<PostgresEntry>,
+        /// `[service.task.role]`.
+        role: Option<RoleEntry>,
         /// `[service.task.health]`.
         health: Option<HealthEntry>,
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Driver, Enforcement, HostPath, Mount};
+use super::{Driver, Enforcement, HostPath, Mount, RoleSpec};
 use crate::id::TaskName;
 use crate::state::features;
 
@@ -24,6 +24,10 @@ pub struct TaskSpec {
     pub restart: Restart,
     /// What its failure leads to.
     pub on_failure: OnTaskFailure,
+    /// Whether it runs only beside the primary of a promotable service.
+    pub only_primary: bool,
+    /// The commands that make it replicate.
+    pub role: Option<Box<RoleSpec>>,
 }
 
 impl TaskSpec {
@@ -38,6 +42,8 @@ impl TaskSpec {
             mounts: Vec::new(),
             restart: Restart::Always,
             on_failure: OnTaskFailure::Restart,
+            only_primary: false,
+            role: None,
         }
     }
 

@@ -69,6 +69,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         }
         check_task(task, spec.mode)?;
     }
+    super::replication::check(spec)?;
     mount::check(spec)
 }
 
@@ -84,7 +85,7 @@ fn check_mode(spec: &ServiceSpec) -> Result<(), SpecError> {
             "an exclusive service always stops without quorum",
             "remove the key, or use mode = \"replicated\"",
         )),
-        Mode::Exclusive | Mode::Replicated { .. } | Mode::Everywhere => Ok(()),
+        Mode::Exclusive | Mode::Replicated { .. } | Mode::Everywhere | Mode::Promotable(_) => Ok(()),
     }
 }
 
@@ -163,7 +164,8 @@ fn check_task(task: &TaskSpec, mode: Mode) -> Result<(), SpecError> {
     let at = |key: &str| format!("task.{}.{key}", task.name);
     let table = at(task.driver.name());
     task.driver.check(&table)?;
-    task.driver.check_use(&table, task, mode)?;
+    // A task of the primary never runs twice, like that of an exclusive service.
+    task.driver.check_use(&table, task, if task.only_primary { Mode::Exclusive } else { mode })?;
     start::check(task)?;
     check_health(task)
 }

@@ -15,6 +15,7 @@ mod leases;
 mod needs;
 mod nodes;
 mod placements;
+mod promotion;
 mod recovered;
 pub use recovered::RecoveryInputs;
 mod restore;
@@ -195,6 +196,14 @@ impl State {
     }
 
     fn dispatch(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
+        let effect = self.run_command(command, events)?;
+        if effect.topology && !matches!(command, Command::Promotion { .. }) {
+            self.advance_replica_sets(events);
+        }
+        Ok(effect)
+    }
+
+    fn run_command(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
         if self.cluster.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NoCluster);
         }
@@ -259,6 +268,7 @@ impl State {
             Command::Restore(command) => self.change_restore(command, events),
             Command::Drill(command) => self.start_drill(command, events),
             Command::Fence(command) => self.change_fencing(command, events),
+            Command::Promotion { service, command } => self.change_promotion(service, command, events),
         }
     }
 

@@ -15,6 +15,7 @@
 //! | 7 | containers may have mounts: [`LEVEL_7_CONTAINER_MOUNTS`] |
 //! | 8 | [`LEVEL_8_VIP_CHECKS`], [`LEVEL_8_SAFE_ROLLOUTS`], [`LEVEL_8_NODE_PROBLEMS`], [`LEVEL_8_CLOCK_CORRECTION`], [`LEVEL_8_KEEP_SERVICES`] |
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
+//! | 10 | [`LEVEL_10_PROMOTABLE`] |
 
 use super::State;
 use crate::command::Command;
@@ -23,7 +24,7 @@ use crate::refusal::Refusal;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 9;
+pub const HIGHEST: u32 = 10;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -61,6 +62,8 @@ pub const LEVEL_9_FAILOVER_RECORDS: u32 = 9;
 pub const LEVEL_9_FENCING: u32 = 9;
 /// A host's report lists its redundant links that are down.
 pub const LEVEL_9_LINK_REPORTS: u32 = 9;
+/// Promotable services, with the `postgres` driver and `role` commands (PROMOTION.md).
+pub const LEVEL_10_PROMOTABLE: u32 = 10;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -74,6 +77,7 @@ impl Command {
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
             Self::Fence(_) => Some(LEVEL_9_FENCING),
+            Self::Promotion { .. } => Some(LEVEL_10_PROMOTABLE),
             _ => None,
         }
     }

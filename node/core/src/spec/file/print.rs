@@ -3,9 +3,10 @@
 use super::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
 use super::{
     Choice, CommandEntry, HealthEntry, ModeName, Paths, PlacementEntry, PreferEntry, ResourcesEntry,
-    RestartEntry, ServiceEntry, ServiceFile, TaskEntry, UpdateEntry,
+    RestartEntry, ServiceEntry, ServiceFile, Size, TaskEntry, UpdateEntry,
 };
 use crate::spec::duration::{Time, TimeRange};
+use crate::spec::replication::{DEFAULT_MAX_LAG, Only, WhenAlone};
 use crate::spec::{
     Check, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Restart, RestartPolicy, ServiceSpec,
     TaskSpec, UpdatePolicy,
@@ -28,12 +29,18 @@ impl From<&ServiceSpec> for ServiceEntry {
             Mode::Exclusive => (ModeName::Exclusive, None),
             Mode::Replicated { count } => (ModeName::Replicated, Some(count)),
             Mode::Everywhere => (ModeName::Everywhere, None),
+            Mode::Promotable(replication) => (ModeName::Promotable, Some(replication.count)),
         };
-        let enforcement = unless(spec.enforcement, &base.enforcement).filter(|_| spec.mode.is_exclusive());
+        let replication =
+            if let Mode::Promotable(replication) = spec.mode { Some(replication) } else { None };
+        let enforcement = unless(spec.enforcement, &base.enforcement).filter(|_| spec.mode.needs_lease());
         Self {
             name: Some(spec.name.clone()),
             mode: Some(Choice(mode)),
             count,
+            confirmed_by: replication.map(|replication| replication.confirmed_by),
+            when_alone: replication.and_then(|r| unless(r.when_alone, &WhenAlone::default())).map(Choice),
+            max_lag: replication.and_then(|r| unless(r.max_lag, &DEFAULT_MAX_LAG)).map(Size),
             priority: unless(spec.priority, &base.priority),
             stop_timeout: unless(spec.stop_timeout, &base.stop_timeout).map(Time),
             on_quorum_loss: unless(spec.on_quorum_loss, &base.on_quorum_loss).map(Choice),
@@ -105,6 +112,8 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         requires_mount: paths(true),
         mounts: spec.mounts.iter().map(Into::into).collect(),
         on_failure: unless(spec.on_failure, &OnTaskFailure::default()).map(Choice),
+        only: spec.only_primary.then_some(Choice(Only::Primary)),
+        role: spec.role.as_deref().map(Into::into),
         health: spec.health.as_ref().map(health),
         ..TaskEntry::default()
     };

@@ -7,6 +7,7 @@ use super::{
     HealthEntry, ModeName, PlacementEntry, PreferEntry, RestartEntry, ServiceEntry, ServiceFile, TaskEntry,
     UpdateEntry,
 };
+use crate::spec::replication::{DEFAULT_COUNT, Replication};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
     Check, Driver, HealthSpec, HostPath, Mode, OnTaskFailure, PlacementSpec, Preference, Resources, Restart,
@@ -79,6 +80,15 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
         (ModeName::Exclusive, None | Some(1)) => Mode::Exclusive,
         (ModeName::Replicated, count) => Mode::Replicated { count: count.unwrap_or(1) },
         (ModeName::Everywhere, None) => Mode::Everywhere,
+        (ModeName::Promotable, count) => {
+            let base = Replication::new(count.unwrap_or(DEFAULT_COUNT));
+            Mode::Promotable(Replication {
+                confirmed_by: entry.confirmed_by.unwrap_or(base.confirmed_by),
+                when_alone: entry.when_alone.map_or(base.when_alone, |choice| choice.0),
+                max_lag: entry.max_lag.map_or(base.max_lag, |size| size.0),
+                ..base
+            })
+        }
         (ModeName::Exclusive | ModeName::Everywhere, Some(_)) => {
             return Err(wrong(
                 "count",
@@ -87,8 +97,20 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
             ));
         }
     };
+    let only_promotable = [
+        ("confirmed_by", entry.confirmed_by.is_some()),
+        ("when_alone", entry.when_alone.is_some()),
+        ("max_lag", entry.max_lag.is_some()),
+    ];
+    if let Some((key, _)) = only_promotable.iter().find(|(_, is_there)| *is_there && !mode.is_promotable()) {
+        return Err(wrong(
+            *key,
+            "applies only to promotable services",
+            "remove it, or use mode = \"promotable\"",
+        ));
+    }
     let only_exclusive = [
-        ("enforcement", entry.enforcement.is_some()),
+        ("enforcement", entry.enforcement.is_some() && !mode.is_promotable()),
         ("fenced_by_operator", entry.fenced_by_operator),
         ("fence", entry.fence.is_some()),
     ];
@@ -160,7 +182,9 @@ fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
     let at = format!("task.{name}.mounts");
     let mounts = entry.mounts.into_iter().map(|mount| mount.read(&at)).collect::<Result<_, _>>()?;
     let on_failure = entry.on_failure.map_or_else(OnTaskFailure::default, |choice| choice.0);
-    Ok(TaskSpec { name, driver, health, needs, mounts, restart, on_failure })
+    let role = entry.role.map(|role| role.read(&format!("task.{name}.role")).map(Box::new)).transpose()?;
+    let only_primary = entry.only.is_some();
+    Ok(TaskSpec { name, driver, health, needs, mounts, restart, on_failure, only_primary, role })
 }
 
 fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec, SpecError> {

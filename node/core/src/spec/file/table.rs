@@ -141,7 +141,7 @@ impl<'de, T: Named> Deserialize<'de> for Choice<T> {
 }
 
 /// What is part of the file format but not of this version.
-const LATER: &[(&str, &[&str], &str)] = &[("health", &["grpc"], "check"), ("mode", &["promotable"], "mode")];
+const LATER: &[(&str, &[&str], &str)] = &[("health", &["grpc"], "check")];
 
 /// Names that users expect a driver to have, and its real name.
 const DRIVER_ALIASES: [(&str, &str); 3] =
@@ -156,10 +156,7 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
     }
     if let Some((_, _, what)) = LATER.iter().find(|(table, later, _)| *table == of && later.contains(&found))
     {
-        let available = match *what {
-            "check" => "tcp, http, exec, notify".to_owned(),
-            _ => known.join(", "),
-        };
+        let available = "tcp, http, exec, notify";
         return format!("the {what} '{found}' is not supported in this version; available: {available}");
     }
     let list = known.join(", ");

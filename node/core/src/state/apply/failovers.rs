@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Applied, Effect};
 use crate::command::Observation;
 use crate::event::{Event, EventKind};
-use crate::id::{NodeId, Revision, SessionId, SlotId};
+use crate::id::{NodeId, Revision, ServiceName, SessionId, SlotId};
 use crate::plan::Target;
 use crate::refusal::Refusal;
 use crate::spec::Mode;
@@ -25,6 +25,48 @@ pub(super) struct Outage {
 impl State {
     /// Opens a record for an instance that was lost on `from`. A further loss before it is healthy continues the record.
     pub(super) fn open_failover(&mut self, slot: &SlotId, from: NodeId, outage: Outage) {
+        if !self.replica_sets.contains_key(&slot.service) {
+            self.open_record_of(slot, from, outage);
+        } else if self.is_primary(slot) {
+            self.open_primary_failover(slot, from, outage);
+        }
+    }
+
+    /// A promotable service has one record, from the loss of its primary until the next one accepts writes.
+    pub(super) fn open_primary_failover(&mut self, slot: &SlotId, from: NodeId, outage: Outage) {
+        if self.lost_primary(&slot.service).is_none() {
+            self.open_record_of(slot, from, outage);
+        }
+    }
+
+    fn lost_primary(&self, service: &ServiceName) -> Option<SlotId> {
+        let (slot, _) = self.failovers.open.range(SlotId { service: service.clone(), index: 0 }..).next()?;
+        (slot.service == *service).then(|| slot.clone())
+    }
+
+    pub(super) fn record_promotion(&mut self, service: &ServiceName, node: NodeId) {
+        let (to, now) = (self.node_name(node), self.now);
+        if let Some(record) = self.lost_primary(service).and_then(|slot| self.open_record(&slot)) {
+            (record.to, record.placed, record.started) = (to, Some(now), Some(now));
+        }
+    }
+
+    pub(super) fn finish_primary_failover(
+        &mut self,
+        service: &ServiceName,
+        node: NodeId,
+        events: &mut Vec<Event>,
+    ) {
+        let now = self.now;
+        if let Some(slot) = self.lost_primary(service)
+            && self.open_record(&slot).is_some()
+            && let Some(record) = self.failovers.finish(&slot, Some(now))
+        {
+            events.push(self.recovery_event(&record, node));
+        }
+    }
+
+    fn open_record_of(&mut self, slot: &SlotId, from: NodeId, outage: Outage) {
         if !self.has_features(features::LEVEL_9_FAILOVER_RECORDS) || !self.wants(slot) {
             return;
         }
@@ -67,7 +109,9 @@ impl State {
 
     pub(super) fn record_placement(&mut self, slot: &SlotId, node: NodeId) {
         let (to, now) = (self.node_name(node), self.now);
-        if let Some(record) = self.open_record(slot) {
+        if !self.replica_sets.contains_key(&slot.service)
+            && let Some(record) = self.open_record(slot)
+        {
             (record.to, record.placed, record.started) = (to, Some(now), None);
         }
     }
@@ -75,7 +119,10 @@ impl State {
     pub(super) fn record_observation(&mut self, seen: &Observation, events: &mut Vec<Event>) {
         let is_up =
             matches!(seen.state, InstanceState::Starting | InstanceState::Running | InstanceState::Unhealthy);
-        if !is_up || !self.failovers.open.contains_key(&seen.slot) {
+        if !is_up
+            || !self.failovers.open.contains_key(&seen.slot)
+            || self.replica_sets.contains_key(&seen.slot.service)
+        {
             return;
         }
         let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
@@ -145,9 +192,9 @@ impl State {
     fn drill_instance(&mut self, slot: &SlotId, to: NodeId, events: &mut Vec<Event>) -> Applied {
         let running = self.slots.get(slot).filter(|slot| slot.placements.len() == 1).and_then(Slot::current);
         let running = running.filter(|placement| placement.is_running() && placement.node != to);
-        let is_everywhere = self.existing_service(&slot.service)?.spec.mode == Mode::Everywhere;
-        let Some((from, generation)) = running.filter(|_| !is_everywhere).map(|p| (p.node, p.generation))
-        else {
+        let is_bound =
+            matches!(self.existing_service(&slot.service)?.spec.mode, Mode::Everywhere | Mode::Promotable(_));
+        let Some((from, generation)) = running.filter(|_| !is_bound).map(|p| (p.node, p.generation)) else {
             return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
         };
         let target = Target { node: to, session: self.existing_node(to)?.session };

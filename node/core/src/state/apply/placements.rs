@@ -150,6 +150,13 @@ impl State {
             Mode::Exclusive if !service.spec.is_enforced_by(session.enforcement) => {
                 "the node has no kernel enforcement of its lease"
             }
+            Mode::Promotable(_) if !held.is_empty() => "the slot is occupied",
+            Mode::Promotable(_) if !service.spec.is_enforced_by(session.enforcement) => {
+                "the node has no kernel enforcement of its lease"
+            }
+            Mode::Promotable(_) => {
+                return self.member_objection(slot, target.node).map_or(Ok(()), |why| Err(why.into()));
+            }
             Mode::Replicated { count } if slot.index >= u64::from(count) => {
                 "the slot exceeds the service's instance count"
             }
@@ -202,6 +209,7 @@ impl State {
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         let event = self.instance_event(EventKind::InstancePlaced, slot, target.node, message);
         events.push(event.with("generation", self.revision).with("reason", reason));
+        self.pin_member(slot, target.node);
         self.record_placement(slot, target.node);
         // It may have been the last one that could be started anew.
         self.evaluate_needs_of(&slot.service, events);
@@ -285,7 +293,9 @@ impl State {
         to: Option<NodeId>,
         events: &mut Vec<Event>,
     ) -> Applied {
-        self.existing_service(&slot.service)?;
+        if self.existing_service(&slot.service)?.spec.mode.is_promotable() {
+            return self.replace_member(slot, to, events);
+        }
         let entry = self.slots.get(slot).ok_or_else(|| Refusal::NoSuchInstance(slot.clone()))?.clone();
         let target = match to {
             None => None,

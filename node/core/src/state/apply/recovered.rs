@@ -70,6 +70,11 @@ impl State {
         }
         self.restore = Some(Arc::new(restore));
         self.failovers.abandon_all();
+        for (name, set) in self.replica_sets.clone() {
+            let mut set = Arc::unwrap_or_clone(set);
+            set.distrust(self.now);
+            self.replica_sets.insert(name, Arc::new(set));
+        }
         self.void_fence_tests();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
         (self.backups.last_scheduled, self.backups.last_failure) = (None, None);

@@ -7,7 +7,7 @@ use super::{Applied, Declared, Effect, ReplyValue};
 use crate::event::{Event, EventKind};
 use crate::id::{Revision, ServiceName, SlotId};
 use crate::refusal::Refusal;
-use crate::spec::{Mode, ServiceSpec};
+use crate::spec::{Mode, Replication, ServiceSpec};
 use crate::state::service::{
     Former, KEPT_DECLARATIONS, MAX_ANNOTATION_BYTES, MAX_ANNOTATIONS, Progress, Service,
 };
@@ -60,6 +60,7 @@ impl State {
                 return Err(Refusal::RevisionMismatch { expected, actual, service });
             }
         }
+        self.check_promotable(specs)?;
         let new = names.iter().filter(|n| !self.services.contains_key(**n)).count();
         if self.services.len() + new > MAX_SERVICES {
             return Err(Refusal::Limit { what: "services", limit: MAX_SERVICES });
@@ -93,6 +94,7 @@ impl State {
     /// Makes `spec` the declaration of its service; what ran under the former one is started anew if it must. `runs_since`: see
     /// there.
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
+        self.declare_replica_set(&spec);
         let (at, now) = (self.revision, self.now);
         // Agents that don't know who made a declaration keep the same state without it.
         let keeps = |made: Revision| {
@@ -181,6 +183,7 @@ impl State {
         let removing = self.services.get(name).is_some_and(|s| s.removing);
         if removing && self.slots_of(name).next().is_none() {
             self.services.remove(name);
+            self.replica_sets.remove(name);
             events.push(self.service_event(
                 EventKind::ServiceRemoved,
                 name,
@@ -259,8 +262,12 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         let service = self.existing_service(name)?;
-        let Mode::Replicated { count: old } = service.spec.mode else {
-            return Err(Refusal::NotReplicated(name.clone()));
+        let (old, mode) = match service.spec.mode {
+            Mode::Replicated { count: old } => (old, Mode::Replicated { count }),
+            Mode::Promotable(replication) => {
+                (replication.count, Mode::Promotable(Replication { count, ..replication }))
+            }
+            Mode::Exclusive | Mode::Everywhere => return Err(Refusal::NotReplicated(name.clone())),
         };
         if count > MAX_COUNT {
             return Err(Refusal::Limit { what: "instances of a service", limit: MAX_COUNT as usize });
@@ -268,7 +275,14 @@ impl State {
         if old == count {
             return Ok(Effect::NONE);
         }
-        let spec = ServiceSpec { mode: Mode::Replicated { count }, ..(*service.spec).clone() };
+        let spec = ServiceSpec { mode, ..(*service.spec).clone() };
+        if mode.is_promotable() {
+            let invalid = |error: crate::spec::validate::SpecError| Refusal::InvalidService {
+                service: name.clone(),
+                why: error.to_string(),
+            };
+            crate::spec::validate::check(&spec).map_err(invalid)?;
+        }
         self.declare_count(spec);
         let message = format!("service {name} was scaled from {old} to {count}");
         events.push(self.service_event(EventKind::ServiceScaled, name, message));

@@ -11,7 +11,7 @@ use crate::lease::close::{validate_close, validate_reopen, validate_voter_up};
 use crate::lease::rules::Sound;
 use crate::refusal::Refusal;
 use crate::scheduler::plan::Plan;
-use crate::spec::{HostPath, Mode};
+use crate::spec::{HostPath, Mode, Replication};
 use crate::state::failover::FailoverCause;
 use crate::state::image::is_pulling;
 use crate::state::node::{Lost, LostCause};
@@ -233,7 +233,9 @@ impl State {
     fn has_unplaced_slot(&self, service: &Service) -> bool {
         let wanted = match service.spec.mode {
             Mode::Exclusive => 1,
-            Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
+            Mode::Replicated { count } | Mode::Promotable(Replication { count, .. }) => {
+                usize::try_from(count).unwrap_or(usize::MAX)
+            }
             Mode::Everywhere => self.nodes.len(),
         };
         service.wanted && self.slots_of(&service.spec.name).count() < wanted

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::command::{Observation, StopCause, Stopped};
 use crate::event::{Event, EventKind};
-use crate::id::Generation;
+use crate::id::{Generation, SlotId};
 use crate::refusal::Refusal;
 use crate::state::apply::failovers::Outage;
 use crate::state::apply::{Applied, Effect};
@@ -16,8 +16,7 @@ impl State {
     pub(in crate::state::apply) fn stopped(&mut self, stopped: &Stopped, events: &mut Vec<Event>) -> Applied {
         let stale = || Refusal::StaleReport { slot: stopped.slot.clone(), node: stopped.node };
         let placement = self.held(&stopped.slot, stopped.generation).map_err(|_| stale())?.clone();
-        let session_differs =
-            self.is_exclusive(&stopped.slot.service) && placement.session != stopped.session;
+        let session_differs = self.is_bound_to_lease(&stopped.slot) && placement.session != stopped.session;
         if placement.node != stopped.node || session_differs || !self.is_told_by_its_guard(stopped) {
             return Err(stale());
         }
@@ -60,10 +59,14 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
+    fn is_bound_to_lease(&self, slot: &SlotId) -> bool {
+        self.is_exclusive(&slot.service) || self.is_primary(slot)
+    }
+
     /// R10: only the guard that holds the session can know that nothing of an exclusive slot runs. That of a clone, or one
     /// in another data directory, runs nothing of it and would free the slot.
     fn is_told_by_its_guard(&self, stopped: &Stopped) -> bool {
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_exclusive(&stopped.slot.service) {
+        if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_bound_to_lease(&stopped.slot) {
             return true;
         }
         let holder = stopped.session.and_then(|id| self.sessions.get(&id)).map(|session| session.guard_boot);

@@ -1,0 +1,315 @@
+//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P11 are in
+//! `docs/internals/PROMOTION.md`.
+//!
+//! ```text
+//!   ReplicaSet ──Directive──▶ agent ──▶ Instance ──Step──▶ database
+//!   (replicated) ◀──Report─── agent ◀── (in the task)
+//! ```
+//!
+//! [`ReplicaSet`] is the replicated side and [`instance::Instance`] the side that runs with each database server. Both are pure.
+
+mod directive;
+mod election;
+mod history;
+pub mod instance;
+mod members;
+mod operator;
+mod quorum;
+mod report;
+pub mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use directive::{Directive, Order, Settings};
+pub use history::{Fork, KEPT_FORKS, Position, is_prefix};
+pub use members::MAX_MEMBERS;
+pub use report::{Activity, Data, MAX_TEXT_BYTES, Report};
+
+use crate::id::{Generation, NodeId, SessionId};
+use crate::spec::Replication;
+use crate::time::Timestamp;
+use rules::Rules;
+
+/// The index of a member's slot. It is never reused (P11).
+pub type MemberId = u64;
+
+/// The replicated state of one promotable service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaSet {
+    /// Identifies this set in the data directories that belong to it.
+    pub id: String,
+    /// The instances.
+    pub members: BTreeMap<MemberId, Member>,
+    /// The ID of the next new member.
+    pub next_member: MemberId,
+    /// The members that confirm writes.
+    pub quorum: Quorum,
+    /// The quorum that is replacing it. Elections must satisfy both (P10).
+    pub next_quorum: Option<Quorum>,
+    /// The timeline of the current primary, or of the one that is being elected (P2).
+    pub timeline: u64,
+    /// The start of the latest timelines, oldest first. Empty until the first promotion.
+    pub forks: Vec<Fork>,
+    /// The member that creates or adopts the data (P1).
+    pub seed: Option<MemberId>,
+    /// The member that was promoted last.
+    pub last_primary: Option<MemberId>,
+    /// Whether there is a primary.
+    pub phase: Phase,
+    /// Whether automatic failover is paused.
+    pub is_paused: bool,
+}
+
+/// One instance and its copy of the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    /// The node that holds its data; `None` until it is first placed.
+    pub node: Option<NodeId>,
+    /// It is removed once it has left the quorum.
+    pub is_retiring: bool,
+    /// Its latest report.
+    pub report: Report,
+    /// The placement that sent the report.
+    pub generation: Generation,
+    /// When the report was recorded.
+    pub reported: Timestamp,
+    /// The copy and the run that last caught up with a primary (P7).
+    pub synced: Option<(u64, u64)>,
+    /// Since when it is not replicating from the primary.
+    pub down_since: Option<Timestamp>,
+    /// Identifies a pending request to copy its data again; 0: none.
+    pub reinit: u64,
+}
+
+/// A write is acknowledged once `confirmed_by` of these members, other than the primary, have it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quorum {
+    /// Includes the primary.
+    pub members: BTreeSet<MemberId>,
+    /// The number of standbys.
+    pub confirmed_by: u32,
+}
+
+/// Whether a set has a primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It has none, and the members report their positions.
+    Electing(Election),
+    /// A member was told to promote, and may accept writes.
+    Serving(Primary),
+}
+
+/// An election in progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Election {
+    /// Why there is no primary.
+    pub cause: ElectionCause,
+    /// When it began.
+    pub since: Timestamp,
+    /// The target of a switchover.
+    pub requested: Option<MemberId>,
+    /// Since when the election has a possible winner, and waits only for a better one.
+    pub decidable_since: Option<Timestamp>,
+    /// The last position that the previous primary reported.
+    pub last_position: Option<Position>,
+}
+
+/// Why an election began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ElectionCause {
+    /// The service is new.
+    Bootstrap,
+    /// The primary or its host failed.
+    Failover,
+    /// The primary was stopped so that another instance takes over.
+    Switchover,
+    /// The whole service was stopped, or the cluster was recovered.
+    Restart,
+}
+
+impl ElectionCause {
+    /// The stable name in output.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Bootstrap => "bootstrap",
+            Self::Failover => "failover",
+            Self::Switchover => "switchover",
+            Self::Restart => "restart",
+        }
+    }
+}
+
+/// The current primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Primary {
+    /// The member.
+    pub member: MemberId,
+    /// The run of its task that won the election. No other run may promote (P3).
+    pub run: u64,
+    /// Its placement.
+    pub generation: Generation,
+    /// The session whose lease bounds its life.
+    pub session: SessionId,
+    /// When it was elected.
+    pub since: Timestamp,
+    /// Whether enough standbys have a record of its timeline, so that clients may be sent to it (P9).
+    pub is_open: bool,
+    /// Whether its placement was revoked.
+    pub is_stopping: bool,
+    /// Counts the barriers of this timeline. A barrier is a position that the primary reads after it was requested and after
+    /// it has applied the quorum. P7, P9, P10 and switchovers wait until standbys reach it.
+    pub barrier: u64,
+    /// The target of a switchover in preparation, and when it was requested.
+    pub switchover: Option<(MemberId, Timestamp)>,
+}
+
+/// The inputs from the rest of the replicated state.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The cluster time.
+    pub now: Timestamp,
+    /// From the service spec.
+    pub policy: Replication,
+    /// From the service spec.
+    pub replace_after: Duration,
+    /// Whether a restarted server may have lost writes that it confirmed.
+    pub resync_after_restart: bool,
+    /// The member whose existing data is to be adopted.
+    pub adopt: Option<MemberId>,
+    /// Whether the service should run.
+    pub is_wanted: bool,
+    /// Whether a node without a member could take one.
+    pub has_spare_node: bool,
+    /// The hosts of the members that have a node.
+    pub hosts: BTreeMap<MemberId, Host>,
+}
+
+/// The host of one member.
+#[derive(Clone, Debug, Default)]
+pub struct Host {
+    /// For messages.
+    pub name: String,
+    /// The member's placement, if the host has an open session for it.
+    pub placement: Option<(Generation, SessionId)>,
+    /// Whether that placement was revoked.
+    pub is_stopping: bool,
+    /// Since when the host has no session.
+    pub lost_since: Option<Timestamp>,
+    /// Whether the node has left the cluster.
+    pub is_removed: bool,
+    /// Whether the member is about to be stopped by a drain or an update.
+    pub is_leaving: bool,
+    /// The sum of the `prefer` weights that the node matches.
+    pub weight: i64,
+}
+
+/// A result of [`ReplicaSet::advance`] or of an operator's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// The primary no longer runs, and an election has begun.
+    PrimaryEnded(MemberId, ElectionCause),
+    /// A member is told to promote.
+    Promoted {
+        /// The member.
+        member: MemberId,
+        /// Its position.
+        position: Position,
+        /// The cause of the election.
+        cause: ElectionCause,
+        /// Whether acknowledged writes may be missing from it.
+        may_lose_writes: bool,
+    },
+    /// Clients may be sent to the primary.
+    Opened(MemberId),
+    /// The quorum has changed.
+    QuorumChanged,
+    /// The target of a switchover has caught up. The caller must restart the primary's placement.
+    StopPrimary(MemberId),
+    /// The target of a switchover did not catch up in time.
+    SwitchoverAbandoned(MemberId),
+    /// A member is being replaced, because its host is lost or has left.
+    Replacing(MemberId),
+}
+
+impl ReplicaSet {
+    /// A set without members or data.
+    #[must_use]
+    pub fn new(id: String, now: Timestamp) -> Self {
+        Self {
+            id,
+            members: BTreeMap::new(),
+            next_member: 0,
+            quorum: Quorum::default(),
+            next_quorum: None,
+            timeline: 1,
+            forks: Vec::new(),
+            seed: None,
+            last_primary: None,
+            phase: Phase::Electing(Election::new(ElectionCause::Bootstrap, now)),
+            is_paused: false,
+        }
+    }
+
+    /// The current primary.
+    #[must_use]
+    pub fn primary(&self) -> Option<&Primary> {
+        match &self.phase {
+            Phase::Serving(primary) => Some(primary),
+            Phase::Electing(_) => None,
+        }
+    }
+
+    fn primary_mut(&mut self) -> Option<&mut Primary> {
+        match &mut self.phase {
+            Phase::Serving(primary) => Some(primary),
+            Phase::Electing(_) => None,
+        }
+    }
+
+    /// Whether this member is the current primary.
+    #[must_use]
+    pub fn is_primary(&self, id: MemberId) -> bool {
+        self.primary().is_some_and(|primary| primary.member == id)
+    }
+
+    /// Whether a member has ever been promoted.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        !self.forks.is_empty()
+    }
+
+    /// Takes every step that the reports, the hosts and the time allow. A second call with the same context changes nothing.
+    pub fn advance<R: Rules>(&mut self, context: &Context) -> Vec<Change> {
+        let mut changes = Vec::new();
+        self.watch_primary(context, &mut changes);
+        if context.is_wanted {
+            self.choose_seed(context);
+            self.elect::<R>(context, &mut changes);
+        }
+        self.note_standbys::<R>(context);
+        self.pass_barrier::<R>(context, &mut changes);
+        self.plan_members(context, &mut changes);
+        self.plan_quorum(context);
+        changes
+    }
+}
+
+impl Context {
+    /// Whether the member has a placement with a session that is not being stopped.
+    fn is_live(&self, id: MemberId) -> bool {
+        self.hosts.get(&id).is_some_and(|host| host.placement.is_some() && !host.is_stopping)
+    }
+
+    /// Names a member in messages.
+    #[must_use]
+    pub fn name(&self, id: MemberId) -> String {
+        match self.hosts.get(&id) {
+            Some(host) => format!("instance {id} on {}", host.name),
+            None => format!("instance {id}"),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The desired state of one instance. A directive is complete, so it can be repeated, and any number can be skipped.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fork, MemberId, Phase, Position, Quorum, ReplicaSet};
+use crate::id::Revision;
+
+/// The desired state of one instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Directive {
+    /// The state from which it was derived.
+    pub revision: Revision,
+    /// [`ReplicaSet::id`].
+    pub set: String,
+    /// The member that it addresses.
+    pub member: MemberId,
+    /// The run that it addresses.
+    pub run: u64,
+    /// The timeline of the primary, or of the election.
+    pub timeline: u64,
+    /// The member's role.
+    pub order: Order,
+    /// The quorum that a primary must use.
+    pub quorum: Quorum,
+    /// A request to copy the data again; 0: none.
+    pub reinit: u64,
+    /// The host name or IP address of each member that has a node.
+    pub peers: BTreeMap<MemberId, String>,
+    /// The settings that change without a restart of the task.
+    pub settings: Settings,
+}
+
+/// The settings of a `postgres` task that are reloaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// Server parameters.
+    pub parameters: BTreeMap<String, String>,
+    /// Lines of `pg_hba.conf`.
+    pub hba: Vec<String>,
+}
+
+/// The role of an instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Order {
+    /// Run the server, if there is data, and do nothing else.
+    #[default]
+    Wait,
+    /// Create or adopt the first copy, then respond to the election.
+    Seed {
+        /// Whether to use existing data.
+        adopt: bool,
+    },
+    /// Stop receiving, and report the position.
+    Respond,
+    /// Replicate from the primary.
+    Follow {
+        /// The primary.
+        primary: MemberId,
+        /// The ancestry of its timeline.
+        forks: Vec<Fork>,
+        /// Whether it can be copied from.
+        is_source: bool,
+        /// The position whose arrival must be reported without delay.
+        barrier: Option<Position>,
+    },
+    /// Be the primary.
+    Lead {
+        /// The number of the barrier to report.
+        barrier: u64,
+        /// Whether a switchover is in preparation: flush data before the barrier, so that the shutdown is short.
+        is_switching: bool,
+        /// Whether this is the first promotion of the set.
+        is_first: bool,
+    },
+}
+
+impl ReplicaSet {
+    /// The directive for a member, without its peers and settings.
+    #[must_use]
+    pub fn directive(&self, revision: Revision, id: MemberId, adopts: bool) -> Option<Directive> {
+        let member = self.members.get(&id)?;
+        let order = match &self.phase {
+            Phase::Electing(_) if self.is_initialized() => Order::Respond,
+            Phase::Electing(_) if self.seed == Some(id) => Order::Seed { adopt: adopts },
+            Phase::Electing(_) => Order::Wait,
+            Phase::Serving(primary) if primary.member == id => Order::Lead {
+                barrier: primary.barrier,
+                is_switching: primary.switchover.is_some(),
+                is_first: self.forks.len() == 1,
+            },
+            Phase::Serving(primary) => Order::Follow {
+                primary: primary.member,
+                forks: self.forks.clone(),
+                is_source: self.primary_report().is_some_and(|report| report.is_source),
+                barrier: self.barrier(),
+            },
+        };
+        Some(Directive {
+            revision,
+            set: self.id.clone(),
+            member: id,
+            run: self.primary().filter(|p| p.member == id).map_or(member.report.run, |primary| primary.run),
+            timeline: self.timeline,
+            order,
+            quorum: self.active_quorum().clone(),
+            reinit: member.reinit,
+            ..Directive::default()
+        })
+    }
+}
+
+impl Directive {
+    /// The barrier that a standby is to reach.
+    #[must_use]
+    pub fn barrier(&self) -> Option<Position> {
+        if let Order::Follow { barrier, .. } = self.order { barrier } else { None }
+    }
+
+    /// The member that a standby is to follow, with its address.
+    #[must_use]
+    pub fn upstream(&self) -> Option<(MemberId, &str)> {
+        let Order::Follow { primary, .. } = self.order else { return None };
+        Some((primary, self.peers.get(&primary)?))
+    }
+}

@@ -1,0 +1,59 @@
+//! Adds and removes members. A replacement is always a new member (P11).
+
+use super::{Change, Context, Member, MemberId, ReplicaSet};
+use crate::id::NodeId;
+use crate::spec::replication::MAX_INSTANCES;
+
+/// The most members of a set, including those that are being replaced.
+pub const MAX_MEMBERS: usize = 2 * MAX_INSTANCES as usize;
+
+impl ReplicaSet {
+    /// Adds a member, unless the set is full.
+    pub fn add_member(&mut self, node: Option<NodeId>) -> Option<MemberId> {
+        let id = Some(self.next_member).filter(|_| self.members.len() < MAX_MEMBERS)?;
+        self.members.insert(id, Member { node, ..Member::default() });
+        self.next_member += 1;
+        Some(id)
+    }
+
+    /// The member whose data is on this node.
+    #[must_use]
+    pub fn member_on(&self, node: NodeId) -> Option<MemberId> {
+        self.members.iter().find(|(_, member)| member.node == Some(node)).map(|(id, _)| *id)
+    }
+
+    fn staying(&self) -> usize {
+        self.members.values().filter(|member| !member.is_retiring).count()
+    }
+
+    pub(super) fn plan_members(&mut self, context: &Context, changes: &mut Vec<Change>) {
+        let is_serving = self.primary().is_some_and(|primary| primary.is_open) && !self.is_paused;
+        let mut has_spare_node = context.has_spare_node && self.members.values().all(|m| m.node.is_some());
+        for (id, member) in self.members.iter_mut().filter(|(_, member)| !member.is_retiring) {
+            let Some(host) = context.hosts.get(id) else { continue };
+            let is_overdue =
+                host.lost_since.is_some_and(|since| context.now >= since.plus(context.replace_after));
+            if host.is_removed || (is_overdue && is_serving && std::mem::take(&mut has_spare_node)) {
+                member.is_retiring = true;
+                changes.push(Change::Replacing(*id));
+            }
+        }
+        let count = context.policy.count as usize;
+        while self.staying() > count {
+            let is_needed = |id: MemberId| [self.last_primary, self.seed, context.adopt].contains(&Some(id));
+            let surplus = self.members.iter().filter(|(id, member)| !member.is_retiring && !is_needed(**id));
+            let worst = surplus
+                .max_by_key(|(id, member)| (member.node.is_none(), !self.is_streaming(context, **id), **id));
+            let Some(member) = worst.map(|(id, _)| *id).and_then(|id| self.members.get_mut(&id)) else {
+                break;
+            };
+            member.is_retiring = true;
+        }
+        let retired =
+            self.members.iter().filter(|(id, member)| member.is_retiring && !self.is_in_quorum(**id));
+        for id in retired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.members.remove(&id);
+        }
+        while self.staying() < count && self.add_member(None).is_some() {}
+    }
+}

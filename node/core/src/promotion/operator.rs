@@ -1,0 +1,160 @@
+//! Requests of operators. An error is the reason for the refusal, with its remedy.
+
+use std::cmp::Reverse;
+
+use super::rules::Sound;
+use super::{Change, Context, Election, MemberId, Phase, Primary, Quorum, ReplicaSet};
+use crate::id::NodeId;
+
+impl ReplicaSet {
+    fn serving(&self, context: &Context) -> Result<&Primary, String> {
+        self.primary()
+            .ok_or_else(|| format!("it has no primary: {}", self.obstacle(context).unwrap_or_default()))
+    }
+
+    /// Whether a standby could take over without delay.
+    #[must_use]
+    pub fn can_take_over(&self, context: &Context, id: MemberId) -> bool {
+        self.is_streaming(context, id)
+            && self.is_in_sync(context, id)
+            && self.active_quorum().members.contains(&id)
+            && self.members.get(&id).is_some_and(|member| !member.is_retiring)
+    }
+
+    /// Begins a switchover to a standby, by default the best one. Returns the target, or `None` if it is the primary already.
+    ///
+    /// # Errors
+    /// If there is no primary, or no such standby is in sync.
+    pub fn request_switchover(
+        &mut self,
+        context: &Context,
+        to: Option<MemberId>,
+    ) -> Result<Option<MemberId>, String> {
+        let primary = self.serving(context)?;
+        if to == Some(primary.member) && primary.switchover.is_none() && !primary.is_stopping {
+            return Ok(None);
+        }
+        if primary.is_stopping || primary.switchover.is_some() {
+            return Err("a switchover is in progress; wait until it has finished".to_owned());
+        }
+        let ready = context.hosts.iter().filter(|(id, _)| self.can_take_over(context, **id));
+        let best = ready.filter(|(id, _)| to.is_none_or(|to| to == **id)).max_by_key(|(id, host)| {
+            (!host.is_leaving, host.weight, Reverse((self.lag(context, **id), **id)))
+        });
+        let target = best.map(|(id, _)| *id).ok_or_else(|| {
+            let subject =
+                to.map_or_else(|| "no standby is".to_owned(), |to| format!("{} is not", context.name(to)));
+            format!("{subject} streaming and in sync; see the instances with 'musterctl service show'")
+        })?;
+        if let Some(primary) = self.primary_mut() {
+            primary.switchover = Some((target, context.now));
+        }
+        self.renew_barrier();
+        Ok(Some(target))
+    }
+
+    /// Promotes a member although failover is paused or, with `accept_loss`, although it may lack acknowledged writes.
+    /// After a loss was accepted, the primary commits alone until standbys are in sync again.
+    ///
+    /// # Errors
+    /// If there is another primary, the member has not responded, or the promotion is unsafe and no loss is accepted.
+    pub fn request_promotion(
+        &mut self,
+        context: &Context,
+        id: MemberId,
+        accept_loss: bool,
+    ) -> Result<Option<Change>, String> {
+        let election = match &self.phase {
+            Phase::Serving(primary) if primary.member == id => return Ok(None),
+            Phase::Serving(primary) => {
+                return Err(format!(
+                    "{} is the primary; use 'musterctl service switchover'",
+                    context.name(primary.member)
+                ));
+            }
+            Phase::Electing(election) => Election { requested: Some(id), ..election.clone() },
+        };
+        let name = context.name(id);
+        let position =
+            self.response::<Sound>(context, id).filter(|_| context.is_wanted && self.is_initialized());
+        let position = position.ok_or_else(|| {
+            format!("{name} has not reported a position, so it cannot be promoted; see its state with 'musterctl service show'")
+        })?;
+        let candidate = self.candidate::<Sound>(context, &election).filter(|candidate| candidate.is_proven);
+        let is_proven = candidate.is_some_and(|candidate| candidate.member == id);
+        if !is_proven && !accept_loss {
+            let cause = match candidate {
+                Some(better) => {
+                    format!("{} has the newer position {}", context.name(better.member), better.position)
+                }
+                None => self.obstacle(context).unwrap_or_default(),
+            };
+            return Err(format!(
+                "{name} may lack acknowledged writes ({cause}); add --accept-loss to promote it anyway"
+            ));
+        }
+        if !is_proven {
+            (self.quorum, self.next_quorum) = (Quorum::alone(id), None);
+            self.members.values_mut().for_each(|member| member.synced = None);
+        }
+        Ok(self.promote(context, id, position, is_proven))
+    }
+
+    /// Has a standby set its data aside and copy the primary's. `request` is a number that was not used before.
+    ///
+    /// # Errors
+    /// If there is no primary, or the member is the primary.
+    pub fn request_reinit(&mut self, context: &Context, id: MemberId, request: u64) -> Result<(), String> {
+        self.check_standby(context, id)?;
+        if let Some(member) = self.members.get_mut(&id).filter(|member| member.reinit == 0) {
+            member.reinit = request;
+        }
+        Ok(())
+    }
+
+    /// Replaces a standby by a new member, on `to` or on any other node.
+    ///
+    /// # Errors
+    /// If there is no primary, the member is the primary, or the node has a member.
+    pub fn request_replacement(
+        &mut self,
+        context: &Context,
+        id: MemberId,
+        to: Option<NodeId>,
+    ) -> Result<(), String> {
+        if self.is_initialized() {
+            self.check_standby(context, id)?;
+        }
+        if self
+            .members
+            .get(&id)
+            .is_none_or(|member| member.is_retiring || (to.is_some() && member.node == to))
+        {
+            return Ok(());
+        }
+        if let Some(other) = to.and_then(|node| self.member_on(node)) {
+            return Err(format!(
+                "the target already has {}; choose a node without an instance",
+                context.name(other)
+            ));
+        }
+        if to.is_none() && !context.has_spare_node {
+            return Err("every eligible node already has an instance; add a node first".to_owned());
+        }
+        self.add_member(to).ok_or("too many instances are being replaced; wait until they are in sync")?;
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_retiring = true;
+        }
+        Ok(())
+    }
+
+    fn check_standby(&self, context: &Context, id: MemberId) -> Result<(), String> {
+        if self.serving(context)?.member == id {
+            return Err(format!(
+                "{} is the primary; run 'musterctl service switchover' first",
+                context.name(id)
+            ));
+        }
+        Ok(())
+    }
+}

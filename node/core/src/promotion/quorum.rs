@@ -1,0 +1,137 @@
+//! The barrier of a primary, and changes of the quorum (P9, P10).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::rules::Rules;
+use super::{Change, Context, MemberId, Quorum, ReplicaSet};
+use crate::spec::WhenAlone;
+
+/// How long a running standby may be disconnected before `when_alone = "go-on"` stops waiting for it.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+/// How long the target of a switchover may take to catch up, including the primary's checkpoint.
+const SWITCHOVER_TIME: Duration = Duration::from_secs(120);
+
+impl Quorum {
+    pub(super) fn alone(primary: MemberId) -> Self {
+        Self { members: [primary].into(), confirmed_by: 0 }
+    }
+
+    fn count(&self, counts: impl Fn(MemberId) -> bool) -> u32 {
+        self.members.iter().map(|id| u32::from(counts(*id))).sum()
+    }
+}
+
+impl ReplicaSet {
+    /// The quorum that the primary is told to use.
+    #[must_use]
+    pub fn active_quorum(&self) -> &Quorum {
+        self.next_quorum.as_ref().unwrap_or(&self.quorum)
+    }
+
+    /// Whether a member belongs to the quorum, or to the one that is replacing it.
+    #[must_use]
+    pub fn is_in_quorum(&self, id: MemberId) -> bool {
+        self.quorum.members.contains(&id) || self.active_quorum().members.contains(&id)
+    }
+
+    /// The number of standbys in the active quorum that replicate from the primary.
+    #[must_use]
+    pub fn confirming_standbys(&self, context: &Context) -> u32 {
+        self.active_quorum().count(|id| self.is_streaming(context, id))
+    }
+
+    /// Both quorums stay recorded, so a change can be reversed at any time.
+    pub(super) fn reverse_quorum_change(&mut self) {
+        if let Some(next) = &mut self.next_quorum {
+            std::mem::swap(&mut self.quorum, next);
+            self.renew_barrier();
+        }
+    }
+
+    /// Takes the steps that wait for standbys to reach the barrier.
+    pub(super) fn pass_barrier<R: Rules>(&mut self, context: &Context, changes: &mut Vec<Change>) {
+        let barrier = self.barrier();
+        let has_reached = |id: MemberId| {
+            barrier
+                .zip(self.members.get(&id))
+                .is_some_and(|(barrier, member)| member.report.has_reached(barrier))
+        };
+        let quorum = self.active_quorum();
+        let is_confirmed = barrier.is_some() && quorum.count(has_reached) >= quorum.confirmed_by;
+        let switchover = self.primary().and_then(|primary| primary.switchover);
+        let is_target_ready = switchover.is_some_and(|(to, _)| has_reached(to) && context.is_live(to));
+        if (is_confirmed || (barrier.is_some() && !R::CHANGE_NEEDS_BARRIER))
+            && let Some(next) = self.next_quorum.take()
+        {
+            changes.extend((next != self.quorum).then_some(Change::QuorumChanged));
+            self.quorum = next;
+        }
+        let Some(primary) = self.primary_mut() else { return };
+        if !primary.is_open && (is_confirmed || (barrier.is_some() && !R::OPEN_NEEDS_BARRIER)) {
+            primary.is_open = true;
+            changes.push(Change::Opened(primary.member));
+        }
+        let Some((to, since)) = switchover.filter(|_| !primary.is_stopping) else { return };
+        if is_target_ready {
+            primary.is_stopping = true;
+            changes.push(Change::StopPrimary(primary.member));
+        } else if !context.is_live(to) || context.now >= since.plus(SWITCHOVER_TIME) {
+            primary.switchover = None;
+            changes.push(Change::SwitchoverAbandoned(to));
+        }
+    }
+
+    /// Whether a standby replicates, or is expected to reconnect in a moment.
+    fn is_available(&self, context: &Context, id: MemberId) -> bool {
+        let (Some(primary), Some(member)) = (self.primary(), self.members.get(&id)) else { return false };
+        let is_recent = |since| context.now < primary.since.max(since).plus(RECONNECT_TIME);
+        id != primary.member && context.is_live(id) && member.down_since.is_none_or(is_recent)
+    }
+
+    /// The quorum that the set should have with this primary.
+    fn desired_quorum(&self, context: &Context, primary: MemberId) -> Quorum {
+        let (policy, current) = (context.policy, &self.quorum);
+        let belongs = |id: MemberId| current.members.contains(&id) || self.is_in_sync(context, id);
+        let staying = self.members.iter().filter(|(id, member)| !member.is_retiring && belongs(**id));
+        let mut members: BTreeSet<MemberId> = staying.map(|(id, _)| *id).chain([primary]).collect();
+        let kept = current.confirmed_by.min(policy.confirmed_by);
+        // A retiring member stays until its replacement is in sync, if it works or the quorum would be too small.
+        for id in &current.members {
+            let is_useful = members.len() < policy.count as usize && self.is_streaming(context, *id);
+            if is_useful || members.len() <= kept as usize {
+                members.insert(*id);
+            }
+        }
+        let mut desired = Quorum { members, confirmed_by: 0 };
+        // More confirmations are required only once the standbys for them replicate; otherwise commits would wait.
+        let ready = desired.count(|id| self.is_streaming(context, id) && self.is_in_sync(context, id));
+        desired.confirmed_by = kept.max(ready.min(policy.confirmed_by));
+        if policy.when_alone == WhenAlone::GoOn {
+            desired.confirmed_by =
+                desired.confirmed_by.min(desired.count(|id| self.is_available(context, id)));
+        }
+        desired
+    }
+
+    /// P10: begins a change of the quorum, or reverses one that cannot finish.
+    pub(super) fn plan_quorum(&mut self, context: &Context) {
+        let is_steady = |primary: &&super::Primary| !primary.is_stopping && context.is_wanted;
+        let Some(primary) = self.primary().filter(is_steady).map(|primary| primary.member) else { return };
+        let desired = self.desired_quorum(context, primary);
+        let can_confirm = |quorum: &Quorum| {
+            quorum.members.contains(&primary)
+                && quorum.count(|id| self.is_available(context, id)) >= quorum.confirmed_by
+        };
+        match &self.next_quorum {
+            None if desired != self.quorum && can_confirm(&desired) => {
+                self.next_quorum = Some(desired);
+                self.renew_barrier();
+            }
+            Some(next) if !can_confirm(next) && can_confirm(&self.quorum) && *next != desired => {
+                self.reverse_quorum_change();
+            }
+            Some(_) | None => {}
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The reports of instances, and the facts that a set derives from them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::rules::Rules;
+use super::{Context, MAX_MEMBERS, MemberId, Position, ReplicaSet};
+use crate::id::Generation;
+
+/// The longest message in a report.
+pub const MAX_TEXT_BYTES: usize = 1024;
+/// The most parameters that a report lists as waiting for a restart.
+const MAX_PENDING_RESTART: usize = 32;
+
+/// The state of one instance, as its task reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// A random number for each start of the task; 0 in a member that has not reported.
+    pub run: u64,
+    /// A random number that changes before the data is replaced or rewound (P7).
+    pub copy: u64,
+    /// The contents of its data directory.
+    pub data: Data,
+    /// Its activity.
+    pub activity: Activity,
+    /// The timeline of the directive that led to the activity.
+    pub timeline: u64,
+    /// The end of its log, if the server could be asked.
+    pub position: Option<Position>,
+    /// Primary: the number and position of the latest barrier.
+    pub barrier: Option<(u64, Position)>,
+    /// Primary: whether standbys can be copied or rewound from it.
+    pub is_source: bool,
+    /// Primary: the connected standbys with their lag in units of the offset, if the server can tell.
+    pub standbys: Option<BTreeMap<MemberId, u64>>,
+    /// The last request to copy the data again that it has carried out.
+    pub reinit: u64,
+    /// Parameters whose new values need a restart.
+    pub pending_restart: Vec<String>,
+    /// Progress or advice.
+    pub message: Option<String>,
+    /// A fault that needs an operator.
+    pub problem: Option<String>,
+}
+
+/// The contents of a data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Data {
+    /// It has not been examined.
+    #[default]
+    Unknown,
+    /// It is missing or empty.
+    Empty,
+    /// A copy or a rewind has not finished.
+    Partial,
+    /// Data of this service.
+    Present,
+    /// Data that this service did not create or adopt.
+    Foreign,
+}
+
+/// The activity of an instance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Activity {
+    /// It is starting, or waits for a directive.
+    #[default]
+    Starting,
+    /// It receives nothing and has replayed its whole log: its position is its response to the election (P4).
+    Detached,
+    /// Its data is being created, copied or rewound.
+    Copying,
+    /// It should replicate from the primary, but is not connected.
+    Connecting,
+    /// It replicates from the primary.
+    Streaming,
+    /// It is being promoted.
+    Promoting,
+    /// It accepts writes.
+    Primary,
+}
+
+impl Activity {
+    /// The stable name in output.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Detached => "detached",
+            Self::Copying => "copying",
+            Self::Connecting => "connecting",
+            Self::Streaming => "streaming",
+            Self::Promoting => "promoting",
+            Self::Primary => "primary",
+        }
+    }
+}
+
+impl Report {
+    /// Shortens texts and lists to their limits.
+    pub fn truncate(&mut self) {
+        self.pending_restart.truncate(MAX_PENDING_RESTART);
+        for text in self.message.iter_mut().chain(&mut self.problem).chain(&mut self.pending_restart) {
+            let end = (0..=MAX_TEXT_BYTES.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+            text.truncate(end.unwrap_or(0));
+        }
+        while let Some(standbys) = self.standbys.as_mut().filter(|all| all.len() > MAX_MEMBERS) {
+            standbys.pop_last();
+        }
+    }
+
+    /// Whether a decision may depend on the difference from `old`. Other differences are recorded at intervals.
+    #[must_use]
+    pub fn is_urgent(&self, old: &Self, barrier: Option<Position>) -> bool {
+        let summary = |report: &Self| {
+            let connected = report.standbys.as_ref().map(|all| all.keys().copied().collect::<Vec<_>>());
+            let response = report.position.filter(|_| report.activity == Activity::Detached);
+            (
+                (report.run, report.copy, report.data, report.activity, report.timeline, report.barrier),
+                (report.is_source, report.reinit, report.problem.is_some(), connected, response),
+                barrier.is_some_and(|barrier| report.has_reached(barrier)),
+            )
+        };
+        summary(self) != summary(old) || self.pending_restart != old.pending_restart
+    }
+
+    /// Whether a standby has the log of the barrier's timeline up to the barrier.
+    #[must_use]
+    pub fn has_reached(&self, barrier: Position) -> bool {
+        self.activity == Activity::Streaming
+            && self.timeline == barrier.timeline
+            && self.position.is_some_and(|at| at.timeline == barrier.timeline && at.offset >= barrier.offset)
+    }
+}
+
+impl ReplicaSet {
+    /// Records the report of a member's placement. Call [`Self::advance`] afterwards.
+    pub fn record(&mut self, context: &Context, id: MemberId, generation: Generation, mut report: Report) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        report.truncate();
+        let is_new_copy = member.report.copy != report.copy
+            || (context.resync_after_restart && member.report.run != report.run);
+        if report.reinit == member.reinit {
+            member.reinit = 0;
+        }
+        (member.report, member.generation, member.reported) = (report, generation, context.now);
+        if is_new_copy {
+            // P7: the previous copy may have confirmed anything up to the primary's position of this moment.
+            self.renew_barrier();
+        }
+    }
+
+    pub(super) fn renew_barrier(&mut self) {
+        if let Some(primary) = self.primary_mut() {
+            primary.barrier += 1;
+        }
+    }
+
+    /// The report of the run that is the primary, once it accepts writes.
+    #[must_use]
+    pub fn primary_report(&self) -> Option<&Report> {
+        let primary = self.primary()?;
+        let report = &self.members.get(&primary.member)?.report;
+        (report.run == primary.run
+            && report.activity == Activity::Primary
+            && report.timeline == self.timeline)
+            .then_some(report)
+    }
+
+    /// The position of the current barrier, once the primary has reported it.
+    #[must_use]
+    pub fn barrier(&self) -> Option<Position> {
+        let (number, position) = self.primary_report()?.barrier?;
+        (number == self.primary()?.barrier && position.timeline == self.timeline).then_some(position)
+    }
+
+    /// Whether a member's data contains every write that it has ever confirmed, so that it counts in elections (P7).
+    #[must_use]
+    pub fn is_in_sync(&self, context: &Context, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| {
+            member.report.data == Data::Present
+                && member.synced.is_some_and(|(copy, run)| {
+                    copy == member.report.copy && (!context.resync_after_restart || run == member.report.run)
+                })
+        })
+    }
+
+    /// The report of a member's current placement, if its host has a session.
+    #[must_use]
+    pub fn live_report(&self, context: &Context, id: MemberId) -> Option<&Report> {
+        let (member, (generation, _)) = (self.members.get(&id)?, context.hosts.get(&id)?.placement?);
+        (member.generation == generation).then_some(&member.report)
+    }
+
+    /// Whether a member replicates from the current primary, according to both of them.
+    #[must_use]
+    pub fn is_streaming(&self, context: &Context, id: MemberId) -> bool {
+        let follows =
+            |report: &Report| report.activity == Activity::Streaming && report.timeline == self.timeline;
+        let is_listed = |report: &Report| report.standbys.as_ref().is_none_or(|all| all.contains_key(&id));
+        context.is_live(id)
+            && self.live_report(context, id).is_some_and(follows)
+            && self.primary_report().is_some_and(is_listed)
+    }
+
+    /// How far a streaming standby is behind the primary, in units of the offset.
+    #[must_use]
+    pub fn lag(&self, context: &Context, id: MemberId) -> Option<u64> {
+        let primary = self.primary_report().filter(|_| self.is_streaming(context, id))?;
+        match &primary.standbys {
+            Some(standbys) => standbys.get(&id).copied(),
+            None => {
+                Some(primary.position?.offset.saturating_sub(self.members.get(&id)?.report.position?.offset))
+            }
+        }
+    }
+
+    /// Updates which standbys are down, and which are in sync.
+    pub(super) fn note_standbys<R: Rules>(&mut self, context: &Context) {
+        let barrier = self.barrier();
+        for id in self.members.keys().copied().collect::<Vec<_>>() {
+            let is_up = self.is_primary(id) || self.is_streaming(context, id);
+            let Some(member) = self.members.get_mut(&id) else { continue };
+            member.down_since = if is_up { None } else { member.down_since.or(Some(context.now)) };
+            let has_caught_up = if R::SYNC_NEEDS_BARRIER {
+                barrier.is_some_and(|barrier| member.report.has_reached(barrier))
+            } else {
+                member.report.activity == Activity::Streaming
+            };
+            if has_caught_up {
+                member.synced = Some((member.report.copy, member.report.run));
+            }
+        }
+    }
+}

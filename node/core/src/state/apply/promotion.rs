@@ -1,0 +1,340 @@
+//! Applies the commands of promotable services, and advances their sets after every change of the topology.
+
+use std::sync::Arc;
+
+use super::failovers::Outage;
+use super::{Applied, Effect};
+use crate::event::{Event, EventKind};
+use crate::id::{NodeId, ServiceName, SlotId};
+use crate::plan::Target;
+use crate::promotion::rules::Sound;
+use crate::promotion::{Change, Context, ElectionCause, MemberId, ReplicaSet};
+use crate::refusal::Refusal;
+use crate::spec::ServiceSpec;
+use crate::state::State;
+use crate::state::failover::FailoverCause;
+use crate::state::replica_sets::{MAX_REPLICA_SETS, PromotionCommand};
+
+/// One change can enable another, such as a new member that changes the context. Longer chains end at the next entry.
+const MAX_ROUNDS: usize = 4;
+
+impl State {
+    /// Checks the parts of a promotable service's spec that depend on the state.
+    pub(super) fn check_promotable(&self, specs: &[ServiceSpec]) -> Result<(), Refusal> {
+        let promotable = specs.iter().filter(|spec| spec.mode.is_promotable());
+        let new = promotable.clone().filter(|spec| !self.replica_sets.contains_key(&spec.name)).count();
+        if self.replica_sets.len() + new > MAX_REPLICA_SETS {
+            return Err(Refusal::Limit { what: "promotable services", limit: MAX_REPLICA_SETS });
+        }
+        for spec in promotable
+            .filter(|spec| self.replica_sets.get(&spec.name).is_none_or(|set| !set.is_initialized()))
+        {
+            if let Some(node) = spec.adopted_node().filter(|node| self.node_named(node.as_str()).is_none()) {
+                let why = format!("adopt: there is no node {node}; use a name from 'musterctl node list'");
+                return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates or removes the set of a service whose spec is about to change.
+    pub(super) fn declare_replica_set(&mut self, spec: &ServiceSpec) {
+        if !spec.mode.is_promotable() {
+            self.replica_sets.remove(&spec.name);
+        } else if !self.replica_sets.contains_key(&spec.name) {
+            let id = format!("{}-{}-{}", spec.name, self.revision, self.now.0);
+            self.replica_sets.insert(spec.name.clone(), Arc::new(ReplicaSet::new(id, self.now)));
+        }
+    }
+
+    /// Why a member cannot be placed on a node.
+    pub(super) fn member_objection(&self, slot: &SlotId, node: NodeId) -> Option<&'static str> {
+        let set = self.replica_sets.get(&slot.service)?;
+        match set.members.get(&slot.index).map(|member| member.node) {
+            None => Some("the slot is not a member of the service"),
+            Some(Some(own)) => (own != node).then_some("the instance's data is on another node"),
+            Some(None) => set.member_on(node).map(|_| "the node holds the data of another instance"),
+        }
+    }
+
+    /// Binds a member to the node of its first placement.
+    pub(super) fn pin_member(&mut self, slot: &SlotId, node: NodeId) {
+        let is_new =
+            |set: &Arc<ReplicaSet>| set.members.get(&slot.index).is_some_and(|member| member.node.is_none());
+        if self.replica_sets.get(&slot.service).is_some_and(is_new)
+            && let Some(set) = self.replica_sets.get_mut(&slot.service)
+            && let Some(member) = Arc::make_mut(set).members.get_mut(&slot.index)
+        {
+            member.node = Some(node);
+        }
+    }
+
+    pub(super) fn change_promotion(
+        &mut self,
+        name: &ServiceName,
+        command: &PromotionCommand,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        self.edit_replica_set(name, events, |state, set, context, events| {
+            let member_on = |node: NodeId| {
+                set.member_on(node).ok_or_else(|| {
+                    format!(
+                        "it has no instance on {}; see its nodes with 'musterctl service show {name}'",
+                        state.name_of(node)
+                    )
+                })
+            };
+            let mut tell = |kind, message: String| events.push(state.service_event(kind, name, message));
+            match *command {
+                PromotionCommand::Report { node, member, generation, ref report } => {
+                    let placement = context.hosts.get(&member).and_then(|host| host.placement);
+                    if member_on(node)? != member || placement.is_none_or(|(placed, _)| placed != generation)
+                    {
+                        return Err(format!("the report of instance {member} is from an earlier placement"));
+                    }
+                    set.record(context, member, generation, (**report).clone());
+                }
+                PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
+                    let session = set.primary().and_then(|primary| state.sessions.get(&primary.session));
+                    let is_own_guard = session
+                        .is_some_and(|session| (session.node, session.guard_boot) == (node, guard_boot));
+                    return Ok(is_own_guard.then(|| set.end_primary(context, timeline)).flatten());
+                }
+                PromotionCommand::Advance => {}
+                PromotionCommand::Switchover { to } => {
+                    let to = to.map(member_on).transpose()?;
+                    if let Some(to) = set.request_switchover(context, to)? {
+                        tell(
+                            EventKind::SwitchoverStarted,
+                            format!("service {name} is switching over to {}", context.name(to)),
+                        );
+                    }
+                }
+                PromotionCommand::Promote { node, accept_loss } => {
+                    return set.request_promotion(context, member_on(node)?, accept_loss);
+                }
+                PromotionCommand::Reinit { node } => {
+                    let member = member_on(node)?;
+                    set.request_reinit(context, member, state.revision.0)?;
+                    tell(
+                        EventKind::ReplicationChanged,
+                        format!("service {name}: {} is copied again", context.name(member)),
+                    );
+                }
+                PromotionCommand::PauseFailover(is_paused) => {
+                    if std::mem::replace(&mut set.is_paused, is_paused) != is_paused {
+                        let verb = if is_paused { "paused" } else { "resumed" };
+                        tell(
+                            EventKind::ReplicationChanged,
+                            format!("automatic failover of service {name} was {verb}"),
+                        );
+                    }
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    /// `service move` of an instance: a new member takes its place (P11).
+    pub(super) fn replace_member(
+        &mut self,
+        slot: &SlotId,
+        to: Option<NodeId>,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        to.map(|node| self.existing_node(node)).transpose()?;
+        if !self.replica_sets.get(&slot.service).is_some_and(|set| set.members.contains_key(&slot.index)) {
+            return Err(Refusal::NoSuchInstance(slot.clone()));
+        }
+        self.edit_replica_set(&slot.service, events, |_, set, context, _| {
+            let before = set.next_member;
+            set.request_replacement(context, slot.index, to)?;
+            Ok((set.next_member != before).then_some(Change::Replacing(slot.index)))
+        })
+    }
+
+    pub(super) fn advance_replica_sets(&mut self, events: &mut Vec<Event>) {
+        for name in self.replica_sets.clone().keys() {
+            let advanced = self.edit_replica_set(name, events, |_, _, _, _| Ok(None));
+            debug_assert!(advanced.is_ok(), "every set belongs to a promotable service");
+        }
+    }
+
+    /// Runs `edit` on a copy of a set, advances it, and stores the result unless `edit` refused.
+    fn edit_replica_set(
+        &mut self,
+        name: &ServiceName,
+        events: &mut Vec<Event>,
+        edit: impl FnOnce(&Self, &mut ReplicaSet, &Context, &mut Vec<Event>) -> Result<Option<Change>, String>,
+    ) -> Applied {
+        self.existing_service(name)?;
+        let refusal = |why| Refusal::Promotion { service: name.clone(), why };
+        let (stored, context) = self.replica_set(name, self.now).ok_or_else(|| {
+            refusal(
+                "it is not promotable; use 'musterctl failover' to move another kind of service".to_owned(),
+            )
+        })?;
+        let (before, summary) = (stored.clone(), summary(stored, &context));
+        let mut set = before.clone();
+        let mut changes = Vec::from_iter(edit(self, &mut set, &context, events).map_err(refusal)?);
+        let mut context = context;
+        for _ in 0..MAX_ROUNDS {
+            self.prepare(name, &mut set, &context, events);
+            changes.extend(set.advance::<Sound>(&context));
+            if changes.is_empty() && self.replica_sets.get(name).is_some_and(|stored| **stored == set) {
+                break;
+            }
+            self.replica_sets.insert(name.clone(), Arc::new(set.clone()));
+            for change in changes.drain(..) {
+                self.carry_out(name, &set, &context, change, events);
+            }
+            let Some((_, next)) = self.replica_set(name, self.now) else { break };
+            context = next;
+        }
+        let removed = before.members.keys().filter(|id| !set.members.contains_key(id));
+        for slot in removed.map(|index| SlotId { service: name.clone(), index: *index }) {
+            if self.slots.get(&slot).is_some_and(|slot| slot.placements.is_empty()) {
+                self.slots.remove(&slot);
+            }
+        }
+        Ok(match (set != before, self::summary(&set, &context) != summary) {
+            (_, true) => Effect::TOPOLOGY,
+            (true, false) => Effect::CHANGED,
+            (false, false) => Effect::NONE,
+        })
+    }
+
+    /// Gives the node whose data is adopted a member, and begins the switchover for a drain.
+    fn prepare(&self, name: &ServiceName, set: &mut ReplicaSet, context: &Context, events: &mut Vec<Event>) {
+        let adopted = self
+            .services
+            .get(name)
+            .and_then(|service| self.node_named(service.spec.adopted_node()?.as_str()));
+        if let Some(node) = adopted.filter(|node| !set.is_initialized() && set.member_on(node.id).is_none()) {
+            // A member that is bound to another node makes room, and is removed because it is in no quorum.
+            if set.members.values().filter(|member| !member.is_retiring).count()
+                >= context.policy.count as usize
+            {
+                set.members.values_mut().next_back().into_iter().for_each(|member| member.is_retiring = true);
+            }
+            set.add_member(Some(node.id));
+        }
+        let host = set
+            .primary()
+            .filter(|p| p.is_open)
+            .and_then(|p| self.nodes.get(&set.members.get(&p.member)?.node?));
+        let can_succeed =
+            context.hosts.iter().any(|(id, host)| !host.is_leaving && set.can_take_over(context, *id));
+        if let Some(node) =
+            host.filter(|node| node.drain.is_some() && !node.maintenance && can_succeed && !set.is_paused)
+            && let Ok(Some(to)) = set.request_switchover(context, None)
+        {
+            let message = format!(
+                "service {name} is switching over to {}: {} is being drained",
+                context.name(to),
+                node.name
+            );
+            events.push(self.service_event(EventKind::SwitchoverStarted, name, message));
+        }
+    }
+
+    fn carry_out(
+        &mut self,
+        name: &ServiceName,
+        set: &ReplicaSet,
+        context: &Context,
+        change: Change,
+        events: &mut Vec<Event>,
+    ) {
+        let event = |state: &Self, kind, index: MemberId, text: &str| {
+            let (slot, message) = (
+                SlotId { service: name.clone(), index },
+                format!("service {name}: {} {text}", context.name(index)),
+            );
+            let node = set.members.get(&index).and_then(|member| state.node_name(member.node?));
+            Event { instance: Some(slot), node, ..state.service_event(kind, name, message) }
+        };
+        let node_of = |id: MemberId| set.members.get(&id).and_then(|member| member.node);
+        let slot = |index| SlotId { service: name.clone(), index };
+        match change {
+            Change::PrimaryEnded(member, cause) => {
+                let text = "is no longer the primary";
+                events.push(event(self, EventKind::PrimaryLost, member, text).with("cause", cause.as_str()));
+                if let Some(node) = node_of(member).filter(|_| cause == ElectionCause::Failover) {
+                    let outage =
+                        Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
+                    self.open_primary_failover(&slot(member), node, outage);
+                }
+            }
+            Change::Promoted { member, position, cause, may_lose_writes } => {
+                let risk = if may_lose_writes { "; acknowledged writes may be lost" } else { "" };
+                let text = format!(
+                    "is promoted to timeline {} at position {position} ({}){risk}",
+                    set.timeline,
+                    cause.as_str()
+                );
+                let promoted =
+                    event(self, EventKind::PrimaryPromoted, member, &text).with("timeline", set.timeline);
+                events.push(
+                    promoted
+                        .with("position", position)
+                        .with("cause", cause.as_str())
+                        .with("may_lose_writes", may_lose_writes),
+                );
+                node_of(member).into_iter().for_each(|node| self.record_promotion(name, node));
+            }
+            Change::Opened(member) => {
+                events.push(
+                    event(self, EventKind::PrimaryReady, member, "accepts writes")
+                        .with("timeline", set.timeline),
+                );
+                node_of(member).into_iter().for_each(|node| self.finish_primary_failover(name, node, events));
+            }
+            Change::QuorumChanged => {
+                let members =
+                    set.quorum.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                let count = set.quorum.confirmed_by;
+                let message = format!(
+                    "service {name}: each write now waits for {count} of the standbys among instances {members}"
+                );
+                let changed = self.service_event(EventKind::ReplicationChanged, name, message);
+                events.push(changed.with("confirmed_by", count).with("members", members));
+            }
+            Change::StopPrimary(member) => {
+                let (Some(primary), Some(node)) = (set.primary(), node_of(member)) else { return };
+                let target = Some(Target { node, session: Some(primary.session) });
+                let revoked = self.revoke(
+                    &slot(member),
+                    primary.generation,
+                    target,
+                    "it is restarted as a standby",
+                    events,
+                );
+                debug_assert!(revoked.is_ok(), "a primary has a placement");
+            }
+            Change::SwitchoverAbandoned(member) => {
+                events.push(event(
+                    self,
+                    EventKind::SwitchoverAbandoned,
+                    member,
+                    "did not catch up; the primary is unchanged",
+                ));
+            }
+            Change::Replacing(member) => {
+                events.push(event(
+                    self,
+                    EventKind::ReplicationChanged,
+                    member,
+                    "is being replaced by a new instance",
+                ));
+            }
+        }
+    }
+}
+
+/// The facts about a set on which the scheduler and the agents' reconcilers depend.
+fn summary(set: &ReplicaSet, context: &Context) -> impl PartialEq + use<> {
+    let members = set.members.iter().map(|(id, member)| (*id, member.node, set.can_take_over(context, *id)));
+    let primary = set.primary().map(|primary| (primary.member, primary.is_open, primary.is_stopping));
+    (members.collect::<Vec<_>>(), primary, set.timeline, set.active_quorum().clone(), set.is_paused)
+}

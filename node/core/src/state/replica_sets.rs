@@ -1,0 +1,165 @@
+//! The commands of promotable services, and their view of the rest of the state.
+
+use std::collections::BTreeMap;
+
+use super::node::Node;
+use super::service::Service;
+use super::{State, labels};
+use crate::command::Role;
+use crate::id::{BootId, Generation, NodeId, ServiceName, SlotId};
+use crate::promotion::rules::Sound;
+use crate::promotion::{Context, Directive, Host, MemberId, ReplicaSet, Report};
+use crate::spec::Mode;
+use crate::time::Timestamp;
+
+/// The most promotable services in a cluster. Every change of a node or placement is evaluated for each of them.
+pub const MAX_REPLICA_SETS: usize = 256;
+
+/// A write that concerns one promotable service.
+#[allow(missing_docs, reason = "the variants describe their fields")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PromotionCommand {
+    /// An agent passes on the report of a member's placement.
+    Report { node: NodeId, member: MemberId, generation: Generation, report: Box<Report> },
+    /// An agent has learned from its guard that the primary of a timeline has exited, with all tasks of the primary (P3).
+    PrimaryExited { node: NodeId, timeline: u64, guard_boot: BootId },
+    /// The leader has noticed that a wait has expired.
+    Advance,
+    /// Hands the primary role to the standby on a node, by default to the best one.
+    Switchover { to: Option<NodeId> },
+    /// Promotes the instance on a node while there is no primary.
+    Promote { node: NodeId, accept_loss: bool },
+    /// Copies the data of the standby on a node again.
+    Reinit { node: NodeId },
+    /// Pauses or resumes automatic failover.
+    PauseFailover(bool),
+}
+
+impl State {
+    /// The set of a promotable service, with its inputs at `now`.
+    #[must_use]
+    pub fn replica_set(&self, name: &ServiceName, now: Timestamp) -> Option<(&ReplicaSet, Context)> {
+        let (set, service) = (self.replica_sets.get(name)?, self.services.get(name)?);
+        let Mode::Promotable(policy) = service.spec.mode else { return None };
+        let hosts = set
+            .members
+            .iter()
+            .filter_map(|(id, member)| Some((*id, self.member_host(service, *id, member.node?))));
+        let adopted = service.spec.adopted_node().filter(|_| !set.is_initialized());
+        let role = service.spec.replicated_task().and_then(|task| task.role.as_ref());
+        let context = Context {
+            now,
+            policy,
+            replace_after: service.spec.replace_after,
+            resync_after_restart: role.is_some_and(|role| role.resync_after_restart),
+            adopt: adopted.and_then(|name| set.member_on(self.node_named(name.as_str())?.id)),
+            is_wanted: service.wanted && !self.is_held(),
+            has_spare_node: self.nodes.values().any(|node| self.is_spare(service, set, node)),
+            hosts: hosts.collect(),
+        };
+        Some((set, context))
+    }
+
+    fn member_host(&self, service: &Service, index: MemberId, id: NodeId) -> Host {
+        let slot = self.slots.get(&SlotId { service: service.spec.name.clone(), index });
+        let placement = slot.and_then(|slot| slot.current());
+        let node = self.nodes.get(&id);
+        let weight = node.filter(|_| !service.spec.placement.prefer.is_empty()).map_or(0, |node| {
+            let labels = node.all_labels();
+            let matched =
+                service.spec.placement.prefer.iter().filter(|p| p.label.holds(node.name.as_str(), &labels));
+            matched.map(|preference| i64::from(preference.weight)).sum()
+        });
+        Host {
+            name: self.name_of(id),
+            placement: placement.and_then(|placement| Some((placement.generation, placement.session?))),
+            is_stopping: placement.is_some_and(|placement| placement.is_revoking()),
+            lost_since: node.and_then(|node| Some(node.lost?.since)),
+            is_removed: node.is_none(),
+            is_leaving: node.is_some_and(|node| node.drain.is_some())
+                || placement.is_some_and(|placement| service.is_outdated(placement)),
+            weight,
+        }
+    }
+
+    fn is_spare(&self, service: &Service, set: &ReplicaSet, node: &Node) -> bool {
+        let is_open =
+            node.role != Role::Witness && !node.cordoned && !node.maintenance && node.drain.is_none();
+        is_open
+            && set.member_on(node.id).is_none()
+            && self.session_of(node.id).is_some_and(|session| session.lacks(&service.spec).next().is_none())
+            && labels::suits(node, &node.all_labels(), self.guards_secrets(&service.spec), &service.spec)
+    }
+
+    /// The directive for an instance of a promotable service.
+    #[must_use]
+    pub fn directive(&self, slot: &SlotId) -> Option<Directive> {
+        let (set, service) = (self.replica_sets.get(&slot.service)?, self.services.get(&slot.service)?);
+        let directive = set.directive(self.revision, slot.index, service.spec.adopted_node().is_some())?;
+        let postgres = service.spec.replicated_task().and_then(|task| task.driver.as_postgres());
+        let settings = postgres.map(|postgres| postgres.settings.clone()).unwrap_or_default();
+        Some(Directive { peers: self.member_addresses(set), settings, ..directive })
+    }
+
+    /// The host of the first advertised address of each member's node, without brackets.
+    #[must_use]
+    pub fn member_addresses(&self, set: &ReplicaSet) -> BTreeMap<MemberId, String> {
+        let host = |node: NodeId| {
+            let (host, _port) = self.nodes.get(&node)?.description.addresses.first()?.rsplit_once(':')?;
+            let host = host.trim_matches(['[', ']']);
+            // It is written into connection strings and passed to scripts.
+            host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c)).then(|| host.to_owned())
+        };
+        set.members.iter().filter_map(|(id, member)| Some((*id, host(member.node?)?))).collect()
+    }
+
+    /// Whether this instance is the primary of a promotable service.
+    #[must_use]
+    pub fn is_primary(&self, slot: &SlotId) -> bool {
+        self.replica_sets.get(&slot.service).is_some_and(|set| set.is_primary(slot.index))
+    }
+
+    /// The promotable services in which a wait has expired at `now`.
+    pub fn overdue_replica_sets(&self, now: Timestamp) -> impl Iterator<Item = &ServiceName> {
+        self.replica_sets.keys().filter(move |name| {
+            self.replica_set(name, now).is_some_and(|(set, context)| {
+                let mut later = set.clone();
+                later.advance::<Sound>(&context);
+                later != *set
+            })
+        })
+    }
+
+    /// Why a running instance of a promotable service must not be stopped for a drain yet.
+    #[must_use]
+    pub fn drain_obstacle(&self, slot: &SlotId) -> Option<String> {
+        let (set, context) = self.replica_set(&slot.service, self.now)?;
+        let needed = context.policy.confirmed_by.min(set.active_quorum().confirmed_by);
+        let can_succeed =
+            |(id, host): (&MemberId, &Host)| !host.is_leaving && set.can_take_over(&context, *id);
+        match set.primary() {
+            None if set.is_initialized() => {
+                Some("the service has no primary, and the election needs this instance".to_owned())
+            }
+            None => None,
+            Some(primary) if primary.member == slot.index => Some(
+                match (set.is_paused, context.hosts.iter().any(can_succeed)) {
+                    (true, _) => {
+                        "it is the primary and failover is paused; run 'musterctl service switchover'"
+                    }
+                    (false, true) => "it is the primary; a switchover is in progress",
+                    (false, false) => "it is the primary, and no standby can take over",
+                }
+                .to_owned(),
+            ),
+            Some(_) if context.policy.when_alone == crate::spec::WhenAlone::GoOn => None,
+            Some(primary) => {
+                let confirms = set.active_quorum().members.contains(&slot.index)
+                    && set.is_streaming(&context, slot.index);
+                let is_needed = !primary.is_open || (confirms && set.confirming_standbys(&context) <= needed);
+                is_needed
+                    .then(|| format!("commits would wait without this standby (confirmed_by = {needed})"))
+            }
+        }
+    }
+}

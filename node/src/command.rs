@@ -107,6 +107,9 @@ pub enum Command {
     /// Hold a virtual IP and answer ARP and NDP requests for it (internal; used by the vip driver)
     #[command(hide = true)]
     HoldAddress(muster_runners::vip::VipArgs),
+    /// Run one instance of a database (internal; used by promotable services)
+    #[command(hide = true)]
+    RunReplica,
     /// Start, monitor and stop an OCF resource agent (internal; used by the ocf driver)
     #[command(hide = true)]
     RunResourceAgent {
@@ -317,6 +320,9 @@ pub enum CommandError {
     /// An address can't be held.
     #[error(transparent)]
     Hold(#[from] HoldError),
+    /// The runner of a database cannot continue.
+    #[error(transparent)]
+    Replica(#[from] muster_runners::replica::backend::Error),
     /// What others declare can't be run.
     #[error(transparent)]
     Foreground(#[from] ForegroundError),
@@ -370,6 +376,7 @@ impl CommandError {
             Self::Container(error) => u8::try_from(error.exit_status()).unwrap_or(1),
             Self::HoldMount(error) => error.exit_status(),
             Self::Answer(_)
+            | Self::Replica(_)
             | Self::NoSystemd
             | Self::WriteConfig { .. }
             | Self::Systemctl { .. }

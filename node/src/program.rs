@@ -87,6 +87,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             let interval = interval_ms.map(Duration::from_millis);
             Ok(muster_runners::ocf::run(&agent, interval, Duration::from_millis(stop_ms), command::say)?)
         }
+        Command::RunReplica => Ok(muster_runners::replica::run()?),
         Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::say)?),
         Command::HoldMount(order) => Ok(mount::run(&order, command::say)?),
         Command::AwaitDevice { device } => {

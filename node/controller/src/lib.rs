@@ -22,6 +22,7 @@ mod members;
 mod placing;
 pub mod planner;
 mod progress;
+mod replica_sets;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +109,7 @@ enum Proposed {
     Resume,
     Retime,
     Settle,
+    Advance(muster_core::id::ServiceName),
     Plan,
 }
 
@@ -141,6 +143,7 @@ struct Leading {
     members_checked: Option<tokio::time::Instant>,
     proposed: Throttle<Proposed>,
     handed_over: Throttle<()>,
+    sets_checked: Throttle<()>,
     released: BTreeSet<SessionId>,
     noted: agents::Noted,
     out_of_reach: agents::OutOfReach,
@@ -243,6 +246,7 @@ impl Controller {
         self.run_detector(leading, state);
         self.raise_features(leading, state);
         self.look_after_leases(leading, state);
+        self.advance_replica_sets(leading, state);
         if self.hands_over(leading, state) {
             // Its successor plans; unless there is none, and it goes on itself.
             if leading.thinking.take().is_some() {
@@ -330,6 +334,7 @@ impl Leading {
             members_checked: None,
             proposed: Throttle::default(),
             handed_over: Throttle::default(),
+            sets_checked: Throttle::default(),
             noted: agents::Noted::default(),
             out_of_reach: agents::OutOfReach::default(),
             followed: followed::Followed::default(),
@@ -376,7 +381,8 @@ impl Leading {
             | Proposed::Features
             | Proposed::Resume
             | Proposed::Retime
-            | Proposed::Settle => {}
+            | Proposed::Settle
+            | Proposed::Advance(_) => {}
         }
     }
 }

@@ -13,6 +13,7 @@ mod images;
 mod instance;
 pub mod paths;
 mod reconcile;
+mod replica;
 mod report;
 mod session;
 mod unclean;
@@ -115,6 +116,16 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let cleaning = unclean::watch(state.clone(), guard.clone(), unclean_sender);
     let paths = HostPaths::new(guard.clone());
     let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
+    let (replica_sender, replica_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
+    let links = replica::Links::new(replica::Shared {
+        node: options.node,
+        node_name: options.node_name.clone(),
+        state: state.clone(),
+        guard: guard.clone(),
+        submit: Arc::clone(&submit),
+        reports: replica_sender,
+        health: health_sender.clone(),
+    });
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -133,6 +144,8 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         steps: JoinSet::new(),
         seen: None,
         unclean,
+        links,
+        replica_reports,
     };
     let parts = TaskTracker::new();
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));

@@ -6,6 +6,7 @@ mod exec;
 pub mod exec_session;
 mod mount;
 mod ocf;
+mod replica;
 pub mod under_guard;
 mod unit;
 mod vip;

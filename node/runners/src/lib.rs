@@ -1,4 +1,4 @@
-//! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit and OCF resource agent.
+//! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit, OCF resource agent and database.
 
 #![forbid(unsafe_code)]
 
@@ -8,6 +8,7 @@ pub mod foreground;
 pub mod mount;
 pub mod ocf;
 pub mod reload_socket;
+pub mod replica;
 pub mod signal;
 pub mod unit;
 pub mod vip;

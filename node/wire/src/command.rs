@@ -30,7 +30,7 @@ use crate::trust::{
     holder_from_proto, holder_to_proto, new_authority_from_proto, new_authority_to_proto,
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
-use crate::{backup, failover, fence, host_report, lease, restore, secret, voting};
+use crate::{backup, failover, fence, host_report, lease, promotion, restore, secret, voting};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
@@ -114,6 +114,9 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::Restore(command) => Wire::Restore(restore::command_to_proto(command)),
         Command::Drill(command) => Wire::Drill(failover::command_to_proto(command)),
         Command::Fence(command) => Wire::Fence(fence::command_to_proto(command)),
+        Command::Promotion { service, command } => {
+            Wire::Promotion(promotion::command_to_proto(service, command))
+        }
     }
 }
 
@@ -263,6 +266,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::Restore(command) => Command::Restore(restore::command_from_proto(command)?),
         Wire::Drill(command) => Command::Drill(failover::command_from_proto(command)?),
         Wire::Fence(command) => Command::Fence(fence::command_from_proto(command)?),
+        Wire::Promotion(command) => promotion::command_from_proto(command)?,
     })
 }
 

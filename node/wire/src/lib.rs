@@ -17,6 +17,7 @@ mod lease;
 mod log_positions;
 mod node;
 mod plan;
+mod promotion;
 mod proposal;
 mod reply;
 mod restore;

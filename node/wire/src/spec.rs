@@ -3,6 +3,7 @@
 mod container;
 mod exec;
 mod ocf;
+mod replication;
 pub(crate) mod task;
 mod unit;
 mod vip;
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
-    Failback, Mode, OnQuorumLoss, OnUpdateFailure, PlacementSpec, Preference, RestartPolicy, ServiceSpec,
-    UpdatePolicy,
+    Failback, Mode, OnQuorumLoss, OnUpdateFailure, PlacementSpec, Preference, Replication, RestartPolicy,
+    ServiceSpec, UpdatePolicy, WhenAlone,
 };
 use muster_proto::v1;
 
@@ -82,6 +83,10 @@ fn mode_to_proto(mode: Mode) -> v1::service_spec::Mode {
         Mode::Exclusive => Wire::Exclusive(v1::ExclusiveMode {}),
         Mode::Replicated { count } => Wire::Replicated(v1::ReplicatedMode { count }),
         Mode::Everywhere => Wire::Everywhere(v1::EverywhereMode {}),
+        Mode::Promotable(Replication { count, confirmed_by, when_alone, max_lag }) => {
+            let go_on_when_alone = when_alone == WhenAlone::GoOn;
+            Wire::Promotable(v1::PromotableMode { count, confirmed_by, go_on_when_alone, max_lag })
+        }
     }
 }
 
@@ -91,6 +96,10 @@ fn mode_from_proto(mode: v1::service_spec::Mode) -> Mode {
         Wire::Exclusive(v1::ExclusiveMode {}) => Mode::Exclusive,
         Wire::Replicated(v1::ReplicatedMode { count }) => Mode::Replicated { count },
         Wire::Everywhere(v1::EverywhereMode {}) => Mode::Everywhere,
+        Wire::Promotable(v1::PromotableMode { count, confirmed_by, go_on_when_alone, max_lag }) => {
+            let when_alone = if go_on_when_alone { WhenAlone::GoOn } else { WhenAlone::Wait };
+            Mode::Promotable(Replication { count, confirmed_by, when_alone, max_lag })
+        }
     }
 }
 

@@ -3,12 +3,14 @@
 //! cycle makes the decisions, and this module combines them with the guard, its lease and the state.
 
 mod life;
+mod role;
 mod steps;
 mod wanted;
 
 use muster_core::command::{Observation, StopCause, Stopped};
-use muster_core::id::{BootId, Generation, NodeId, SlotId, TaskName};
+use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId, TaskName};
 use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
+use muster_core::promotion::{self, Activity};
 use muster_core::spec::Restart;
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Event, TaskReport};
@@ -18,6 +20,7 @@ use self::life::Life;
 pub(super) use self::steps::{Next, Step, StepResult};
 pub(super) use self::wanted::{Placed, Wanted};
 use super::health::{HealthChecks, HealthReport, Verdict};
+use super::replica::Runner;
 use super::report::Report;
 use super::view::GuardView;
 use crate::driver::TaskId;
@@ -39,6 +42,10 @@ pub struct LocalInstance {
     pub message: Option<String>,
     /// The process ids of its running tasks, as far as the guard told them.
     pub pids: Vec<(TaskName, i32)>,
+    /// Promotable: the session of its primary role, while clients may be sent to it.
+    pub primary_session: Option<SessionId>,
+    /// Promotable: whether it is a standby that replicates from a primary.
+    pub is_streaming: bool,
 }
 
 /// One slot.
@@ -62,6 +69,12 @@ pub(super) struct Instance {
     told_stopped: Option<Generation>,
     /// Why the guard can't clean up after it.
     unclean: Option<String>,
+    /// The latest report of its database.
+    replica: Option<(Runner, promotion::Report)>,
+    /// The step that starts its database is under way.
+    is_starting_database: bool,
+    /// The timeline whose primary was reported to have exited.
+    told_exit: Option<u64>,
 }
 
 impl Instance {
@@ -81,6 +94,9 @@ impl Instance {
             told: None,
             told_stopped: None,
             unclean: None,
+            replica: None,
+            is_starting_database: false,
+            told_exit: None,
         }
     }
 
@@ -164,7 +180,7 @@ impl Instance {
             Event::TaskStarted { pid, .. } => life.started(index, Some(*pid), now),
             Event::TaskExited { how, at_boottime_ns, killed, .. } => {
                 let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == *generation);
-                if placed.is_some_and(|placed| placed.hangs_on_lease() && !placed.has_lease(view)) {
+                if placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view)) {
                     // What ended with the lease did not fail.
                     life.expect_end(index, now);
                 }
@@ -205,7 +221,7 @@ impl Instance {
 
     /// What is to be seen of it: until it is cleaned up, it is ending.
     fn seen(&self) -> Option<Seen> {
-        let seen = self.seen.clone()?;
+        let seen = self.with_role(self.seen.clone()?);
         if let Some(why) = &self.unclean {
             return Some(Seen { state: InstanceState::Stopping, message: Some(why.clone()), ..seen });
         }
@@ -306,6 +322,9 @@ impl Instance {
             restarts: seen.as_ref().map_or(0, |seen| seen.restarts),
             message: seen.and_then(|seen| seen.message),
             pids: pids.filter_map(|(spec, known)| Some((spec.name.clone(), known.pid?))).collect(),
+            primary_session: self.open_primary(),
+            is_streaming: !placed.is_revoked
+                && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming),
         })
     }
 }

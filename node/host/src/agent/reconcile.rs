@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::{Generation, NodeId, NodeName, Revision, SlotId};
+use muster_core::promotion;
 use muster_core::state::State;
 use muster_guard::protocol::{Event, Request, TaskReport, Welcome};
 use tokio::sync::{mpsc, watch};
@@ -25,7 +26,8 @@ use tokio::time::Instant;
 use super::health::{HealthChecks, HealthReport};
 use super::instance::{Instance, LocalInstance, Next, Step, StepResult, Wanted};
 use super::paths::HostPaths;
-use super::report::Reporter;
+use super::replica::{Links, Runner};
+use super::report::{Report, Reporter};
 use super::unclean::Unclean;
 use super::view::GuardView;
 use crate::driver::{Driver, DriverError, TaskId};
@@ -58,6 +60,8 @@ pub(super) struct Reconciler {
     /// The last state that was compared: its topology, and whether it was paused or held.
     pub seen: Option<(Revision, bool, bool)>,
     pub unclean: mpsc::Receiver<Unclean>,
+    pub links: Links,
+    pub replica_reports: mpsc::Receiver<(Runner, promotion::Report)>,
 }
 
 impl Reconciler {
@@ -89,6 +93,12 @@ impl Reconciler {
                     if let Some(instance) = self.instances.get_mut(&report.id.slot) {
                         instance.take_health(&report, clock::monotonic());
                         concerned.insert(report.id.slot);
+                    }
+                }
+                Some((runner, report)) = self.replica_reports.recv() => {
+                    if let Some(instance) = self.instances.get_mut(&runner.id.slot) {
+                        concerned.insert(runner.id.slot.clone());
+                        instance.take_replica_report(runner, report);
                     }
                 }
                 Some(unclean) = self.unclean.recv() => {
@@ -199,6 +209,10 @@ impl Reconciler {
             let Some(instance) = self.instances.get_mut(slot) else { continue };
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
             instance.watch_health(&mut self.health);
+            self.links.keep(slot, instance.runner());
+            if let Some(command) = instance.primary_exit(self.node, &view) {
+                self.reporter.report(Report::PrimaryExited(slot.clone(), Box::new(command)));
+            }
             if let Some(report) = instance.report(self.node) {
                 self.reporter.report(report);
             }
@@ -239,7 +253,15 @@ async fn perform(
             if let Err(error) = paths.check(&order).await {
                 return StepResult::Start(task, Err(DriverError::NoPath(error)));
             }
+            let (session, is_database) = (order.session, order.spec.is_replicated());
             let result = driver.start(*order).await;
+            if is_database && result.is_ok() {
+                // A new run is a standby, which outlives the lease. No directive reaches it before this step has finished.
+                let request = Request::SetPrimary { slot: slot.clone(), session, primary: false };
+                if let Err(error) = guard.order(request, FORGET_TIME).await {
+                    tracing::debug!(instance = %slot, "the standby remains bound to the lease: {error}");
+                }
+            }
             if matches!(result, Err(DriverError::Busy(_))) {
                 // Something runs that this agent knows nothing of: have the guard tell everything anew.
                 guard.reconnect().await;

@@ -24,6 +24,8 @@ pub enum Report {
     Observed(Observation),
     /// It ended here, and the guard remembers that for good.
     Stopped(Stopped),
+    /// It was the primary of a promotable service, and has exited.
+    PrimaryExited(SlotId, Box<Command>),
 }
 
 impl Report {
@@ -31,6 +33,7 @@ impl Report {
         match self {
             Self::Observed(observation) => (Kind::Observed, observation.slot.clone()),
             Self::Stopped(stopped) => (Kind::Stopped, stopped.slot.clone()),
+            Self::PrimaryExited(slot, _) => (Kind::PrimaryExited, slot.clone()),
         }
     }
 
@@ -38,6 +41,7 @@ impl Report {
         match self {
             Self::Observed(observation) => Command::Observe(observation.clone()),
             Self::Stopped(stopped) => Command::Stopped(stopped.clone()),
+            Self::PrimaryExited(_, command) => (**command).clone(),
         }
     }
 }
@@ -45,6 +49,7 @@ impl Report {
 /// What is told first stands first: the end of an instance lets the next one begin elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
+    PrimaryExited,
     Stopped,
     Observed,
 }

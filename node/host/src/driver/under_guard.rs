@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use super::calls::ORDER_TIME;
 use super::{
     Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, container,
-    exec, mount, ocf, unit, vip,
+    exec, mount, ocf, replica, unit, vip,
 };
 use crate::guard_link::{GuardError, GuardLink};
 use crate::task_logs::log_dir;
@@ -146,6 +146,11 @@ impl UnderGuard {
             spec::Driver::Unit(unit) => unit::work(unit, order, &self.muster),
             spec::Driver::Container(container) => container::work(container, order, secrets, &self.muster)?,
             spec::Driver::Vip(vip) => vip::work(vip, order, &self.muster),
+            spec::Driver::Postgres(postgres) => replica::postgres(postgres, order, secrets, &self.muster)?,
+        };
+        let work = match &order.spec.role {
+            Some(role) => replica::with_role(work, role, order, &self.muster)?,
+            None => work,
         };
         let file = log_dir(&self.logs.data_dir, &order.id.slot).join(format!("{}.log", order.id.task));
         let log =
@@ -252,7 +257,11 @@ pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
     let of_driver = match &task.driver {
         spec::Driver::Exec(exec) => exec::needed_version(exec),
         spec::Driver::Mount(_) => HOLDS,
-        spec::Driver::Container(_) | spec::Driver::Ocf(_) | spec::Driver::Unit(_) | spec::Driver::Vip(_) => 0,
+        spec::Driver::Container(_)
+        | spec::Driver::Ocf(_)
+        | spec::Driver::Unit(_)
+        | spec::Driver::Vip(_)
+        | spec::Driver::Postgres(_) => 0,
     };
     let of_mounts = if task.mounts.is_empty() { 0 } else { HOLDS };
     of_driver.max(of_mounts).max(if notifies(task) { HEEDS_ALL } else { 0 })

@@ -1,4 +1,4 @@
-//! The snapshot records of feature level 9. Empty tables are omitted, so the snapshots of lower levels keep their encoding.
+//! The snapshot records of feature levels 9 and 10. Empty tables are omitted, so the snapshots of lower levels keep their encoding.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use muster_core::time::Timestamp;
 use muster_proto::v1::{self, state_record::Record};
 
 use crate::error::DecodeError;
-use crate::{backup, failover, fence, lease, restore, voting};
+use crate::{backup, failover, fence, lease, promotion, restore, voting};
 
 /// Returns the records in their order.
 pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
@@ -21,6 +21,12 @@ pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(fencing.holds.iter().map(|(slot, hold)| Record::FenceHold(fence::hold_to_proto(slot, hold))))
         .chain(fencing.history.iter().map(|record| Record::Fence(fence::record_to_proto(record))))
         .chain(finished.chain(open).map(Record::Failover))
+        .chain(
+            state
+                .replica_sets
+                .iter()
+                .map(|(name, set)| Record::ReplicaSet(promotion::set_to_proto(name, set))),
+        )
 }
 
 fn control(state: &State) -> v1::StoredControl {
@@ -91,4 +97,9 @@ pub(super) fn read_failover(state: &mut State, stored: &v1::StoredFailover) -> R
     }
     state.failovers.finished.push_back(record);
     Ok(true)
+}
+
+pub(super) fn read_replica_set(state: &mut State, stored: v1::StoredReplicaSet) -> Result<bool, DecodeError> {
+    let (service, set) = promotion::set_from_proto(stored)?;
+    Ok(state.replica_sets.insert(service, Arc::new(set)).is_none())
 }

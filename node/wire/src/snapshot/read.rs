@@ -47,6 +47,7 @@ enum Kind {
     FenceHold,
     Fence,
     Failover,
+    ReplicaSet,
 }
 
 impl Kind {
@@ -69,6 +70,7 @@ impl Kind {
             Record::FenceHold(_) => Self::FenceHold,
             Record::Fence(_) => Self::Fence,
             Record::Failover(_) => Self::Failover,
+            Record::ReplicaSet(_) => Self::ReplicaSet,
         }
     }
 
@@ -91,6 +93,7 @@ impl Kind {
             Self::FenceHold => "fence hold",
             Self::Fence => "fence",
             Self::Failover => "failover",
+            Self::ReplicaSet => "replica set",
         }
     }
 }
@@ -234,6 +237,7 @@ impl StateReader {
             Record::FenceHold(hold) => control::read_hold(state, &hold)?,
             Record::Fence(record) => control::read_fence(state, record)?,
             Record::Failover(record) => control::read_failover(state, &record)?,
+            Record::ReplicaSet(set) => control::read_replica_set(state, set)?,
         })
     }
 }

@@ -10,6 +10,7 @@ use muster_proto::v1;
 use super::container::{container_from_proto, container_to_proto};
 use super::exec::{exec_from_proto, exec_to_proto};
 use super::ocf::{ocf_from_proto, ocf_to_proto};
+use super::replication::{postgres_from_proto, postgres_to_proto, role_from_proto, role_to_proto};
 use super::unit::{unit_from_proto, unit_to_proto};
 use super::vip::{vip_from_proto, vip_to_proto};
 use crate::error::{DecodeError, known, required, task_name, to_ms};
@@ -21,6 +22,7 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         Driver::Unit(unit) => Some(v1::task_spec::Driver::Unit(unit_to_proto(unit))),
         Driver::Container(container) => Some(v1::task_spec::Driver::Container(container_to_proto(container))),
         Driver::Vip(vip) => Some(v1::task_spec::Driver::Vip(vip_to_proto(vip))),
+        Driver::Postgres(postgres) => Some(v1::task_spec::Driver::Postgres(postgres_to_proto(postgres))),
         // An agent makes it of `mounts` for itself.
         Driver::Mount(_) => None,
     };
@@ -35,6 +37,8 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         restart: restart_to_proto(task.restart).into(),
         mounts: task.mounts.iter().map(mount_to_proto).collect(),
         on_failure: on_failure_to_proto(task.on_failure).into(),
+        only_primary: task.only_primary,
+        role: task.role.as_deref().map(role_to_proto),
     }
 }
 
@@ -149,6 +153,7 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
             Driver::Container(Box::new(container_from_proto(container)?))
         }
         v1::task_spec::Driver::Vip(vip) => Driver::Vip(vip_from_proto(vip)?),
+        v1::task_spec::Driver::Postgres(postgres) => Driver::Postgres(postgres_from_proto(postgres)?),
     };
     Ok(TaskSpec {
         name: task_name(&task.name, "task.name")?,
@@ -158,6 +163,8 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
         mounts: task.mounts.into_iter().map(mount_from_proto).collect(),
         restart: restart_from_proto(task.restart)?,
         on_failure: on_failure_from_proto(task.on_failure)?,
+        only_primary: task.only_primary,
+        role: task.role.map(role_from_proto).transpose()?,
     })
 }
 

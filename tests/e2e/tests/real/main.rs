@@ -20,10 +20,13 @@ mod mistakes;
 mod partition;
 mod pause;
 mod planned;
+mod postgres;
+mod postgres_features;
 mod processes;
 mod quorum;
 mod recover;
 mod replicated;
+mod roles;
 mod scene;
 mod secrets;
 mod servers;
@@ -73,6 +76,9 @@ fn main() -> ExitCode {
         voters::trials,
         watchdog::trials,
         secrets::trials,
+        postgres::trials,
+        postgres_features::trials,
+        roles::trials,
     ];
     let mut trials: Vec<Trial> = trials.iter().flat_map(|of| of(&stage)).collect();
     trials.sort_by_key(|trial| trial.kind() != BESIDE);

@@ -10,6 +10,7 @@ use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_core::state::fence::FenceCommand;
 use muster_core::state::pause::LeaseCommand;
+use muster_core::state::replica_sets::PromotionCommand;
 
 use crate::ops::{CallContext, Operations};
 use muster_auth::admission::may_be_member;
@@ -37,6 +38,16 @@ fn origin(command: &Command) -> Origin {
         Command::HoldSecretKey { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
+        Command::Promotion { command, .. } => match command {
+            PromotionCommand::Report { node, .. } | PromotionCommand::PrimaryExited { node, .. } => {
+                Origin::Node(*node)
+            }
+            PromotionCommand::Advance => Origin::Leader,
+            PromotionCommand::Switchover { .. }
+            | PromotionCommand::Promote { .. }
+            | PromotionCommand::Reinit { .. }
+            | PromotionCommand::PauseFailover(_) => Origin::Caller,
+        },
         // A member of Raft asks for another node too, when that one has asked it.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)

@@ -82,7 +82,9 @@ impl View<'_> {
     fn wanted(&self, service: &Service) -> usize {
         match service.spec.mode {
             Mode::Exclusive => 1,
-            Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
+            Mode::Replicated { count } | Mode::Promotable(muster_core::spec::Replication { count, .. }) => {
+                usize::try_from(count).unwrap_or(usize::MAX)
+            }
             Mode::Everywhere => {
                 let is_guarded = self.state.guards_secrets(&service.spec);
                 let eligible = self.state.nodes.values().filter(|node| {

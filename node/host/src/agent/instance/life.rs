@@ -377,7 +377,7 @@ fn same_tasks(started: &[TaskSpec], newer: &[TaskSpec]) -> bool {
         {
             pinned.image.clone_from(&tagged.image);
         }
-        *started == newer
+        started.without_live_settings() == newer.without_live_settings()
     };
     started == newer || (started.len() == newer.len() && started.iter().zip(newer).all(is_same))
 }

@@ -167,7 +167,16 @@ impl Instance {
     }
 
     fn begin_start(&mut self, task: usize, now: Instant, view: &GuardView, node: &NodeName) -> Next {
+        let is_primary = self.open_primary().is_some_and(|session| view.valid_session() == Some(session));
         let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
+        if life.spec.tasks[task].only_primary && !is_primary {
+            // The tasks of the primary come last, so a standby is complete without them.
+            let seen =
+                Seen { state: InstanceState::Running, restarts: life.cycle.restart_count(), message: None };
+            life.on(Happened::Reported(seen.clone()), now);
+            self.seen = Some(seen);
+            return Next::Wait;
+        }
         if !placed.may_start(view, life.has_run) {
             // It is asked again when the lease or the session changes.
             if let Some(seen) = &mut self.seen {
@@ -178,12 +187,13 @@ impl Instance {
         }
         life.starting(task, now);
         let spec = &life.spec.tasks[task];
+        self.is_starting_database = spec.is_replicated();
         let order = StartOrder {
             id: TaskId { slot: self.slot.clone(), task: spec.name.clone() },
             generation: life.generation,
             session: placed.session.unwrap_or(SessionId(0)),
             node: node.clone(),
-            binding: placed.binding(),
+            binding: placed.binding(spec),
             stop_on_quorum_loss: placed.stops_on_quorum_loss(),
             stop_timeout: life.spec.stop_timeout,
             spec: spec.clone(),
@@ -194,7 +204,7 @@ impl Instance {
 
     /// Takes in what came of a step.
     pub fn take_result(&mut self, generation: Generation, result: StepResult, now: Instant) {
-        self.is_busy = false;
+        (self.is_busy, self.is_starting_database) = (false, false);
         let Some(life) = self.life.as_mut().filter(|life| life.generation == generation) else { return };
         match result {
             StepResult::Start(task, Ok(())) => {

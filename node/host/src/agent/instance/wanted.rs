@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_core::id::{Generation, Revision, SessionId, SlotId};
-use muster_core::spec::{OnQuorumLoss, ServiceSpec, mount};
+use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
 use muster_core::state::State;
 use muster_core::state::slot::{InstanceState, Observed, Placement};
 use muster_guard::protocol::Binding;
@@ -41,6 +41,18 @@ pub(in crate::agent) struct Placed {
     pub spec: Arc<ServiceSpec>,
     /// What the state says about the instance. While it is adrift that is not this agent's to change.
     pub recorded: Option<Observed>,
+    /// Set if it is the primary of a promotable service.
+    pub primary: Option<PrimaryRole>,
+}
+
+/// The primary role of a placement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::agent) struct PrimaryRole {
+    pub timeline: u64,
+    /// The run of the database task that was elected.
+    pub run: u64,
+    pub session: SessionId,
+    pub is_open: bool,
 }
 
 impl Wanted {
@@ -55,6 +67,17 @@ impl Wanted {
             on_trial: placement.on_trial,
             spec: mount::with_holders(&service.version_of(placement).resolved()),
             recorded: placement.session.map(|_| placement.observed.clone()),
+            primary: state.replica_sets.get(&slot.service).and_then(|set| {
+                let primary = set
+                    .primary()
+                    .filter(|p| (p.member, p.generation) == (slot.index, placement.generation))?;
+                Some(PrimaryRole {
+                    timeline: set.timeline,
+                    run: primary.run,
+                    session: primary.session,
+                    is_open: primary.is_open,
+                })
+            }),
         });
         Self {
             judged_at: state.revision,
@@ -79,8 +102,19 @@ impl Placed {
         self.spec.mode.is_exclusive()
     }
 
-    pub fn binding(&self) -> Binding {
-        if self.is_exclusive() { Binding::Exclusive } else { Binding::Free }
+    pub fn binding(&self, task: &TaskSpec) -> Binding {
+        if self.is_exclusive() || task.only_primary {
+            Binding::Exclusive
+        } else if self.spec.mode.is_promotable() {
+            Binding::Promotable
+        } else {
+            Binding::Free
+        }
+    }
+
+    /// Whether the guard may kill it when the lease expires. The state may no longer say that it was the primary.
+    pub fn may_end_with_lease(&self) -> bool {
+        self.hangs_on_lease() || self.spec.mode.is_promotable()
     }
 
     /// Whether an instance that is not exclusive ends with the lease all the same (R13).

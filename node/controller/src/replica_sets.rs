@@ -1,0 +1,32 @@
+//! Ends the waits of promotable services. Every other step of an election is taken when a report is applied.
+
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::command::Command;
+use muster_core::state::State;
+use muster_core::state::replica_sets::PromotionCommand;
+
+use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
+
+/// The shortest wait is five seconds, and each check evaluates every promotable service.
+const CHECK_INTERVAL: Duration = Duration::from_millis(400);
+
+impl Controller {
+    pub(super) fn advance_replica_sets(&self, leading: &mut Leading, state: &State) {
+        if state.replica_sets.is_empty()
+            || !leading.sets_checked.is_due(clock::monotonic(), (), CHECK_INTERVAL)
+        {
+            return;
+        }
+        for service in state.overdue_replica_sets(self.proposer.now(state)) {
+            let what = Proposed::Advance(service.clone());
+            if leading.proposed.is_due(clock::monotonic(), what.clone(), PROPOSAL_REPEAT) {
+                self.propose(
+                    what,
+                    Command::Promotion { service: service.clone(), command: PromotionCommand::Advance },
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The role of an instance of a promotable service, as far as it concerns the life cycle of its tasks.
+
+use muster_core::command::Command;
+use muster_core::id::{NodeId, SessionId};
+use muster_core::lifecycle::{Report as Seen, TaskState};
+use muster_core::promotion::{Activity, Report};
+use muster_core::spec::TaskSpec;
+use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::state::slot::InstanceState;
+
+use super::Instance;
+use crate::agent::replica::Runner;
+use crate::agent::view::GuardView;
+use crate::driver::TaskId;
+
+impl Instance {
+    /// The runner of its database, once the start has been completed.
+    pub fn runner(&self) -> Option<Runner> {
+        let life = self.life.as_ref().filter(|_| !self.is_starting_database)?;
+        let index = life.spec.tasks.iter().position(TaskSpec::is_replicated)?;
+        let id = TaskId { slot: self.slot.clone(), task: life.spec.tasks[index].name.clone() };
+        Some(Runner {
+            id,
+            generation: life.generation,
+            start: life.tasks[index].run,
+            pid: life.tasks[index].pid?,
+        })
+    }
+
+    /// Takes in a report of a runner.
+    pub fn take_replica_report(&mut self, runner: Runner, report: Report) {
+        if self.runner().as_ref() == Some(&runner) {
+            self.replica = Some((runner, report));
+        }
+    }
+
+    /// The latest report of the runner that is running now.
+    pub(super) fn replica_report(&self) -> Option<&Report> {
+        let (runner, report) = self.replica.as_ref()?;
+        (self.runner().as_ref() == Some(runner)).then_some(report)
+    }
+
+    /// The session of the primary, if this run is the primary and clients may be sent to it (P9).
+    pub(super) fn open_primary(&self) -> Option<SessionId> {
+        let (placed, report) = (self.placed_now()?, self.replica_report()?);
+        let primary = placed.primary.filter(|primary| primary.is_open && primary.run == report.run)?;
+        (report.activity == Activity::Primary && !placed.is_revoked).then_some(primary.session)
+    }
+
+    /// P3: reports once that the run which was elected has exited, with every task of the primary.
+    pub fn primary_exit(&mut self, node: NodeId, view: &GuardView) -> Option<Command> {
+        let (life, primary) = (self.life.as_ref()?, self.placed_now()?.primary?);
+        if !self.is_known || view.session != Some(primary.session) || self.told_exit == Some(primary.timeline)
+        {
+            return None;
+        }
+        let is_other_run = self.replica_report().is_some_and(|report| report.run != primary.run);
+        let has_exited = |(task, state): (&TaskSpec, &TaskState)| match state {
+            TaskState::Stopped | TaskState::Over { .. } => true,
+            // A run that has not been executed yet cannot have been elected.
+            TaskState::Starting => !task.only_primary,
+            TaskState::Running { .. } | TaskState::Stopping { .. } => {
+                !task.only_primary && (is_other_run || !task.is_replicated())
+            }
+        };
+        if life.spec.replicated_task().is_none()
+            || !life.spec.tasks.iter().zip(life.cycle.tasks()).all(has_exited)
+        {
+            return None;
+        }
+        self.told_exit = Some(primary.timeline);
+        let command = PromotionCommand::PrimaryExited {
+            node,
+            timeline: primary.timeline,
+            guard_boot: self.guard_boot?,
+        };
+        Some(Command::Promotion { service: self.slot.service.clone(), command })
+    }
+
+    /// An instance whose tasks run counts as running only while its database is the primary or replicates from it.
+    pub(super) fn with_role(&self, seen: Seen) -> Seen {
+        let has_database = self.life.as_ref().is_some_and(|life| life.spec.replicated_task().is_some());
+        if !has_database || seen.state != InstanceState::Running {
+            return seen;
+        }
+        let report = self.replica_report();
+        if let Some(problem) = report.and_then(|report| report.problem.clone()) {
+            return Seen { state: InstanceState::Unhealthy, message: Some(problem), ..seen };
+        }
+        let message = match report.map(|report| report.activity) {
+            Some(Activity::Primary | Activity::Streaming) => return seen,
+            // A restarted agent reconnects within milliseconds, and restarts a runner that stays silent.
+            None if self.runner().is_some_and(|runner| runner.start == 0) => return seen,
+            None | Some(Activity::Starting) => "the database is starting",
+            Some(Activity::Detached) => "waiting for the election of a primary",
+            Some(Activity::Copying) => "preparing the data",
+            Some(Activity::Connecting) => "connecting to the primary",
+            Some(Activity::Promoting) => "being promoted",
+        };
+        Seen { state: InstanceState::Starting, message: Some(message.to_owned()), ..seen }
+    }
+}

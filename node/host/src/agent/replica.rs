@@ -1,0 +1,226 @@
+//! Connects the runners of replicated tasks to the replicated state: sends each its directive, and records its reports.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use muster_base::clock;
+use muster_base::submit::Submit;
+use muster_core::command::Command;
+use muster_core::id::{Generation, NodeId, NodeName, SlotId};
+use muster_core::promotion::{Activity, Data, Directive, Order, Report};
+use muster_core::state::State;
+use muster_core::state::replica_sets::PromotionCommand;
+use muster_guard::protocol::Request;
+use muster_runners::replica::channel::{self, Connection};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::health::{HealthReport, Verdict};
+use crate::driver::TaskId;
+use crate::driver::calls::ORDER_TIME;
+use crate::guard_link::GuardLink;
+
+/// The pause between attempts to connect doubles from the first to the second of these.
+const CONNECT_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
+/// Positions and other details on which no decision depends are recorded at most this often.
+const DETAIL_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a report or a request to the guard has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A runner reports every second. One that is silent for this long is restarted.
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
+/// A running runner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Runner {
+    pub id: TaskId,
+    pub generation: Generation,
+    /// The agent's count of the task's starts.
+    pub start: u64,
+    pub pid: i32,
+}
+
+/// The handles that every link uses.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub node: NodeId,
+    pub node_name: NodeName,
+    pub state: watch::Receiver<Arc<State>>,
+    pub guard: GuardLink,
+    pub submit: Arc<dyn Submit>,
+    pub reports: mpsc::Sender<(Runner, Report)>,
+    pub health: mpsc::Sender<HealthReport>,
+}
+
+/// The links to all runners of this host.
+pub(super) struct Links {
+    shared: Shared,
+    links: BTreeMap<SlotId, (Runner, AbortOnDropHandle<()>)>,
+}
+
+impl Links {
+    pub fn new(shared: Shared) -> Self {
+        Self { shared, links: BTreeMap::new() }
+    }
+
+    /// Keeps a link to a slot's runner, or to none.
+    pub fn keep(&mut self, slot: &SlotId, runner: Option<Runner>) {
+        if self.links.get(slot).map(|(known, _)| known) == runner.as_ref() {
+            return;
+        }
+        self.links.remove(slot);
+        if let Some(runner) = runner {
+            let link =
+                Link { shared: self.shared.clone(), runner: runner.clone(), heard: clock::monotonic() };
+            self.links.insert(slot.clone(), (runner, AbortOnDropHandle::new(tokio::spawn(link.run()))));
+        }
+    }
+}
+
+struct Link {
+    shared: Shared,
+    runner: Runner,
+    heard: Instant,
+}
+
+impl Link {
+    async fn run(mut self) {
+        let name = channel::name(self.shared.node_name.as_str(), &self.runner.id, self.runner.generation);
+        let mut pause = CONNECT_PAUSES.0;
+        loop {
+            let error = match Connection::open(&name, self.runner.pid).await {
+                Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
+                Err(error) => error,
+            };
+            if clock::monotonic() >= self.heard + SILENCE_LIMIT {
+                let verdict = Verdict::Unhealthy(format!(
+                    "it has not reported for {} s: {error}",
+                    SILENCE_LIMIT.as_secs()
+                ));
+                let report = HealthReport { id: self.runner.id.clone(), run: self.runner.start, verdict };
+                let _agent_stops = self.shared.health.send(report).await;
+                self.heard = clock::monotonic();
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(CONNECT_PAUSES.1);
+        }
+    }
+
+    /// Runs until the connection fails.
+    async fn exchange(&mut self, mut connection: Connection) -> io::Result<io::Error> {
+        let (mut report, mut sent) = (None::<Report>, None::<Directive>);
+        let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
+        let mut details_due = clock::monotonic();
+        loop {
+            let state = Arc::clone(&self.shared.state.borrow_and_update());
+            let mut wake = self.heard + SILENCE_LIMIT;
+            if let Some((report, directive)) = report.as_ref().zip(self.directive(&state)) {
+                if recording.is_terminated() && self.is_due(&state, report, &directive, details_due) {
+                    recording = self.record(report.clone()).fuse();
+                    details_due = clock::monotonic() + DETAIL_INTERVAL;
+                }
+                let is_new = sent.as_ref().is_none_or(|sent| {
+                    Directive { revision: directive.revision, ..sent.clone() } != directive
+                });
+                if is_new && self.arm(&state, report, &directive, sent.as_ref()).await {
+                    connection.send(&directive).await?;
+                    sent = Some(directive);
+                } else if is_new {
+                    wake = clock::monotonic() + RETRY_PAUSE;
+                }
+            }
+            tokio::select! {
+                biased;
+                received = connection.receive::<Report>() => {
+                    let received = received?;
+                    self.heard = clock::monotonic();
+                    if report.replace(received.clone()).as_ref() != Some(&received) {
+                        self.shared.reports.send((self.runner.clone(), received)).await.map_err(io::Error::other)?;
+                    }
+                }
+                changed = self.shared.state.changed() => changed.map_err(io::Error::other)?,
+                () = &mut recording, if !recording.is_terminated() => {}
+                () = sleep_until(wake) => if clock::monotonic() >= self.heard + SILENCE_LIMIT {
+                    return Ok(io::ErrorKind::TimedOut.into());
+                },
+            }
+        }
+    }
+
+    /// The directive, if the state has the runner's placement.
+    fn directive(&self, state: &State) -> Option<Directive> {
+        state.slots.get(&self.runner.id.slot)?.placement(self.runner.generation)?;
+        state.directive(&self.runner.id.slot)
+    }
+
+    /// Whether the report differs from the recorded one, and should be recorded now.
+    fn is_due(&self, state: &State, report: &Report, directive: &Directive, details_due: Instant) -> bool {
+        let slot = &self.runner.id.slot;
+        let Some(member) = state.replica_sets.get(&slot.service).and_then(|set| set.members.get(&slot.index))
+        else {
+            return false;
+        };
+        let placement = state.slots.get(slot).and_then(|slot| slot.placement(self.runner.generation));
+        let is_accepted = placement.is_some_and(|placement| placement.session.is_some());
+        let is_informative = report.data != Data::Unknown || report.problem.is_some();
+        is_accepted
+            && is_informative
+            && member.report != *report
+            && (report.is_urgent(&member.report, directive.barrier()) || clock::monotonic() >= details_due)
+    }
+
+    /// Submits a report, and waits until this node's state shows the result.
+    fn record(&self, report: Report) -> BoxFuture<'static, ()> {
+        let (slot, submit, mut state) =
+            (&self.runner.id.slot, Arc::clone(&self.shared.submit), self.shared.state.clone());
+        let command = PromotionCommand::Report {
+            node: self.shared.node,
+            member: slot.index,
+            generation: self.runner.generation,
+            report: Box::new(report),
+        };
+        let command = Command::Promotion { service: slot.service.clone(), command };
+        Box::pin(async move {
+            match submit.submit(command).await {
+                Ok(reply) => {
+                    let applied =
+                        async { state.wait_for(|state| state.revision >= reply.revision).await.is_ok() };
+                    let _is_applied = tokio::time::timeout(DETAIL_INTERVAL, applied).await;
+                }
+                Err(error) => {
+                    tracing::debug!("the report of a replica was not recorded: {error}");
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        })
+    }
+
+    /// P1: the guard binds the task to the lease before the runner is told to promote. Returns whether the directive may be sent.
+    async fn arm(
+        &self,
+        state: &State,
+        report: &Report,
+        directive: &Directive,
+        sent: Option<&Directive>,
+    ) -> bool {
+        let promotes = |directive: &Directive| {
+            matches!(directive.order, Order::Lead { .. }) && directive.run == report.run
+        };
+        let is_armed =
+            matches!(report.activity, Activity::Promoting | Activity::Primary) || sent.is_some_and(promotes);
+        if is_armed || !promotes(directive) {
+            return true;
+        }
+        let slot = &self.runner.id.slot;
+        let Some(primary) = state.replica_sets.get(&slot.service).and_then(|set| set.primary()) else {
+            return false;
+        };
+        let request = Request::SetPrimary { slot: slot.clone(), session: primary.session, primary: true };
+        let result = self.shared.guard.order(request, ORDER_TIME).await;
+        result.inspect_err(|error| tracing::debug!(instance = %slot, "not promoted yet: {error}")).is_ok()
+    }
+}

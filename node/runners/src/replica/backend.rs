@@ -1,0 +1,100 @@
+//! The operations that the runner needs from a database. The order of the operations is decided by
+//! [`muster_core::promotion::instance`], and the data directory is managed by [`super::data_dir`].
+
+use std::path::Path;
+
+use muster_core::promotion::instance::Sample;
+use muster_core::promotion::{Activity, Directive, Position};
+use tokio::sync::watch;
+
+use super::process::Server;
+
+/// Why an operation has not succeeded. The text is shown to operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// It is making normal progress, and is called again at once.
+    #[error("{0}")]
+    Pending(String),
+    /// It is reported as a problem, and tried again after a pause.
+    #[error("{0}")]
+    Failed(String),
+    /// The task exits.
+    #[error("{0}")]
+    Fatal(String),
+}
+
+impl Error {
+    /// Converts the error of a file operation, such as "create", into [`Self::Failed`].
+    pub fn io(verb: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Self + use<> {
+        let action = format!("cannot {verb} {}", path.display());
+        move |error| Self::Failed(format!("{action}: {error}"))
+    }
+}
+
+/// The result of [`Backend::observe`].
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The measurement.
+    pub sample: Sample,
+    /// Advice for the operator.
+    pub message: Option<String>,
+    /// A fault that needs an operator, such as an invalid parameter or a failing archive.
+    pub problem: Option<String>,
+}
+
+/// Receives the progress of a long operation.
+pub type Progress = watch::Sender<Option<String>>;
+
+/// A kind of database. Any operation may be cancelled by dropping it, and must then kill the programs that it runs, except the
+/// server. Every operation can be repeated, and all but `create`, `copy`, `rewind` and `follow` return within seconds.
+#[expect(async_fn_in_trait, reason = "the runner has one thread, so the futures need not be Send")]
+pub trait Backend {
+    /// A file in the data directory that keeps its inode while the server runs, and is replaced when a backup is restored.
+    const ANCHOR: &'static str;
+    /// Whether [`Self::rewind`] is implemented. Otherwise diverged data is copied again.
+    const CAN_REWIND: bool;
+
+    /// The server process.
+    fn server(&mut self) -> &mut Server;
+
+    /// A value that all copies and backups of one database share, read from the data directory without a server.
+    async fn identity(&mut self) -> Option<String>;
+
+    /// Creates a new database in `target`, an empty directory that then becomes the data directory.
+    async fn create(&mut self, directive: &Directive, target: &Path) -> Result<(), Error>;
+
+    /// Checks that the existing data directory can be taken over, and prepares it.
+    async fn adopt(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Copies the primary's data to `target`, an empty directory that then becomes the data directory.
+    async fn copy(&mut self, directive: &Directive, target: &Path, progress: &Progress) -> Result<(), Error>;
+
+    /// Checks that the primary can be copied or rewound from, and that no other server uses the data directory. It is called
+    /// after [`Self::stop`], before any data is changed.
+    async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Discards the records that the primary lacks. After an error, the data is copied again.
+    async fn rewind(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Starts the server as a read-only standby that replicates from nobody (P1). It need not be ready on return.
+    async fn start(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Stops receiving, waits until the whole log is replayed, and returns its end (P4).
+    async fn detach(&mut self, directive: &Directive) -> Result<Position, Error>;
+
+    /// Makes the server replicate from the primary, which may still be a standby for a moment. Starts the server if it is not
+    /// running, which is the case after a copy or a rewind.
+    async fn follow(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Applies the directive's quorum, and then accepts writes on its timeline. Any error but `Pending` ends the task.
+    async fn promote(&mut self, directive: &Directive) -> Result<(), Error>;
+
+    /// Applies the directive's quorum, and returns a position that covers every write acknowledged under an earlier one (P10).
+    async fn barrier(&mut self, directive: &Directive) -> Result<Position, Error>;
+
+    /// Measures the server, and applies changed settings. It is called every few milliseconds during a failover.
+    async fn observe(&mut self, directive: &Directive, activity: Activity) -> Result<Observation, Error>;
+
+    /// Stops the server gracefully, if it is running. A primary first sends its whole log to its standbys.
+    async fn stop(&mut self);
+}

@@ -1,0 +1,129 @@
+//! The connection between the agent and a runner: one JSON document per line, directives in one direction and reports in the
+//! other. Unknown fields are ignored, because a runner can be older than its agent.
+//!
+//! The socket is abstract, so it disappears with the task. Any local process can bind or connect to such a name, so both sides
+//! check the peer's credentials.
+
+use std::io;
+use std::time::Duration;
+
+use futures::{SinkExt, StreamExt};
+use muster_base::task::TaskId;
+use muster_core::id::Generation;
+use muster_core::promotion::{Directive, Report};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio_util::codec::{Framed, LinesCodec};
+
+/// The runner repeats its report this often, so that the agent notices a runner that hangs.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// A peer that does not read for this long is disconnected.
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Holds 256 parameters and 256 `hba` lines of the greatest length, with escapes.
+const MAX_LINE_BYTES: usize = 8 << 20;
+
+/// The socket's name. It can be derived again after an agent restart, and fits the 107 bytes of a socket address.
+#[must_use]
+pub fn name(node: &str, id: &TaskId, generation: Generation) -> String {
+    let task = crc32c::crc32c(format!("{node} {} {}", id.slot, id.task).as_bytes());
+    format!("muster-replica-{generation}-{task:08x}")
+}
+
+/// One end of a connection.
+pub struct Connection(Framed<UnixStream, LinesCodec>);
+
+impl Connection {
+    fn new(stream: UnixStream) -> Self {
+        Self(Framed::new(stream, LinesCodec::new_with_max_length(MAX_LINE_BYTES)))
+    }
+
+    /// Connects to the runner with this process ID.
+    ///
+    /// # Errors
+    /// If nothing listens, or another process does.
+    pub async fn open(name: &str, runner: i32) -> io::Result<Self> {
+        let stream = UnixStream::connect(format!("\0{name}")).await?;
+        if stream.peer_cred()?.pid() != Some(runner) {
+            return Err(io::Error::other("another process listens on the task's socket"));
+        }
+        Ok(Self::new(stream))
+    }
+
+    /// Sends a message.
+    ///
+    /// # Errors
+    /// If the peer is gone or does not read.
+    pub async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        let sending = self.0.send(serde_json::to_string(message)?);
+        tokio::time::timeout(SEND_TIMEOUT, sending).await?.map_err(io::Error::other)
+    }
+
+    /// Receives a message. Can be cancelled.
+    ///
+    /// # Errors
+    /// If the peer is gone or sends something else.
+    pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let line = self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)?;
+        Ok(serde_json::from_str(&line)?)
+    }
+}
+
+/// The runner's side.
+pub(super) struct Endpoint {
+    pub listener: UnixListener,
+    pub agent_user: u32,
+    pub directives: watch::Sender<Option<Directive>>,
+    pub reports: watch::Receiver<Report>,
+    /// Replaces the message of a report during a long operation.
+    pub progress: watch::Receiver<Option<String>>,
+}
+
+impl Endpoint {
+    /// Serves the agent that connected last.
+    pub async fn serve(mut self) {
+        let mut agent: Option<Connection> = None;
+        loop {
+            let received = async {
+                match &mut agent {
+                    Some(connection) => connection.receive::<Directive>().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                accepted = self.listener.accept() => match accepted {
+                    Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| [0, self.agent_user].contains(&peer.uid())) => {
+                        agent = Some(Connection::new(stream));
+                    }
+                    Ok(_) => continue,
+                    Err(_) => tokio::time::sleep(HEARTBEAT).await,
+                },
+                directive = received => {
+                    match directive {
+                        Ok(directive) => self.pass_on(directive),
+                        Err(_) => agent = None,
+                    }
+                    continue;
+                }
+                changed = self.reports.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(HEARTBEAT) => {}
+            }
+            let mut report = self.reports.borrow_and_update().clone();
+            report.message = self.progress.borrow().clone().or(report.message);
+            report.truncate();
+            if let Some(connection) = &mut agent
+                && connection.send(&report).await.is_err()
+            {
+                agent = None;
+            }
+        }
+    }
+
+    /// A restarted agent may have an older state. Its directive must not replace a newer one that has not been read yet.
+    fn pass_on(&self, directive: Directive) {
+        if self.directives.borrow().as_ref().is_none_or(|known| known.revision <= directive.revision) {
+            self.directives.send_replace(Some(directive));
+        }
+    }
+}

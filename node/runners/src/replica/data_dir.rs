@@ -1,0 +1,359 @@
+//! The data directory, and the record beside it that says whose data it is (P7).
+//!
+//! ```text
+//!   DATA                  the database
+//!   DATA.muster/          the record, unfinished copies, and the backend's own files
+//!   DATA.old-TIME         data of this service that was replaced or rewound; deleted only by keep_old_data
+//!   DATA.foreign-TIME     other data that an operator had replaced; never deleted
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use muster_base::clock;
+use muster_core::promotion::Data;
+use serde::{Deserialize, Serialize};
+
+use super::backend::Error;
+use super::{process, say};
+
+const RECORD: &str = "instance.json";
+const INCOMING: &str = "incoming";
+/// Free space that must remain after a copy of the old data was made, for the WAL that follows.
+const SPARE_BYTES: u64 = 64 << 20;
+/// The longest time for a local copy of the data.
+const COPY_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The directory for Muster's own files that belongs to a data directory.
+#[must_use]
+pub fn state_dir(data: &Path) -> PathBuf {
+    sibling(data, "muster")
+}
+
+fn sibling(data: &Path, suffix: &str) -> PathBuf {
+    PathBuf::from(format!("{}.{suffix}", data.display()))
+}
+
+/// Replaces a file atomically and durably.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write_durably(path: &Path, content: &[u8]) -> Result<(), Error> {
+    let write = || {
+        let temporary = sibling(path, "tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        rename_durably(&temporary, path)
+    };
+    write().map_err(Error::io("write", path))
+}
+
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    to.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+/// A random number other than 0.
+pub(super) fn random() -> Result<u64, Error> {
+    getrandom::u64()
+        .map(|number| number.max(1))
+        .map_err(|error| Error::Fatal(format!("no random numbers: {error}")))
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    set: String,
+    copy: u64,
+    is_partial: bool,
+    /// The inode and creation time of the backend's anchor file.
+    anchor: Option<(u64, Option<Duration>)>,
+    /// The backend's identity of the database.
+    identity: Option<String>,
+}
+
+/// The data directory of one instance.
+pub(super) struct DataDir {
+    path: PathBuf,
+    anchor: PathBuf,
+    keep: Option<u32>,
+    record: Record,
+    data: Data,
+    /// This run has made the partial data, and has already kept whatever preceded it.
+    is_disposable: bool,
+}
+
+impl DataDir {
+    /// Examines the directory. `identity` is that of the database in it.
+    pub fn open(
+        path: &Path,
+        anchor: &str,
+        set: &str,
+        identity: Option<&str>,
+        keep: Option<u32>,
+    ) -> Result<Self, Error> {
+        let state = state_dir(path);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&state).map_err(|error| {
+            let remedy = "the task's user must own the parent of the data directory";
+            Error::Failed(format!("cannot create {}: {error}; {remedy}", state.display()))
+        })?;
+        let stored = match fs::read(state.join(RECORD)) {
+            Ok(bytes) => serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.set == set),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(Error::io("read", &state.join(RECORD))(error)),
+        };
+        let record = Record { set: set.to_owned(), copy: random()?, ..Record::default() };
+        let mut this = Self {
+            path: path.to_owned(),
+            anchor: path.join(anchor),
+            keep,
+            record,
+            data: Data::Empty,
+            is_disposable: false,
+        };
+        this.check_movable()?;
+        if is_empty(path).map_err(Error::io("read", path))? {
+            return Ok(this);
+        }
+        this.data = Data::Foreign;
+        let Some(stored) =
+            stored.filter(|stored| identity.is_some() && stored.identity.as_deref() == identity)
+        else {
+            return Ok(this);
+        };
+        if stored.anchor.is_some() && stored.anchor == this.read_anchor() {
+            this.data = if stored.is_partial { Data::Partial } else { Data::Present };
+            this.record = stored;
+        } else {
+            say(format_args!(
+                "{} was restored or moved; it does not count in elections until it has caught up",
+                path.display()
+            ));
+            this.claim(stored.identity, false)?;
+        }
+        Ok(this)
+    }
+
+    /// Old data is set aside by renaming the directory.
+    fn check_movable(&self) -> Result<(), Error> {
+        let (Ok(own), Ok(state)) = (fs::symlink_metadata(&self.path), fs::metadata(state_dir(&self.path)))
+        else {
+            return Ok(());
+        };
+        let problem = match (own.is_dir(), own.dev() == state.dev()) {
+            (true, true) => return Ok(()),
+            (true, false) => "is a mount point; use a subdirectory of it",
+            (false, _) => "is a file or a symbolic link; use the path of the directory itself",
+        };
+        Err(Error::Failed(format!("the data directory {} {problem}", self.path.display())))
+    }
+
+    pub fn state(&self) -> (u64, Data) {
+        (self.record.copy, self.data)
+    }
+
+    fn read_anchor(&self) -> Option<(u64, Option<Duration>)> {
+        let metadata = fs::metadata(&self.anchor).ok()?;
+        Some((metadata.ino(), metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok())))
+    }
+
+    /// Checks that the data has not been removed or replaced under the running server.
+    pub fn verify(&self) -> Result<(), Error> {
+        if self.data == Data::Present && self.record.anchor != self.read_anchor() {
+            return Err(Error::Fatal(format!("{} was removed or replaced", self.anchor.display())));
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, record: Record) -> Result<(), Error> {
+        let json = serde_json::to_vec(&record).map_err(|error| Error::Fatal(error.to_string()))?;
+        write_durably(&state_dir(&self.path).join(RECORD), &json)?;
+        self.data = if record.is_partial { Data::Partial } else { Data::Present };
+        self.record = record;
+        Ok(())
+    }
+
+    /// Records the present contents as a new copy of this service's data.
+    pub fn claim(&mut self, identity: Option<String>, is_partial: bool) -> Result<(), Error> {
+        let (set, anchor) = (self.record.set.clone(), self.read_anchor());
+        self.store(Record { set, copy: random()?, is_partial, anchor, identity })?;
+        self.is_disposable = is_partial;
+        Ok(())
+    }
+
+    /// Records that a partial copy is consistent.
+    pub fn complete(&mut self) -> Result<(), Error> {
+        self.is_disposable = false;
+        self.store(Record { is_partial: false, anchor: self.read_anchor(), ..self.record.clone() })
+    }
+
+    /// Returns an empty directory for new data.
+    pub async fn incoming(&self) -> Result<PathBuf, Error> {
+        let incoming = state_dir(&self.path).join(INCOMING);
+        remove(&incoming).await?;
+        fs::DirBuilder::new().mode(0o700).create(&incoming).map_err(Error::io("create", &incoming))?;
+        Ok(incoming)
+    }
+
+    /// Frees the space of a copy that has failed.
+    pub async fn discard_incoming(&self) {
+        if let Err(error) = remove(&state_dir(&self.path).join(INCOMING)).await {
+            say(error);
+        }
+    }
+
+    /// Sets the present data aside, and moves the new data into its place. It must be claimed next.
+    pub async fn install(&mut self) -> Result<(), Error> {
+        if self.is_disposable {
+            remove(&self.path).await?;
+        } else if !is_empty(&self.path).map_err(Error::io("read", &self.path))? {
+            // Files that have appeared since the directory was found empty are not this service's.
+            let is_own = matches!(self.data, Data::Present | Data::Partial)
+                && self.record.anchor == self.read_anchor();
+            let old = self.old_name(if is_own { "old" } else { "foreign" });
+            rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
+            say(format_args!("the previous data is kept in {}", old.display()));
+        }
+        (self.data, self.is_disposable) = (Data::Empty, false);
+        rename_durably(&state_dir(&self.path).join(INCOMING), &self.path)
+            .map_err(Error::io("create", &self.path))
+    }
+
+    fn old_name(&self, kind: &str) -> PathBuf {
+        sibling(&self.path, &format!("{kind}-{}", clock::wall_now().0))
+    }
+
+    /// Keeps a copy of the data before it is rewound in place.
+    pub async fn keep_copy(&self) -> Result<(), Error> {
+        if self.keep == Some(0) {
+            return Ok(());
+        }
+        self.prune(1).await?;
+        let incoming = self.incoming().await?;
+        let mut copy = process::command("cp");
+        copy.args(["-a", "--reflink=auto", "-T"]).args([&self.path, &incoming]);
+        let copied = process::run(&mut copy, COPY_TIME).await.and_then(|output| output.success("cp"));
+        let space = nix::sys::statvfs::statvfs(&incoming)
+            .map(|fs| fs.blocks_available().saturating_mul(fs.fragment_size()));
+        let full = space
+            .is_ok_and(|free| free < SPARE_BYTES)
+            .then(|| Error::Failed("the disk is almost full".to_owned()));
+        if let Some(error) = copied.err().or(full) {
+            self.discard_incoming().await;
+            return Err(Error::Failed(format!(
+                "cannot keep a copy of the diverged data ({error}); free some space, remove {}.old-*, or set keep_old_data = 0",
+                self.path.display()
+            )));
+        }
+        let mut sync = process::command("sync");
+        process::run(sync.arg("--file-system").arg(&incoming), COPY_TIME).await?.success("sync")?;
+        let old = self.old_name("old");
+        rename_durably(&incoming, &old).map_err(Error::io("create", &old))?;
+        say(format_args!("the diverged data is kept in {}", old.display()));
+        Ok(())
+    }
+
+    /// The directories with old data of this service, oldest first.
+    pub fn old_directories(&self) -> Vec<PathBuf> {
+        let prefix = format!("{}.old-", self.path.display());
+        let entries =
+            self.path.parent().and_then(|parent| fs::read_dir(parent).ok()).into_iter().flatten().flatten();
+        let dated = entries.filter_map(|entry| {
+            let time = entry
+                .path()
+                .to_str()?
+                .strip_prefix(&prefix)
+                .filter(|time| time.len() >= 13)?
+                .parse::<u64>()
+                .ok()?;
+            Some((time, entry.path()))
+        });
+        std::collections::BTreeMap::from_iter(dated).into_values().collect()
+    }
+
+    /// Deletes the oldest directories beyond `keep_old_data`, leaving room for `coming` more.
+    pub async fn prune(&self, coming: usize) -> Result<(), Error> {
+        let Some(keep) = self.keep else { return Ok(()) };
+        let old = self.old_directories();
+        for path in old.iter().take((old.len() + coming).saturating_sub(keep as usize)) {
+            say(format_args!("removing {} (keep_old_data = {keep})", path.display()));
+            remove(path).await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_empty(path: &Path) -> io::Result<bool> {
+    match fs::read_dir(path) {
+        Ok(mut entries) => Ok(entries.next().is_none()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+async fn remove(path: &Path) -> Result<(), Error> {
+    match tokio::fs::remove_dir_all(path).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANCHOR: &str = "control";
+
+    fn open(path: &Path, set: &str, keep: Option<u32>) -> DataDir {
+        let identity = fs::read_to_string(path.join(ANCHOR)).ok();
+        DataDir::open(path, ANCHOR, set, identity.as_deref(), keep).unwrap()
+    }
+
+    async fn fill(dir: &mut DataDir, identity: &str) {
+        fs::write(dir.incoming().await.unwrap().join(ANCHOR), identity).unwrap();
+        dir.install().await.unwrap();
+        dir.claim(Some(identity.to_owned()), false).unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_untouched_data_keeps_its_copy() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("db");
+        let mut dir = open(&path, "a", None);
+        assert_eq!(dir.state().1, Data::Empty);
+        fill(&mut dir, "one").await;
+        assert_eq!(open(&path, "a", None).state(), dir.state());
+        assert_eq!(open(&path, "b", None).state().1, Data::Foreign);
+
+        fs::write(root.path().join("restored"), "one").unwrap();
+        fs::rename(root.path().join("restored"), path.join(ANCHOR)).unwrap();
+        assert!(matches!(dir.verify(), Err(Error::Fatal(_))));
+        let (copy, data) = open(&path, "a", None).state();
+        assert!(data == Data::Present && copy != dir.state().0);
+
+        fs::write(path.join(ANCHOR), "another database").unwrap();
+        assert_eq!(open(&path, "a", None).state().1, Data::Foreign);
+    }
+
+    #[tokio::test]
+    async fn retention_never_deletes_foreign_data() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("db");
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("precious"), "x").unwrap();
+        let mut dir = open(&path, "a", Some(0));
+        fill(&mut dir, "one").await;
+        fill(&mut dir, "one").await;
+        assert_eq!(dir.old_directories().len(), 1);
+        dir.prune(0).await.unwrap();
+        assert_eq!(dir.old_directories().len(), 0);
+        let kept = fs::read_dir(root.path())
+            .unwrap()
+            .flatten()
+            .filter(|entry| entry.path().join("precious").exists());
+        assert_eq!(kept.count(), 1);
+    }
+}

@@ -1,0 +1,253 @@
+//! Converts the commands and the stored state of promotable services.
+
+use muster_core::command::Command;
+use muster_core::id::{BootId, Generation, NodeId, ServiceName, SessionId};
+use muster_core::promotion::{
+    Activity, Data, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum, ReplicaSet,
+    Report,
+};
+use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::time::Timestamp;
+use muster_proto::v1;
+use v1::promotion_command::Change;
+use v1::stored_replica_set::Phase as WirePhase;
+
+use crate::error::{DecodeError, known, required, service_name};
+
+/// Defines both conversions between two enums whose variants have the same names.
+macro_rules! same_variants {
+    ($to:ident, $from:ident, $core:ident, $wire:ident, $($variant:ident)*) => {
+        fn $to(value: $core) -> i32 {
+            match value { $($core::$variant => v1::$wire::$variant.into()),* }
+        }
+
+        fn $from(value: i32) -> Result<$core, DecodeError> {
+            Ok(match known::<v1::$wire>(value, stringify!($wire))? { $(v1::$wire::$variant => $core::$variant),* })
+        }
+    };
+}
+
+same_variants!(data_to_proto, data_from_proto, Data, ReplicaData, Unknown Empty Partial Present Foreign);
+same_variants!(activity_to_proto, activity_from_proto, Activity, ReplicaActivity, Starting Detached Copying Connecting Streaming Promoting Primary);
+same_variants!(cause_to_proto, cause_from_proto, ElectionCause, ElectionCause, Bootstrap Failover Switchover Restart);
+
+pub(crate) fn command_to_proto(service: &ServiceName, command: &PromotionCommand) -> v1::PromotionCommand {
+    let change = match *command {
+        PromotionCommand::Report { node, member, generation, ref report } => {
+            Change::Report(v1::ReportReplica {
+                node: node.0,
+                member,
+                generation: generation.0,
+                report: Some(report_to_proto(report)),
+            })
+        }
+        PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
+            Change::PrimaryExited(v1::PrimaryExited { node: node.0, timeline, guard_boot: guard_boot.0 })
+        }
+        PromotionCommand::Advance => Change::Advance(true),
+        PromotionCommand::Switchover { to } => Change::SwitchoverTo(to.map_or(0, |node| node.0)),
+        PromotionCommand::Promote { node, accept_loss } => {
+            Change::Promote(v1::PromoteReplica { node: node.0, accept_loss })
+        }
+        PromotionCommand::Reinit { node } => Change::Reinit(node.0),
+        PromotionCommand::PauseFailover(is_paused) => Change::PauseFailover(is_paused),
+    };
+    v1::PromotionCommand { service: service.to_string(), change: Some(change) }
+}
+
+pub(crate) fn command_from_proto(wire: v1::PromotionCommand) -> Result<Command, DecodeError> {
+    let command = match wire.change.ok_or(DecodeError::UnknownCommand)? {
+        Change::Report(sent) => PromotionCommand::Report {
+            node: NodeId(sent.node),
+            member: sent.member,
+            generation: Generation(sent.generation),
+            report: Box::new(report_from_proto(required(sent.report, "promotion.report")?)?),
+        },
+        Change::PrimaryExited(exit) => PromotionCommand::PrimaryExited {
+            node: NodeId(exit.node),
+            timeline: exit.timeline,
+            guard_boot: BootId(exit.guard_boot),
+        },
+        Change::Advance(_) => PromotionCommand::Advance,
+        Change::SwitchoverTo(node) => {
+            PromotionCommand::Switchover { to: (node != 0).then_some(NodeId(node)) }
+        }
+        Change::Promote(promote) => {
+            PromotionCommand::Promote { node: NodeId(promote.node), accept_loss: promote.accept_loss }
+        }
+        Change::Reinit(node) => PromotionCommand::Reinit { node: NodeId(node) },
+        Change::PauseFailover(is_paused) => PromotionCommand::PauseFailover(is_paused),
+    };
+    Ok(Command::Promotion { service: service_name(&wire.service, "promotion.service")?, command })
+}
+
+fn position_to_proto(Position { timeline, offset }: Position) -> v1::ReplicaPosition {
+    v1::ReplicaPosition { timeline, offset }
+}
+
+fn position_from_proto(v1::ReplicaPosition { timeline, offset }: v1::ReplicaPosition) -> Position {
+    Position { timeline, offset }
+}
+
+fn report_to_proto(report: &Report) -> v1::ReplicaReport {
+    v1::ReplicaReport {
+        run: report.run,
+        copy: report.copy,
+        data: data_to_proto(report.data),
+        activity: activity_to_proto(report.activity),
+        timeline: report.timeline,
+        position: report.position.map(position_to_proto),
+        barrier: report.barrier.map_or(0, |(number, _)| number),
+        barrier_position: report.barrier.map(|(_, position)| position_to_proto(position)),
+        is_source: report.is_source,
+        lists_standbys: report.standbys.is_some(),
+        standby_lags: report.standbys.clone().unwrap_or_default(),
+        reinit: report.reinit,
+        pending_restart: report.pending_restart.clone(),
+        message: report.message.clone(),
+        problem: report.problem.clone(),
+    }
+}
+
+fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
+    Ok(Report {
+        run: report.run,
+        copy: report.copy,
+        data: data_from_proto(report.data)?,
+        activity: activity_from_proto(report.activity)?,
+        timeline: report.timeline,
+        position: report.position.map(position_from_proto),
+        barrier: report.barrier_position.map(|position| (report.barrier, position_from_proto(position))),
+        is_source: report.is_source,
+        standbys: report.lists_standbys.then_some(report.standby_lags),
+        reinit: report.reinit,
+        pending_restart: report.pending_restart,
+        message: report.message,
+        problem: report.problem,
+    })
+}
+
+fn quorum_to_proto(quorum: &Quorum) -> v1::StoredQuorum {
+    v1::StoredQuorum { members: quorum.members.iter().copied().collect(), confirmed_by: quorum.confirmed_by }
+}
+
+fn quorum_from_proto(quorum: v1::StoredQuorum) -> Quorum {
+    Quorum { members: quorum.members.into_iter().collect(), confirmed_by: quorum.confirmed_by }
+}
+
+fn member_to_proto(member: &Member) -> v1::StoredReplica {
+    v1::StoredReplica {
+        node: member.node.map(|node| node.0),
+        retiring: member.is_retiring,
+        report: Some(report_to_proto(&member.report)),
+        generation: member.generation.0,
+        reported_ms: member.reported.0,
+        synced_copy: member.synced.map(|(copy, _)| copy),
+        synced_run: member.synced.map_or(0, |(_, run)| run),
+        down_since_ms: member.down_since.map(|since| since.0),
+        reinit: member.reinit,
+    }
+}
+
+fn member_from_proto(member: v1::StoredReplica) -> Result<Member, DecodeError> {
+    Ok(Member {
+        node: member.node.map(NodeId),
+        is_retiring: member.retiring,
+        report: report_from_proto(required(member.report, "replica.report")?)?,
+        generation: Generation(member.generation),
+        reported: Timestamp(member.reported_ms),
+        synced: member.synced_copy.map(|copy| (copy, member.synced_run)),
+        down_since: member.down_since_ms.map(Timestamp),
+        reinit: member.reinit,
+    })
+}
+
+fn phase_to_proto(phase: &Phase) -> WirePhase {
+    match phase {
+        Phase::Electing(election) => WirePhase::Electing(v1::StoredElection {
+            cause: cause_to_proto(election.cause),
+            since_ms: election.since.0,
+            requested: election.requested,
+            decidable_since_ms: election.decidable_since.map(|since| since.0),
+            last_position: election.last_position.map(position_to_proto),
+        }),
+        Phase::Serving(primary) => WirePhase::Serving(v1::StoredPrimary {
+            member: primary.member,
+            run: primary.run,
+            generation: primary.generation.0,
+            session: primary.session.0,
+            since_ms: primary.since.0,
+            open: primary.is_open,
+            stopping: primary.is_stopping,
+            barrier: primary.barrier,
+            switchover_to: primary.switchover.map(|(to, _)| to),
+            switchover_since_ms: primary.switchover.map_or(0, |(_, since)| since.0),
+        }),
+    }
+}
+
+fn phase_from_proto(phase: WirePhase) -> Result<Phase, DecodeError> {
+    Ok(match phase {
+        WirePhase::Electing(election) => Phase::Electing(Election {
+            cause: cause_from_proto(election.cause)?,
+            since: Timestamp(election.since_ms),
+            requested: election.requested,
+            decidable_since: election.decidable_since_ms.map(Timestamp),
+            last_position: election.last_position.map(position_from_proto),
+        }),
+        WirePhase::Serving(primary) => Phase::Serving(Primary {
+            member: primary.member,
+            run: primary.run,
+            generation: Generation(primary.generation),
+            session: SessionId(primary.session),
+            since: Timestamp(primary.since_ms),
+            is_open: primary.open,
+            is_stopping: primary.stopping,
+            barrier: primary.barrier,
+            switchover: primary.switchover_to.map(|to| (to, Timestamp(primary.switchover_since_ms))),
+        }),
+    })
+}
+
+pub(crate) fn set_to_proto(service: &ServiceName, set: &ReplicaSet) -> v1::StoredReplicaSet {
+    let fork = |fork: &Fork| v1::StoredFork {
+        timeline: fork.timeline,
+        parent: Some(position_to_proto(fork.parent)),
+    };
+    v1::StoredReplicaSet {
+        service: service.to_string(),
+        id: set.id.clone(),
+        members: set.members.iter().map(|(id, member)| (*id, member_to_proto(member))).collect(),
+        next_member: set.next_member,
+        quorum: Some(quorum_to_proto(&set.quorum)),
+        next_quorum: set.next_quorum.as_ref().map(quorum_to_proto),
+        timeline: set.timeline,
+        forks: set.forks.iter().map(fork).collect(),
+        seed: set.seed,
+        last_primary: set.last_primary,
+        phase: Some(phase_to_proto(&set.phase)),
+        paused: set.is_paused,
+    }
+}
+
+pub(crate) fn set_from_proto(set: v1::StoredReplicaSet) -> Result<(ServiceName, ReplicaSet), DecodeError> {
+    let fork = |fork: v1::StoredFork| Fork {
+        timeline: fork.timeline,
+        parent: position_from_proto(fork.parent.unwrap_or_default()),
+    };
+    let members = set.members.into_iter().map(|(id, member)| Ok((id, member_from_proto(member)?)));
+    let read = ReplicaSet {
+        id: set.id,
+        members: members.collect::<Result<_, DecodeError>>()?,
+        next_member: set.next_member,
+        quorum: quorum_from_proto(required(set.quorum, "replica_set.quorum")?),
+        next_quorum: set.next_quorum.map(quorum_from_proto),
+        timeline: set.timeline,
+        forks: set.forks.into_iter().map(fork).collect(),
+        seed: set.seed,
+        last_primary: set.last_primary,
+        phase: phase_from_proto(required(set.phase, "replica_set.phase")?)?,
+        is_paused: set.paused,
+    };
+    Ok((service_name(&set.service, "replica_set.service")?, read))
+}

@@ -1,0 +1,78 @@
+//! The `postgres` driver and `role` commands.
+
+use muster_core::id::{NodeName, SecretName};
+use muster_core::promotion::Settings;
+use muster_core::spec::driver::postgres::{Programs, Tls};
+use muster_core::spec::{PostgresSpec, RoleSpec};
+use muster_proto::v1;
+
+use crate::error::{DecodeError, node_name, secret_name};
+
+fn adopt_from_proto(node: Option<String>) -> Result<Option<NodeName>, DecodeError> {
+    node.map(|node| node_name(&node, "task.adopt")).transpose()
+}
+
+pub(super) fn role_to_proto(role: &RoleSpec) -> v1::RoleSpec {
+    v1::RoleSpec {
+        data: role.data.clone(),
+        adopt: role.adopt.as_ref().map(NodeName::to_string),
+        status: role.status.clone(),
+        position: role.position.clone(),
+        promote: role.promote.clone(),
+        follow: role.follow.clone(),
+        resync_after_restart: role.resync_after_restart,
+        keep_old_data: role.keep_old_data,
+    }
+}
+
+pub(super) fn role_from_proto(role: v1::RoleSpec) -> Result<Box<RoleSpec>, DecodeError> {
+    Ok(Box::new(RoleSpec {
+        data: role.data,
+        adopt: adopt_from_proto(role.adopt)?,
+        status: role.status,
+        position: role.position,
+        promote: role.promote,
+        follow: role.follow,
+        resync_after_restart: role.resync_after_restart,
+        keep_old_data: role.keep_old_data,
+    }))
+}
+
+pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
+    let programs = &spec.programs;
+    v1::PostgresSpec {
+        version: programs.version,
+        bin: if programs.version.is_some() { String::new() } else { programs.directory().to_owned() },
+        data: spec.data.clone(),
+        port: spec.port.into(),
+        user: spec.user.clone(),
+        password_secret: spec.password.to_string(),
+        superuser_password_secret: spec.superuser_password.as_ref().map(SecretName::to_string),
+        adopt: spec.adopt.as_ref().map(NodeName::to_string),
+        parameters: spec.settings.parameters.clone(),
+        hba: spec.settings.hba.clone(),
+        tls: spec.tls.clone().map(|Tls { certificate, key, ca }| v1::PostgresTls { certificate, key, ca }),
+        archive: spec.archive.clone().map(|(archive_command, restore_command)| v1::PostgresArchive {
+            archive_command,
+            restore_command,
+        }),
+        keep_old_data: spec.keep_old_data,
+    }
+}
+
+pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<PostgresSpec>, DecodeError> {
+    let secret = |name: String| secret_name(&name, "postgres.password");
+    Ok(Box::new(PostgresSpec {
+        programs: Programs::new(spec.version, spec.bin),
+        data: spec.data,
+        port: super::port(spec.port)?,
+        user: spec.user,
+        password: secret(spec.password_secret)?,
+        superuser_password: spec.superuser_password_secret.map(secret).transpose()?,
+        adopt: adopt_from_proto(spec.adopt)?,
+        settings: Settings { parameters: spec.parameters, hba: spec.hba },
+        tls: spec.tls.map(|v1::PostgresTls { certificate, key, ca }| Tls { certificate, key, ca }),
+        archive: spec.archive.map(|archive| (archive.archive_command, archive.restore_command)),
+        keep_old_data: spec.keep_old_data,
+    }))
+}

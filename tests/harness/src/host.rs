@@ -30,6 +30,8 @@ pub struct Host {
     binaries: Binaries,
     machine: Machine,
     agent: Option<Started>,
+    /// The mount points of [`Host::mount_volatile`].
+    volatile: Vec<String>,
 }
 
 impl Host {
@@ -46,7 +48,8 @@ impl Host {
     ) -> Result<Self, HarnessError> {
         std::fs::create_dir_all(&dir).map_err(HarnessError::io(format!("{}", dir.display())))?;
         let machine = Machine::boot(&namespace, 0, &dir.join(MACHINE_LOG))?;
-        let host = Self { name: name.to_owned(), namespace, address, dir, binaries, machine, agent: None };
+        let (name, volatile) = (name.to_owned(), Vec::new());
+        let host = Self { name, namespace, address, dir, binaries, machine, agent: None, volatile };
         host.configure("auto")?;
         Ok(host)
     }
@@ -453,7 +456,23 @@ impl Host {
             _ => {}
         }
         self.machine = Machine::boot(&self.namespace, uptime_s, &self.dir.join(MACHINE_LOG))?;
+        self.volatile.iter().try_for_each(|directory| self.mount_tmpfs(directory))
+    }
+
+    /// Gives the host a private tmpfs on `directory`, which is empty again after each crash.
+    ///
+    /// # Errors
+    /// When it cannot be mounted.
+    pub fn mount_volatile(&mut self, directory: &str) -> Result<(), HarnessError> {
+        if !self.volatile.iter().any(|mounted| mounted == directory) {
+            self.mount_tmpfs(directory)?;
+            self.volatile.push(directory.to_owned());
+        }
         Ok(())
+    }
+
+    fn mount_tmpfs(&self, directory: &str) -> Result<(), HarnessError> {
+        self.machine.run(Path::new("mount"), &["-t", "tmpfs", "tmpfs", directory])?.success().map(drop)
     }
 
     /// Stops every process of the host where it stands.

@@ -1,4 +1,4 @@
-//! What a host runs on: namespaces of network, processes and mounts that end with the test, however that ends.
+//! What a host runs on: namespaces of network, processes, mounts and System V IPC that end with the test, however that ends.
 //!
 //! ```text
 //!   test (a thread that lasts) ── PDEATHSIG ──▶ unshare ── --kill-child ──▶ init ── the kernel ──▶ everything else
@@ -40,7 +40,7 @@ impl Machine {
     pub fn boot(namespace: &str, uptime_s: i64, log: &Path) -> Result<Self, HarnessError> {
         let uptime = uptime_s.to_string();
         let mut line = vec!["--pdeathsig", "KILL", "ip", "netns", "exec", namespace, "unshare", "--pid"];
-        line.extend(["--fork", "--kill-child=SIGKILL", "--mount-proc"]);
+        line.extend(["--fork", "--kill-child=SIGKILL", "--mount-proc", "--ipc"]);
         if uptime_s != 0 {
             line.extend(["--time", "--boottime", &uptime, "--monotonic", &uptime]);
         }
@@ -63,7 +63,8 @@ impl Machine {
     /// The arguments of `nsenter` with a program's own. Only children are born into a PID namespace, so a shell
     /// stands between; `nsenter` itself would stop and go on together with the program.
     fn enter<'a>(init: &'a str, program: &'a str, args: &[&'a str]) -> Vec<&'a str> {
-        let mut line = vec!["--target", init, "--net", "--pid", "--mount", "--time", "--no-fork", "--"];
+        let mut line =
+            vec!["--target", init, "--net", "--pid", "--mount", "--ipc", "--time", "--no-fork", "--"];
         line.extend(["sh", "-c", "\"$@\"; exit $?", "sh", program]);
         line.extend_from_slice(args);
         line

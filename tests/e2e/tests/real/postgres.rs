@@ -1,5 +1,11 @@
-//! PLACEHOLDER
+//! A replicated PostgreSQL database under write load while hosts, processes and disks fail.
 
-pub fn trials(_: &crate::stage::Stage) -> Vec<libtest_mimic::Trial> {
+pub(crate) mod support;
+
+use libtest_mimic::Trial;
+
+use crate::stage::Stage;
+
+pub fn trials(_: &Stage) -> Vec<Trial> {
     Vec::new()
 }

@@ -8,26 +8,28 @@ import shutil
 import subprocess
 import sys
 import time
+from typing import Callable, Dict, Optional, TypeVar
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 WORK = os.path.join(HERE, "..", "..", "target", "peers")
 NETWORK = "10.77.0."
-SWITCH = "peer-switch"
+
+T = TypeVar("T")
 
 
 class Failed(Exception):
     """A command that failed, or something that did not come about in time."""
 
 
-def now():
+def now() -> int:
     return time.clock_gettime_ns(time.CLOCK_MONOTONIC)
 
 
-def say(text):
+def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def run(*command, check=True):
+def run(*command: object, check: bool = True) -> str:
     """The output of a command, its errors included."""
     done = subprocess.run([str(word) for word in command], text=True, stdin=subprocess.DEVNULL,
                           stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -36,7 +38,7 @@ def run(*command, check=True):
     return done.stdout
 
 
-def wait(what, test, timeout_s=120.0, every_s=0.1):
+def wait(what: str, test: Callable[[], Optional[T]], timeout_s: float = 120.0, every_s: float = 0.1) -> T:
     """The first answer that is true."""
     end = time.monotonic() + timeout_s
     while True:
@@ -49,17 +51,18 @@ def wait(what, test, timeout_s=120.0, every_s=0.1):
 
 
 class Lab:
-    """`with Lab() as lab:` three hosts, 1 to 3, that are off."""
+    """`with Lab() as lab:` three hosts, 1 to 3, that are off. Labs with different names and directories can run at once."""
 
     hosts = (1, 2, 3)
 
-    def __init__(self):
-        self.dir = os.path.realpath(WORK)
+    def __init__(self, name: str = "peer", directory: str = WORK) -> None:
+        self.name, self.switch = name, f"{name}-switch"
+        self.dir = os.path.realpath(directory)
         self.tick = os.path.join(self.dir, "tick")
         self.ticks = os.path.join(self.dir, "log", "ticks")
-        self.power = {}  # host -> the process whose end is a power cut
+        self.power: Dict[int, "subprocess.Popen[bytes]"] = {}  # host -> the process whose end is a power cut
 
-    def __enter__(self):
+    def __enter__(self) -> "Lab":
         os.makedirs(self.dir, exist_ok=True)
         self.lock = open(os.path.join(self.dir, "lock"), "w")
         try:
@@ -70,54 +73,54 @@ class Lab:
         os.makedirs(os.path.dirname(self.ticks))
         open(self.ticks, "w").close()
         run("gcc", "-O2", "-Wall", "-static", "-o", self.tick, os.path.join(HERE, "tick.c"))
-        run("ip", "netns", "add", SWITCH)
-        run("ip", "-n", SWITCH, "link", "add", "br0", "type", "bridge", "forward_delay", "0", "stp_state", "0")
-        run("ip", "-n", SWITCH, "link", "set", "br0", "up")
+        run("ip", "netns", "add", self.switch)
+        run("ip", "-n", self.switch, "link", "add", "br0", "type", "bridge", "forward_delay", "0", "stp_state", "0")
+        run("ip", "-n", self.switch, "link", "set", "br0", "up")
         for host in self.hosts:
             self.cable(host)
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         for host in list(self.power):
             self.off(host)
         self.clean()
+        self.lock.close()
 
-    def clean(self):
+    def clean(self) -> None:
         """What this run leaves, or one that was killed left; its processes ended with it."""
-        for namespace in [SWITCH, *map(self.namespace, self.hosts)]:
+        for namespace in [self.switch, *map(self.namespace, self.hosts)]:
             run("ip", "netns", "del", namespace, check=False)
         for name in os.listdir(self.dir):
             path = os.path.join(self.dir, name)
             if os.path.isdir(path):
                 shutil.rmtree(path, ignore_errors=True)
 
-    @staticmethod
-    def namespace(host):
-        return f"peer-{host}"
+    def namespace(self, host: int) -> str:
+        return f"{self.name}-{host}"
 
     @staticmethod
-    def address(host):
+    def address(host: int) -> str:
         return f"{NETWORK}{host}"
 
-    def disk(self, host):
+    def disk(self, host: int) -> str:
         """A directory that outlives a crash of the host."""
         path = os.path.join(self.dir, f"h{host}")
         os.makedirs(path, exist_ok=True)
         return path
 
-    def cable(self, host):
+    def cable(self, host: int) -> None:
         """A network for the host in which nothing of an earlier life is left."""
         name = self.namespace(host)
-        run("ip", "-n", SWITCH, "link", "del", f"port{host}", check=False)
+        run("ip", "-n", self.switch, "link", "del", f"port{host}", check=False)
         run("ip", "netns", "del", name, check=False)
         run("ip", "netns", "add", name)
         run("ip", "-n", name, "link", "set", "lo", "up")
-        run("ip", "-n", SWITCH, "link", "add", f"port{host}", "type", "veth", "peer", "name", "eth0", "netns", name)
-        run("ip", "-n", SWITCH, "link", "set", f"port{host}", "master", "br0", "up")
+        run("ip", "-n", self.switch, "link", "add", f"port{host}", "type", "veth", "peer", "name", "eth0", "netns", name)
+        run("ip", "-n", self.switch, "link", "set", f"port{host}", "master", "br0", "up")
         run("ip", "-n", name, "addr", "add", f"{self.address(host)}/24", "dev", "eth0")
         run("ip", "-n", name, "link", "set", "eth0", "up")
 
-    def on(self, host, script):
+    def on(self, host: int, script: str) -> None:
         """Boots a host: its process 1 is a shell that runs the script."""
         with open(os.path.join(self.dir, "log", f"h{host}"), "a") as log:
             # `ip netns exec` would mount a /sys without control groups.
@@ -128,12 +131,12 @@ class Lab:
                                f"{script}\nwhile :; do wait; sleep 1; done"],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def off(self, host):
+    def off(self, host: int) -> None:
         process = self.power.pop(host)
         process.kill()
         process.wait()
 
-    def inside(self, host, *command):
+    def inside(self, host: int, *command: object) -> str:
         """The output of a command that runs on the host, whatever its status; some wait for ever for a cluster."""
         top = self.power[host].pid
         with open(f"/proc/{top}/task/{top}/children") as children:
@@ -143,15 +146,15 @@ class Lab:
         return run("timeout", "10", "nsenter", "--target", first[0], "--mount", "--uts", "--ipc", "--net", "--pid", *command,
                    check=False)
 
-    def crash(self, host):
+    def crash(self, host: int) -> int:
         """Its link and all its processes at once; tells when."""
         at = now()
-        run("ip", "-n", SWITCH, "link", "set", f"port{host}", "down")
+        run("ip", "-n", self.switch, "link", "set", f"port{host}", "down")
         self.off(host)
         return at
 
-    def cut(self, host, cut=True):
+    def cut(self, host: int, cut: bool = True) -> int:
         """Nothing passes its port either way, or all does again; the host sees no change of its link. Tells when."""
         at = now()
-        run("bridge", "-n", SWITCH, "link", "set", "dev", f"port{host}", "state", 0 if cut else 3)
+        run("bridge", "-n", self.switch, "link", "set", "dev", f"port{host}", "state", 0 if cut else 3)
         return at

@@ -26,6 +26,8 @@ mod leases;
 mod lifecycle;
 #[path = "core/losses.rs"]
 mod losses;
+#[path = "core/promotable.rs"]
+mod promotable;
 #[path = "core/quorum.rs"]
 mod quorum;
 #[path = "core/restore.rs"]

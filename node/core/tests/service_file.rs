@@ -3,6 +3,8 @@
 
 #[path = "service_file/drivers.rs"]
 mod drivers;
+#[path = "service_file/promotable.rs"]
+mod promotable;
 #[path = "service_file/strategy.rs"]
 mod strategy;
 
@@ -189,6 +191,8 @@ fn every_key_is_read() {
             mounts: Vec::new(),
             restart: Restart::OnFailure,
             on_failure: OnTaskFailure::Restart,
+            only_primary: false,
+            role: None,
         }],
         fence: None,
     };
@@ -242,11 +246,6 @@ fn wrong_keys_and_values_are_named_at_their_line() {
         ("\"2s..20s\"", "\"20s..2s\"", "'20s..2s' is not a duration range"),
         ("disk == ssd", "disk = ssd", "'disk = ssd', column 6: '=' is not an operator"),
         ("mode  = \"exclusive\"", "mode  = \"exlusive\"", "did you mean 'exclusive'?"),
-        (
-            "mode  = \"exclusive\"",
-            "mode  = \"promotable\"",
-            "the mode 'promotable' is not supported in this version; available: exclusive, replicated, everywhere",
-        ),
         (
             "[service.task.exec]",
             "[service.task.docker]",

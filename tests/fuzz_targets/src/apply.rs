@@ -4,6 +4,7 @@
 //! The state that comes out is one that the scheduler can plan for and a snapshot can carry.
 
 pub(super) mod control;
+mod promotion;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -210,6 +210,8 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
                     mounts: Vec::new(),
                     restart,
                     on_failure,
+                    only_primary: false,
+                    role: None,
                 }
             };
             let exclusive = mode.is_exclusive();

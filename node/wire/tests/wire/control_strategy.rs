@@ -307,6 +307,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         restore_command().prop_map(Command::Restore).boxed(),
         drill_command().prop_map(Command::Drill).boxed(),
         fence_command().prop_map(Command::Fence).boxed(),
+        crate::promotion_strategy::promotion_command(),
     ]
     .boxed()
 }
@@ -317,8 +318,13 @@ pub fn control_tables() -> BoxedStrategy<State> {
         .prop_map(|(count, pins)| Voting { count, pins: pins.into_iter().collect() });
     let pause =
         (stamp(), window(), text()).prop_map(|(since, window, reason)| Pause { since, window, reason });
-    (voting, option::of(pause), backups(), option::of(restore()), failovers(), fencing())
-        .prop_map(|(voting, pause, backups, restore, failovers, fencing)| State {
+    let sets = vec(
+        (crate::spec_strategy::service_name(), crate::promotion_strategy::replica_set().prop_map(Arc::new)),
+        0..2,
+    );
+    (voting, option::of(pause), backups(), option::of(restore()), failovers(), fencing(), sets)
+        .prop_map(|(voting, pause, backups, restore, failovers, fencing, sets)| State {
+            replica_sets: sets.into_iter().collect(),
             voting,
             pause,
             backups,

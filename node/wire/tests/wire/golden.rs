@@ -422,6 +422,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Restore(_) => "restore",
         Command::Drill(_) => "drill",
         Command::Fence(_) => "fence",
+        Command::Promotion { .. } => "promotion",
     }
 }
 

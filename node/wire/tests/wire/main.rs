@@ -3,6 +3,7 @@
 mod command_strategy;
 mod control_strategy;
 mod golden;
+mod promotion_strategy;
 mod proposals;
 mod replies;
 mod snapshots;

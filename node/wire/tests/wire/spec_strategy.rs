@@ -231,8 +231,9 @@ fn task() -> impl Strategy<Value = TaskSpec> {
     let ocf = (text(), text_map(), option::of(time()))
         .prop_map(|(agent, parameters, interval)| Driver::Ocf(OcfSpec::new(agent, parameters, interval)));
     let container = container().prop_map(|container| Driver::Container(Box::new(container)));
+    let postgres = crate::promotion_strategy::postgres().prop_map(|spec| Driver::Postgres(Box::new(spec)));
     let driver =
-        prop_oneof![4 => exec().prop_map(Driver::Exec), 1 => container, 1 => vip, 1 => unit, 1 => ocf]
+        prop_oneof![4 => exec().prop_map(Driver::Exec), 1 => postgres, 1 => container, 1 => vip, 1 => unit, 1 => ocf]
             .boxed();
     let needs = prop::collection::btree_set(host_path(), 0..3);
     let mount = (text(), text(), text(), text(), any::<bool>()).prop_map(
@@ -246,9 +247,14 @@ fn task() -> impl Strategy<Value = TaskSpec> {
     );
     let mounts = prop::collection::vec(mount, 0..2).boxed();
     let on_failure = select(vec![OnTaskFailure::Restart, OnTaskFailure::RestartAll, OnTaskFailure::Move]);
-    let means = (restart, on_failure);
+    let means = (
+        restart,
+        on_failure,
+        any::<bool>(),
+        option::of(crate::promotion_strategy::role().prop_map(Box::new)),
+    );
     ("[a-z]{1,3}", driver, option::of(health()).boxed(), needs, mounts, means).prop_map(
-        |(name, driver, health, needs, mounts, (restart, on_failure))| TaskSpec {
+        |(name, driver, health, needs, mounts, (restart, on_failure, only_primary, role))| TaskSpec {
             name: TaskName::new(&name).expect("legal by construction"),
             driver,
             health,
@@ -256,6 +262,8 @@ fn task() -> impl Strategy<Value = TaskSpec> {
             mounts,
             restart,
             on_failure,
+            only_primary,
+            role,
         },
     )
 }
@@ -265,6 +273,7 @@ fn mode() -> impl Strategy<Value = Mode> {
         Just(Mode::Exclusive),
         any::<u32>().prop_map(|count| Mode::Replicated { count }),
         Just(Mode::Everywhere),
+        crate::promotion_strategy::replication().prop_map(Mode::Promotable),
     ]
 }
 

@@ -87,6 +87,7 @@ fn what_is_missing(state: &State) -> Option<String> {
             Mode::Exclusive => 1,
             Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
             Mode::Everywhere => state.nodes.len(),
+            Mode::Promotable(_) => state.replica_sets.get(name).map_or(0, |set| set.members.len()),
         };
         let slots = state.slots.iter().filter(|(id, _)| id.service == *name);
         let running = slots

@@ -1,4 +1,4 @@
-//! Starting states and seeds for the commands of feature level 9.
+//! Starting states and seeds for the commands of feature levels 9 and 10.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) fn held() -> State {
 
 /// A state in which each snapshot record of this level occurs.
 pub(crate) fn with_every_table() -> State {
-    let state = upgraded();
+    let state = after(upgraded(), &super::promotion::commands(&upgraded()));
     let mut commands = fences(&state);
     // Up to the close, which leaves a held slot and an open failover.
     commands.truncate(commands.len() - 2);
@@ -76,6 +76,7 @@ pub(super) fn commands() -> Vec<(&'static str, u8, Vec<Command>)> {
         ("drill", UPGRADED, drill),
         ("fence", UPGRADED, fences(&state)),
         ("recovery", HELD, recovery(&state)),
+        ("promotion", UPGRADED, super::promotion::commands(&state)),
     ];
     for (_, start, commands) in &seeds {
         drop(after(if *start == HELD { held() } else { upgraded() }, commands));

@@ -154,6 +154,7 @@ fn wanted(sight: Sight<'_>) -> Vec<SlotId> {
             Mode::Exclusive => vec![0],
             Mode::Replicated { count } => (0..u64::from(count)).collect(),
             Mode::Everywhere => sight.0.nodes.keys().map(|id| id.0).collect(),
+            Mode::Promotable(_) => sight.0.replica_sets[&service.spec.name].members.keys().copied().collect(),
         };
         indexes.into_iter().map(|index| SlotId { service: service.spec.name.clone(), index })
     });

@@ -70,6 +70,7 @@ fn placed(spec: ServiceSpec) -> Wanted {
         on_trial: false,
         spec: spec.clone(),
         recorded: Some(recorded),
+        primary: None,
     };
     Wanted { judged_at: Revision(50), placed: Some(placed), declared: Some(spec), ..Wanted::default() }
 }
@@ -144,7 +145,7 @@ fn a_task_starts_only_under_the_lease_or_session_of_its_placement() {
     }
     assert_eq!([&exclusive, &bound, &free].map(Placed::stops_on_quorum_loss), [false, true, false]);
     assert_eq!(
-        [&exclusive, &bound, &free].map(Placed::binding),
+        [&exclusive, &bound, &free].map(|placed| placed.binding(&placed.spec.tasks[0])),
         [Binding::Exclusive, Binding::Free, Binding::Free]
     );
     assert!(!free.hangs_on_lease());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_core::command::{AddNode, CloseSession, Command, Role};
 use muster_core::id::{BootId, Epoch, MembershipId, NodeId, Reopens, Revision, SessionId};
+use muster_core::promotion::{Activity, Data, Position, Report};
 use muster_core::spec::{Fence, ServiceSpec};
 use muster_core::state::backup::{
     BackupCommand, BackupDestination, BackupSchedule, FailedBackup, SavedBackup,
@@ -14,6 +15,7 @@ use muster_core::state::fence::{
     DeviceConfig, DeviceKind, FenceCommand, FencePurpose, FenceResult, Watchdog,
 };
 use muster_core::state::pause::LeaseCommand;
+use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::restore::RestoreCommand;
 use muster_core::state::voting::{Pin, VoterCount, VotingCommand};
 use muster_core::time::Timestamp;
@@ -46,7 +48,42 @@ pub(super) fn commands() -> Vec<Command> {
         .chain(drills.map(Command::Drill))
         .chain(fences().map(Command::Fence))
         .chain(with_new_fields())
+        .chain(promotions().map(|command| Command::Promotion { service: slot().service, command }))
         .collect()
+}
+
+fn promotions() -> impl Iterator<Item = PromotionCommand> {
+    let position = Position { timeline: 4, offset: 5 };
+    let report = Box::new(Report {
+        run: 1,
+        copy: 2,
+        data: Data::Present,
+        activity: Activity::Primary,
+        timeline: 4,
+        position: Some(position),
+        barrier: Some((6, position)),
+        is_source: true,
+        standbys: Some([(1, 7)].into()),
+        reinit: 8,
+        pending_restart: vec!["a".to_owned()],
+        message: Some("b".to_owned()),
+        problem: Some("c".to_owned()),
+    });
+    [
+        PromotionCommand::Report {
+            node: NODE,
+            member: 3,
+            generation: muster_core::id::Generation(9),
+            report,
+        },
+        PromotionCommand::PrimaryExited { node: NODE, timeline: 4, guard_boot: muster_core::id::BootId(9) },
+        PromotionCommand::Advance,
+        PromotionCommand::Switchover { to: Some(NODE) },
+        PromotionCommand::Promote { node: NODE, accept_loss: true },
+        PromotionCommand::Reinit { node: NODE },
+        PromotionCommand::PauseFailover(true),
+    ]
+    .into_iter()
 }
 
 fn backups() -> impl Iterator<Item = BackupCommand> {

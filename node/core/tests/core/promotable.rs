@@ -1,0 +1,262 @@
+//! Promotable services in the whole state: placement, sessions, drains, rollouts and records. The election rules themselves
+//! are simulated in the `promotion` test.
+
+use std::time::Duration;
+
+use muster_core::command::{Command, DrainOptions, NodeChange, StopCause, Stopped};
+use muster_core::event::EventKind;
+use muster_core::id::{BootId, NodeId};
+use muster_core::plan::ActionKind;
+use muster_core::promotion::{Activity, Data, Order, Position, ReplicaSet, Report};
+use muster_core::refusal::Refusal;
+use muster_core::scheduler;
+use muster_core::spec::{Mode, Replication, RoleSpec, ServiceSpec};
+use muster_core::state::replica_sets::PromotionCommand;
+
+use crate::world::{GUARD, World, name, slot, spec};
+
+fn database(count: u32) -> ServiceSpec {
+    let mut spec = spec("db", Mode::Promotable(Replication::new(count)));
+    let command = vec!["/opt/role".to_owned()];
+    spec.tasks[0].role = Some(Box::new(RoleSpec {
+        data: "/var/lib/db".to_owned(),
+        status: command.clone(),
+        position: command.clone(),
+        promote: command.clone(),
+        follow: command,
+        ..RoleSpec::default()
+    }));
+    spec
+}
+
+fn promotion(command: PromotionCommand) -> Command {
+    Command::Promotion { service: name("db"), command }
+}
+
+fn set(world: &World) -> &ReplicaSet {
+    &world.state.replica_sets[&name("db")]
+}
+
+fn node(world: &World, member: u64) -> NodeId {
+    set(world).members[&member].node.unwrap()
+}
+
+fn primary(world: &World) -> Option<u64> {
+    set(world).primary().filter(|primary| primary.is_open).map(|primary| primary.member)
+}
+
+/// The next report of a member whose database obeys at once and receives no writes.
+fn obey(world: &World, member: u64) -> Option<Command> {
+    let id = slot("db", member);
+    let placement =
+        world.state.slots.get(&id)?.current().filter(|p| p.session.is_some() && !p.is_revoking())?;
+    let (directive, old) = (world.state.directive(&id)?, &set(world).members[&member].report);
+    let on_timeline = Position { timeline: directive.timeline, offset: directive.timeline };
+    let data = if old.data == Data::Unknown { Data::Empty } else { old.data };
+    let base = Report {
+        run: placement.generation.0,
+        copy: member + 1,
+        data,
+        position: old.position,
+        ..Report::default()
+    };
+    let with = |activity, position| Report {
+        data: Data::Present,
+        activity,
+        timeline: directive.timeline,
+        position,
+        ..base.clone()
+    };
+    let report = match directive.order {
+        Order::Seed { .. } => with(Activity::Detached, Some(Position::default())),
+        Order::Respond if data == Data::Present => with(Activity::Detached, old.position),
+        Order::Wait | Order::Respond => base.clone(),
+        Order::Follow { .. } => with(Activity::Streaming, Some(on_timeline)),
+        Order::Lead { barrier, .. } => {
+            Report { barrier: Some((barrier, on_timeline)), ..with(Activity::Primary, Some(on_timeline)) }
+        }
+    };
+    let (node, generation) = (placement.node, placement.generation);
+    (report != *old)
+        .then(|| promotion(PromotionCommand::Report { node, member, generation, report: Box::new(report) }))
+}
+
+/// Runs hosts and databases until nothing changes. Returns the members that were promoted, and those that were stopped.
+fn settle(world: &mut World) -> (Vec<u64>, Vec<u64>) {
+    let (mut promoted, mut stopped) = (Vec::new(), Vec::new());
+    for _ in 0..200 {
+        world.schedule();
+        let of_hosts = scheduler::reports(&world.state).into_iter().next();
+        let Some(command) = of_hosts.or_else(|| set(world).members.keys().find_map(|id| obey(world, *id)))
+        else {
+            return (promoted, stopped);
+        };
+        for event in world.must(command).events {
+            let member = event.instance.map(|slot| slot.index);
+            promoted.extend(member.filter(|_| event.kind == EventKind::PrimaryPromoted));
+            stopped.extend(member.filter(|_| event.kind == EventKind::InstanceStopped));
+        }
+    }
+    panic!("it does not settle: {:#?}", set(world));
+}
+
+fn running(nodes: u64) -> World {
+    let mut world = World::new(nodes, 3);
+    world.put(database(3)).reply.unwrap();
+    assert_eq!(settle(&mut world), (vec![0], vec![]));
+    assert_eq!(primary(&world), Some(0));
+    world
+}
+
+fn lose(world: &mut World, member: u64) -> NodeId {
+    let node = node(world, member);
+    world.close(world.state.nodes[&node].session.unwrap());
+    node
+}
+
+fn drain(world: &mut World, member: u64) {
+    let change = NodeChange::Drain(DrainOptions { deadline: None, max_parallel: 0 });
+    world.must(Command::ChangeNode { node: node(world, member), change });
+}
+
+#[test]
+fn a_lost_primary_is_succeeded_and_returns_to_its_data_as_a_standby() {
+    let mut world = running(4);
+    let lost = lose(&mut world, 0);
+    assert_eq!(settle(&mut world).0, [1]);
+    let records: Vec<_> =
+        world.state.failovers.finished.iter().map(|record| (record.slot.index, record.to.clone())).collect();
+    assert_eq!(records, [(0, world.state.node_name(node(&world, 1)))]);
+
+    world.open(lost, Vec::new());
+    assert_eq!(settle(&mut world).0, []);
+    assert_eq!(world.state.slots[&slot("db", 0)].current().unwrap().node, lost);
+    lose(&mut world, 2);
+    assert!(world.state.failovers.open.is_empty(), "the loss of a standby is not a failover");
+}
+
+#[test]
+fn only_the_primarys_own_guard_can_end_it() {
+    let mut world = running(3);
+    let (node, timeline) = (node(&world, 0), set(&world).timeline);
+    let placement = world.state.slots[&slot("db", 0)].current().unwrap().clone();
+    let (session, generation, guard_boot) = (placement.session, placement.generation, Some(BootId(99)));
+    let stopped =
+        Stopped { slot: slot("db", 0), node, session, generation, guard_boot, why: StopCause::Revoked };
+    assert!(matches!(world.apply(Command::Stopped(stopped)).reply, Err(Refusal::StaleReport { .. })));
+    for (node, timeline, guard_boot) in
+        [(node, timeline, BootId(99)), (node, timeline - 1, GUARD), (self::node(&world, 1), timeline, GUARD)]
+    {
+        world.must(promotion(PromotionCommand::PrimaryExited { node, timeline, guard_boot }));
+        assert_eq!(primary(&world), Some(0));
+    }
+    world.must(promotion(PromotionCommand::PrimaryExited { node, timeline, guard_boot: GUARD }));
+    assert_eq!(set(&world).primary(), None);
+}
+
+#[test]
+fn an_instance_cannot_be_placed_away_from_its_data() {
+    let mut world = running(4);
+    let lost = lose(&mut world, 2);
+    world.open(lost, Vec::new());
+    let others: Vec<_> = world.state.nodes.keys().copied().filter(|node| *node != lost).collect();
+    for other in others {
+        let plan = world.step(&slot("db", 2), &ActionKind::Assign(world.target(other)));
+        assert_eq!(world.must(Command::ApplyPlan(plan)).events[0].kind, EventKind::PlanRefused);
+    }
+}
+
+#[test]
+fn a_host_that_stays_lost_is_replaced_by_a_new_member_if_there_is_a_spare_node() {
+    for (nodes, members) in [(3, [0, 1, 2]), (4, [0, 1, 3])] {
+        let mut world = running(nodes);
+        lose(&mut world, 2);
+        settle(&mut world);
+        world.wait(Duration::from_secs(29 * 60));
+        world.must(promotion(PromotionCommand::Advance));
+        assert_eq!(set(&world).next_member, 3);
+        world.wait(Duration::from_secs(60));
+        assert_eq!(world.state.overdue_replica_sets(world.now).count(), usize::from(nodes == 4));
+        world.must(promotion(PromotionCommand::Advance));
+        settle(&mut world);
+        assert_eq!((&set(&world).quorum.members, &set(&world).next_quorum), (&members.into(), &None));
+    }
+}
+
+#[test]
+fn a_drain_switches_over_first_and_spares_the_last_standby() {
+    let mut world = running(3);
+    drain(&mut world, 0);
+    assert_eq!(settle(&mut world).0, [1]);
+    assert_eq!(world.state.placements_on(node(&world, 0)).count(), 0);
+    drain(&mut world, 2);
+    assert_eq!(settle(&mut world), (vec![], vec![]));
+    let blocked = scheduler::drain_blocked(&world.state, node(&world, 2), world.now);
+    assert!(blocked[0].1.contains("commits would wait"), "{blocked:?}");
+
+    world.must(Command::ChangeNode { node: node(&world, 0), change: NodeChange::Undrain });
+    assert_eq!(settle(&mut world), (vec![], vec![2]));
+}
+
+#[test]
+fn a_restart_takes_the_standbys_first_and_changes_the_primary_once() {
+    let mut world = running(3);
+    world.must(Command::RestartService { service: name("db") });
+    let (mut promoted, mut stopped) = (Vec::new(), Vec::new());
+    for _ in 0..5 {
+        let round = settle(&mut world);
+        promoted.extend(round.0);
+        stopped.extend(round.1);
+        world.wait(Duration::from_secs(6));
+        world.must(promotion(PromotionCommand::Advance));
+    }
+    assert_eq!((promoted, stopped), (vec![1], vec![1, 2, 0]));
+}
+
+#[test]
+fn a_stopped_service_resumes_with_its_last_primary_and_a_removed_one_leaves_nothing() {
+    let mut world = running(3);
+    world.must(promotion(PromotionCommand::Switchover { to: Some(node(&world, 2)) }));
+    assert_eq!(settle(&mut world), (vec![2], vec![0]));
+    for (wanted, promoted) in [(false, vec![]), (true, vec![2])] {
+        world.must(Command::SetServiceWanted { service: name("db"), wanted });
+        assert_eq!(settle(&mut world).0, promoted);
+    }
+    world.must(Command::RemoveService { service: name("db") });
+    world.come_to_rest();
+    assert!(world.state.replica_sets.is_empty() && world.state.slots.is_empty());
+}
+
+#[test]
+fn scaling_keeps_the_primary_and_enough_standbys() {
+    let mut world = running(5);
+    world.must(promotion(PromotionCommand::Switchover { to: Some(node(&world, 2)) }));
+    settle(&mut world);
+    for (count, members) in [(5, vec![0, 1, 2, 3, 4]), (2, vec![0, 2])] {
+        world.must(Command::ScaleService { service: name("db"), count });
+        assert_eq!(settle(&mut world).0, []);
+        assert_eq!(Vec::from_iter(set(&world).quorum.members.clone()), members);
+        assert_eq!(world.state.slots.len(), members.len());
+    }
+    let refused = world.apply(Command::ScaleService { service: name("db"), count: 1 }).reply;
+    assert!(matches!(refused, Err(Refusal::InvalidService { .. })), "{refused:?}");
+}
+
+#[test]
+fn the_adopted_node_gets_the_first_primary_even_if_it_is_named_later() {
+    for is_named_at_once in [true, false] {
+        let mut world = World::new(5, 3);
+        if !is_named_at_once {
+            world.put(database(3)).reply.unwrap();
+            world.come_to_rest();
+        }
+        let is_free = |id: &&NodeId| world.state.placements_on(**id).count() == 0;
+        let source = *world.state.nodes.keys().rfind(is_free).unwrap();
+        let mut spec = database(3);
+        spec.tasks[0].role.as_mut().unwrap().adopt = world.state.node_name(source);
+        world.put(spec).reply.unwrap();
+        let (promoted, _) = settle(&mut world);
+        assert_eq!(promoted.iter().map(|member| node(&world, *member)).collect::<Vec<_>>(), [source]);
+        assert_eq!((set(&world).quorum.members.len(), set(&world).quorum.confirmed_by), (3, 1));
+    }
+}

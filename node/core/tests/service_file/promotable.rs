@@ -1,0 +1,100 @@
+//! The keys of promotable services.
+
+use super::*;
+
+const POSTGRES: &str = r#"
+[[service]]
+name = "db"
+mode = "promotable"
+count = 3
+when_alone = "go-on"
+
+[[service.task]]
+name = "server"
+[service.task.postgres]
+version = 15
+data = "/var/lib/postgresql/15/main"
+password = { secret = "replication" }
+adopt = "db1"
+hba = ["host all all 10.0.0.0/24 scram-sha-256"]
+parameters = { max_connections = 300, jit = false, random_page_cost = 1.1 }
+tls = { certificate = "/etc/db.crt", key = "/etc/db.key" }
+
+[[service.task]]
+name = "address"
+only = "primary"
+[service.task.vip]
+address = "10.0.0.50"
+"#;
+
+const ROLE: &str = r#"
+[[service]]
+name = "cache"
+mode = "promotable"
+confirmed_by = 0
+max_lag = "16MiB"
+
+[[service.task]]
+name = "server"
+[service.task.exec]
+command = ["/opt/role", "run"]
+[service.task.role]
+data = "/var/lib/cache/${MUSTER_NODE}"
+status = ["/opt/role", "status"]
+position = ["/opt/role", "position"]
+promote = ["/opt/role", "promote"]
+follow = ["/opt/role", "follow"]
+resync_after_restart = true
+"#;
+
+#[test]
+fn promotable_services_are_read_and_printed() {
+    for file in [POSTGRES, ROLE] {
+        let specs = read(file).unwrap();
+        assert_eq!(specs[0].features(), features::LEVEL_10_PROMOTABLE);
+        assert!(matches!(specs[0].mode, Mode::Promotable(replication) if replication.count == 3));
+        assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
+    }
+    let specs = read(POSTGRES).unwrap();
+    let parameters = &specs[0].tasks[0].driver.as_postgres().unwrap().settings.parameters;
+    assert_eq!(parameters.values().collect::<Vec<_>>(), ["off", "300", "1.1"]);
+}
+
+#[test]
+fn only_settings_that_cannot_be_reloaded_restart_the_instances() {
+    let restarts =
+        |from, to| read(POSTGRES).unwrap()[0].needs_rollout(&read(&POSTGRES.replace(from, to)).unwrap()[0]);
+    let changes = [
+        ("300", "400"),
+        ("/24", "/16"),
+        ("adopt = \"db1\"", ""),
+        ("count = 3", "count = 4"),
+        ("= 15", "= 16"),
+    ];
+    assert_eq!(changes.map(|(from, to)| restarts(from, to)), [false, false, false, false, true]);
+}
+
+#[test]
+fn an_unusable_promotable_service_is_refused_with_the_key() {
+    let after_vip =
+        "address = \"10.0.0.50\"\n[[service.task]]\nname = \"late\"\nexec = { command = [\"/bin/true\"] }";
+    for (file, from, to, message) in [
+        (POSTGRES, "count = 3", "count = 10", "count: 10 is out of range"),
+        (POSTGRES, "count = 3", "count = 2\nconfirmed_by = 2", "confirmed_by: is 2"),
+        (POSTGRES, "\"promotable\"", "\"replicated\"", "when_alone: applies only to promotable services"),
+        (POSTGRES, "count = 3", "failback = \"auto\"", "failback: is not supported"),
+        (POSTGRES, "only = \"primary\"", "", "task.address"),
+        (POSTGRES, "address = \"10.0.0.50\"", after_vip, "task.late: comes after a task with only"),
+        (POSTGRES, "= 15", "= 12", "version: 12 is not supported"),
+        (POSTGRES, "15/main", "15/../main", "data: "),
+        (POSTGRES, "jit = false", "Synchronous_Standby_Names = ''", "is set by Muster"),
+        (POSTGRES, "jit = false", "jit = \"off\\nfsync = off\"", "contains a control character"),
+        (POSTGRES, "adopt = \"db1\"", "archive_command = \"true\"", "only one of archive_command"),
+        (ROLE, "follow = [\"/opt/role\", \"follow\"]", "", "role.follow: is missing"),
+        (ROLE, "name = \"server\"", "name = \"server\"\nrestart = \"never\"", "must always run"),
+    ] {
+        assert!(file.contains(from), "{from}");
+        let error = read(&file.replace(from, to)).unwrap_err().to_string();
+        assert!(error.contains(message), "{to}: {error}");
+    }
+}

@@ -1,0 +1,251 @@
+//! Arbitrary specs, commands and replica sets of promotable services.
+
+use muster_core::command::Command;
+use muster_core::id::{BootId, Generation};
+use muster_core::promotion::{
+    Activity, Data, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum, ReplicaSet,
+    Report, Settings,
+};
+use muster_core::spec::driver::postgres::{Programs, Tls};
+use muster_core::spec::{PostgresSpec, Replication, RoleSpec, WhenAlone};
+use muster_core::state::replica_sets::PromotionCommand;
+use proptest::collection::{btree_map, btree_set, vec};
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::command_strategy::{node_id, node_name, session_id, stamp};
+use crate::spec_strategy::{secret_name, service_name, text, text_map, texts};
+
+pub fn replication() -> impl Strategy<Value = Replication> {
+    (any::<(u32, u32, u64)>(), select(vec![WhenAlone::Wait, WhenAlone::GoOn])).prop_map(
+        |((count, confirmed_by, max_lag), when_alone)| Replication {
+            count,
+            confirmed_by,
+            when_alone,
+            max_lag,
+        },
+    )
+}
+
+pub fn role() -> BoxedStrategy<RoleSpec> {
+    (text(), option::of(node_name()), (texts(), texts(), texts(), texts()), any::<(bool, Option<u32>)>())
+        .prop_map(
+            |(data, adopt, (status, position, promote, follow), (resync_after_restart, keep_old_data))| {
+                RoleSpec {
+                    data,
+                    adopt,
+                    status,
+                    position,
+                    promote,
+                    follow,
+                    resync_after_restart,
+                    keep_old_data,
+                }
+            },
+        )
+        .boxed()
+}
+
+pub fn postgres() -> BoxedStrategy<PostgresSpec> {
+    let programs = (any::<Option<u32>>(), text()).prop_map(|(version, bin)| Programs::new(version, bin));
+    let settings = (text_map(), texts()).prop_map(|(parameters, hba)| Settings { parameters, hba });
+    let tls =
+        (text(), text(), option::of(text())).prop_map(|(certificate, key, ca)| Tls { certificate, key, ca });
+    let names = (option::of(text()), secret_name(), option::of(secret_name()), option::of(node_name()));
+    (
+        programs,
+        text(),
+        names,
+        settings,
+        option::of(tls),
+        option::of((text(), text())),
+        any::<(u16, Option<u32>)>(),
+    )
+        .prop_map(
+            |(
+                programs,
+                data,
+                (user, password, superuser_password, adopt),
+                settings,
+                tls,
+                archive,
+                (port, keep_old_data),
+            )| {
+                PostgresSpec {
+                    programs,
+                    data,
+                    port,
+                    user,
+                    password,
+                    superuser_password,
+                    adopt,
+                    settings,
+                    tls,
+                    archive,
+                    keep_old_data,
+                }
+            },
+        )
+        .boxed()
+}
+
+fn position() -> impl Strategy<Value = Position> {
+    any::<(u64, u64)>().prop_map(|(timeline, offset)| Position { timeline, offset })
+}
+
+fn report() -> BoxedStrategy<Report> {
+    use Activity::{Connecting, Copying, Detached, Promoting, Starting, Streaming};
+    let data = select(vec![Data::Unknown, Data::Empty, Data::Partial, Data::Present, Data::Foreign]);
+    let activity =
+        select(vec![Starting, Detached, Copying, Connecting, Streaming, Promoting, Activity::Primary]);
+    let positions = (option::of(position()), option::of((any::<u64>(), position())));
+    let standbys = option::of(btree_map(any::<u64>(), any::<u64>(), 0..3));
+    (
+        any::<([u64; 4], bool)>(),
+        data,
+        activity,
+        positions,
+        standbys,
+        (texts(), option::of(text()), option::of(text())),
+    )
+        .prop_map(
+            |(
+                ([run, copy, timeline, reinit], is_source),
+                data,
+                activity,
+                (position, barrier),
+                standbys,
+                (pending_restart, message, problem),
+            )| {
+                Report {
+                    run,
+                    copy,
+                    data,
+                    activity,
+                    timeline,
+                    position,
+                    barrier,
+                    is_source,
+                    standbys,
+                    reinit,
+                    pending_restart,
+                    message,
+                    problem,
+                }
+            },
+        )
+        .boxed()
+}
+
+pub fn promotion_command() -> BoxedStrategy<Command> {
+    let command = prop_oneof![
+        (node_id(), any::<(u64, u64)>(), report()).prop_map(|(node, (member, generation), report)| {
+            PromotionCommand::Report {
+                node,
+                member,
+                generation: Generation(generation),
+                report: Box::new(report),
+            }
+        }),
+        (node_id(), any::<(u64, u64)>()).prop_map(|(node, (timeline, boot))| {
+            PromotionCommand::PrimaryExited { node, timeline, guard_boot: BootId(boot) }
+        }),
+        Just(PromotionCommand::Advance),
+        // Node IDs begin at 1.
+        option::of(node_id())
+            .prop_map(|to| PromotionCommand::Switchover { to: to.filter(|node| node.0 != 0) }),
+        (node_id(), any::<bool>())
+            .prop_map(|(node, accept_loss)| PromotionCommand::Promote { node, accept_loss }),
+        node_id().prop_map(|node| PromotionCommand::Reinit { node }),
+        any::<bool>().prop_map(PromotionCommand::PauseFailover),
+    ];
+    (service_name(), command).prop_map(|(service, command)| Command::Promotion { service, command }).boxed()
+}
+
+fn phase() -> BoxedStrategy<Phase> {
+    use ElectionCause::{Bootstrap, Failover, Restart, Switchover};
+    let election = (
+        select(vec![Bootstrap, Failover, Switchover, Restart]),
+        stamp(),
+        any::<Option<u64>>(),
+        option::of(stamp()),
+        option::of(position()),
+    )
+        .prop_map(|(cause, since, requested, decidable_since, last_position)| {
+            Phase::Electing(Election { cause, since, requested, decidable_since, last_position })
+        });
+    let primary =
+        (any::<([u64; 4], bool, bool)>(), session_id(), stamp(), option::of((any::<u64>(), stamp())))
+            .prop_map(
+                |(([member, run, generation, barrier], is_open, is_stopping), session, since, switchover)| {
+                    let generation = Generation(generation);
+                    Phase::Serving(Primary {
+                        member,
+                        run,
+                        generation,
+                        session,
+                        since,
+                        is_open,
+                        is_stopping,
+                        barrier,
+                        switchover,
+                    })
+                },
+            );
+    prop_oneof![election, primary].boxed()
+}
+
+pub fn replica_set() -> BoxedStrategy<ReplicaSet> {
+    let member = (
+        option::of(node_id()),
+        report(),
+        stamp(),
+        option::of(stamp()),
+        any::<(bool, u64, u64, Option<(u64, u64)>)>(),
+    )
+        .prop_map(|(node, report, reported, down_since, (is_retiring, generation, reinit, synced))| Member {
+            node,
+            is_retiring,
+            report,
+            generation: Generation(generation),
+            reported,
+            synced,
+            down_since,
+            reinit,
+        });
+    let quorum = || {
+        (btree_set(any::<u64>(), 0..3), any::<u32>())
+            .prop_map(|(members, confirmed_by)| Quorum { members, confirmed_by })
+    };
+    let forks =
+        vec((any::<u64>(), position()).prop_map(|(timeline, parent)| Fork { timeline, parent }), 0..3);
+    let numbers = any::<(u64, u64, Option<u64>, Option<u64>, bool)>();
+    (text(), btree_map(any::<u64>(), member, 0..3), quorum(), option::of(quorum()), forks, phase(), numbers)
+        .prop_map(
+            |(
+                id,
+                members,
+                quorum,
+                next_quorum,
+                forks,
+                phase,
+                (next_member, timeline, seed, last_primary, is_paused),
+            )| {
+                ReplicaSet {
+                    id,
+                    members,
+                    next_member,
+                    quorum,
+                    next_quorum,
+                    timeline,
+                    forks,
+                    seed,
+                    last_primary,
+                    phase,
+                    is_paused,
+                }
+            },
+        )
+        .boxed()
+}

@@ -17,6 +17,15 @@ impl Quorum {
         Self { members: [primary].into(), confirmed_by: 0 }
     }
 
+    /// The members of both quorums, with the lower number of confirmations. An election that satisfies the result also
+    /// satisfies `self`, so it can take the place of `self` at any time.
+    fn widened(&self, other: &Self) -> Self {
+        Self {
+            members: &self.members | &other.members,
+            confirmed_by: self.confirmed_by.min(other.confirmed_by),
+        }
+    }
+
     fn count(&self, counts: impl Fn(MemberId) -> bool) -> u32 {
         self.members.iter().map(|id| u32::from(counts(*id))).sum()
     }
@@ -114,7 +123,7 @@ impl ReplicaSet {
         desired
     }
 
-    /// P10: begins a change of the quorum, or reverses one that cannot finish.
+    /// P10: begins a change of the quorum, or reverses or widens one that cannot finish.
     pub(super) fn plan_quorum(&mut self, context: &Context) {
         let is_steady = |primary: &&super::Primary| !primary.is_stopping && context.is_wanted;
         let Some(primary) = self.primary().filter(is_steady).map(|primary| primary.member) else { return };
@@ -130,6 +139,10 @@ impl ReplicaSet {
             }
             Some(next) if !can_confirm(next) && can_confirm(&self.quorum) && *next != desired => {
                 self.reverse_quorum_change();
+            }
+            Some(next) if !can_confirm(next) && can_confirm(&next.widened(&desired)) => {
+                self.next_quorum = Some(next.widened(&desired));
+                self.renew_barrier();
             }
             Some(_) | None => {}
         }

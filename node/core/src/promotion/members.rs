@@ -27,7 +27,8 @@ impl ReplicaSet {
     }
 
     pub(super) fn plan_members(&mut self, context: &Context, changes: &mut Vec<Change>) {
-        let is_serving = self.primary().is_some_and(|primary| primary.is_open) && !self.is_paused;
+        // The primary need not be open: it may be waiting for the standby that the replacement provides.
+        let is_serving = self.primary_report().is_some() && !self.is_paused;
         let mut has_spare_node = context.has_spare_node && self.members.values().all(|m| m.node.is_some());
         for (id, member) in self.members.iter_mut().filter(|(_, member)| !member.is_retiring) {
             let Some(host) = context.hosts.get(id) else { continue };
@@ -53,7 +54,11 @@ impl ReplicaSet {
             self.members.iter().filter(|(id, member)| member.is_retiring && !self.is_in_quorum(**id));
         for id in retired.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.members.remove(&id);
+            self.seed.take_if(|seed| *seed == id);
         }
         while self.staying() < count && self.add_member(None).is_some() {}
+        for member in self.members.values_mut().filter(|member| member.node.is_none()) {
+            member.down_since.get_or_insert(context.now);
+        }
     }
 }

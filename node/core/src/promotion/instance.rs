@@ -135,9 +135,6 @@ impl<R: Rules> Instance<R> {
                 .filter(|step| *is_source || ![Step::Copy, Step::Rewind].contains(step)),
             (Order::Seed { adopt: false }, Data::Empty | Data::Partial) => Some(Step::Create),
             (Order::Seed { adopt: true }, Data::Foreign) => Some(Step::Adopt),
-            (Order::Lead { .. }, _) if !R::RESPONSE_IS_FOR_ONE_RUN && report.data == Data::Empty => {
-                Some(Step::Promote)
-            }
             (_, Data::Unknown | Data::Empty | Data::Partial | Data::Foreign) => None,
             // Damaged data could end the task before its run is registered and the copy can begin.
             (Order::Wait, Data::Present) if directive.reinit != 0 => None,
@@ -201,6 +198,8 @@ impl<R: Rules> Instance<R> {
             Step::Detach => {
                 (report.activity, report.timeline, report.position) =
                     (Activity::Detached, directive.timeline, position);
+                // The next primary may still have the records that the previous one had discarded.
+                self.needs_copy = false;
             }
             Step::Rewind => self.copied_from = Some(directive.timeline),
             Step::Copy => {

@@ -15,6 +15,7 @@ pub mod instance;
 mod members;
 mod operator;
 mod quorum;
+mod recovery;
 mod report;
 pub mod rules;
 

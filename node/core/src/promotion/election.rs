@@ -61,19 +61,9 @@ impl ReplicaSet {
         Some(Change::PrimaryEnded(primary.member, cause))
     }
 
-    /// After a disaster recovery, the recorded primary and quorum may be out of date: every member must respond.
-    pub fn distrust(&mut self, now: Timestamp) {
-        if self.is_initialized() {
-            self.quorum = Quorum { members: self.members.keys().copied().collect(), confirmed_by: 0 };
-            (self.next_quorum, self.last_primary) = (None, None);
-            self.phase = Phase::Electing(Election::new(ElectionCause::Restart, now));
-            self.timeline = self.timeline.saturating_add(1);
-        }
-    }
-
     /// P1: data is created once, and only if no host has data that may be the real one.
     pub(super) fn choose_seed(&mut self, context: &Context) {
-        if self.is_initialized() {
+        if self.is_initialized() || !self.rule_out_earlier_bootstrap(context) {
             return;
         }
         let data = |id: &MemberId| self.live_report(context, *id).map(|report| report.data);
@@ -82,7 +72,8 @@ impl ReplicaSet {
         let are_empty = context.hosts.len() > context.policy.confirmed_by as usize
             && context.hosts.keys().all(|id| data(id) == Some(Data::Empty));
         let best = context.hosts.iter().max_by_key(|(id, host)| (host.weight, Reverse(**id)));
-        self.seed = context.adopt.or(kept).or(best.filter(|_| are_empty).map(|(id, _)| *id));
+        let adopted = context.adopt.filter(|id| self.members.contains_key(id));
+        self.seed = adopted.or(kept).or(best.filter(|_| are_empty).map(|(id, _)| *id));
     }
 
     /// The position with which a running member has responded to the current election.

@@ -94,6 +94,7 @@ impl ReplicaSet {
             ));
         }
         if !is_proven {
+            self.avoid_unknown_timelines(context);
             (self.quorum, self.next_quorum) = (Quorum::alone(id), None);
             self.members.values_mut().for_each(|member| member.synced = None);
         }

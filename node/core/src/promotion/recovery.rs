@@ -1,0 +1,57 @@
+//! A set that was restored from a backup of the cluster. Its databases may have had other primaries since the backup.
+
+use super::rules::Sound;
+use super::{Context, Data, Election, ElectionCause, Fork, Phase, Position, Quorum, ReplicaSet, Report};
+use crate::time::Timestamp;
+
+impl ReplicaSet {
+    /// After a disaster recovery, the recorded primary and quorum may be out of date: every member must respond.
+    pub fn distrust(&mut self, now: Timestamp) {
+        self.phase = Phase::Electing(Election::new(ElectionCause::Restart, now));
+        if self.is_initialized() {
+            self.quorum = Quorum { members: self.members.keys().copied().collect(), confirmed_by: 0 };
+            (self.next_quorum, self.last_primary) = (None, None);
+            self.timeline = self.timeline.saturating_add(1);
+        } else {
+            self.seed = None;
+            self.members.values_mut().for_each(|member| member.report = Report::default());
+        }
+    }
+
+    /// P1: whether a set without a recorded promotion really had none. If a member turns out to have data of the set, the set
+    /// counts as initialized, and an operator must choose the primary.
+    pub(super) fn rule_out_earlier_bootstrap(&mut self, context: &Context) -> bool {
+        let data = |id| self.live_report(context, id).map_or(Data::Unknown, |report| report.data);
+        let found: Vec<Data> = context.hosts.keys().copied().map(data).collect();
+        let Phase::Electing(election) = &mut self.phase else { return false };
+        if election.cause == ElectionCause::Bootstrap {
+            return true;
+        }
+        if found.iter().any(|data| matches!(data, Data::Present | Data::Partial)) {
+            self.forks.push(Fork { timeline: self.timeline, parent: Position::default() });
+            self.distrust(context.now);
+            return false;
+        }
+        let is_new = found.len() > context.policy.confirmed_by as usize && !found.contains(&Data::Unknown);
+        if is_new {
+            election.cause = ElectionCause::Bootstrap;
+        }
+        is_new
+    }
+
+    /// P2: prepares a forced promotion in a restored set, which does not know the timelines that began after the backup.
+    /// The new timeline exceeds those of all responses. A member that has not responded may have other records under the
+    /// same number, which no comparison of positions reveals, so it is copied again.
+    pub(super) fn avoid_unknown_timelines(&mut self, context: &Context) {
+        if self.last_primary.is_some() {
+            return;
+        }
+        let responses: Vec<_> = self.members.keys().map(|id| self.response::<Sound>(context, *id)).collect();
+        for (member, response) in self.members.values_mut().zip(responses) {
+            match response {
+                Some(position) => self.timeline = self.timeline.max(position.timeline.saturating_add(1)),
+                None => member.reinit = context.now.0.max(1),
+            }
+        }
+    }
+}

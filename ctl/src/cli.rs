@@ -16,6 +16,7 @@ pub mod fence;
 pub mod monitor;
 pub mod node;
 pub mod placement;
+pub mod promotion;
 pub mod raft;
 pub mod recover;
 pub mod recoveries;

@@ -16,6 +16,7 @@ mod outcome;
 pub mod plan;
 mod raft;
 mod recoveries;
+mod replication;
 mod restore;
 mod rollout;
 mod secret;

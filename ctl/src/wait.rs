@@ -11,6 +11,7 @@ use crate::progress::Progress;
 use crate::run::Run;
 
 pub mod node;
+pub mod replication;
 pub mod rollout;
 pub mod service;
 

@@ -6,6 +6,7 @@ use clap_complete::ArgValueCandidates;
 use crate::complete;
 
 use super::calls::{ExecArgs, ReloadArgs, SignalArgs};
+use super::promotion::{FailoverPauseArgs, PromoteArgs, ReinitArgs, SwitchoverArgs};
 
 /// `service …`
 #[derive(Debug, Subcommand)]
@@ -137,7 +138,7 @@ Examples:
     /// Restart all instances and clear their recorded failures
     #[command(after_help = "Example:\n  musterctl service restart web")]
     Restart(WaitingArgs),
-    /// Change the number of instances of replicated services
+    /// Change the number of instances of replicated or promotable services
     #[command(after_help = "Examples:\n  musterctl service scale web 5\n  musterctl service scale web api 3")]
     Scale {
         /// Service names, followed by the number of instances for each
@@ -148,6 +149,24 @@ Examples:
         #[arg(long)]
         detach: bool,
     },
+    /// Hand the primary role of a promotable service to a standby
+    Switchover(SwitchoverArgs),
+    /// Promote an instance of a promotable service that has no primary
+    Promote(PromoteArgs),
+    /// Replace a standby's data with a new copy from the primary
+    Reinit(ReinitArgs),
+    /// Pause the automatic failover of promotable services
+    #[command(
+        after_help = "While failover is paused, only the last primary is promoted automatically. 'service switchover' and
+'service promote' still work.
+
+Example:
+  musterctl service pause-failover orders-db"
+    )]
+    PauseFailover(FailoverPauseArgs),
+    /// Resume the automatic failover of promotable services
+    #[command(after_help = "Example:\n  musterctl service resume-failover orders-db")]
+    ResumeFailover(FailoverPauseArgs),
     /// Show a service's logs
     #[command(after_help = "Examples:
   musterctl service logs orders-db

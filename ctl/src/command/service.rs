@@ -25,6 +25,7 @@ use crate::render::service::Exported;
 use crate::wait::service::Instance;
 
 pub mod lifecycle;
+pub mod promotion;
 pub mod specs;
 
 /// Runs the verbs that need no cluster; none if the verb needs one.
@@ -108,6 +109,11 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Start(args) => lifecycle::act(run, &args, Act::Wanted(true), "is started").await,
         ServiceVerb::Restart(args) => lifecycle::act(run, &args, Act::Restart(true), "is restarted").await,
         ServiceVerb::Scale { names, detach } => lifecycle::scale(run, &names, detach).await,
+        ServiceVerb::Switchover(args) => promotion::switchover(run, &args).await,
+        ServiceVerb::Promote(args) => promotion::promote(run, &args).await,
+        ServiceVerb::Reinit(args) => promotion::reinit(run, &args).await,
+        ServiceVerb::PauseFailover(args) => lifecycle::pause_failover(run, &args.services, true).await,
+        ServiceVerb::ResumeFailover(args) => lifecycle::pause_failover(run, &args.services, false).await,
         ServiceVerb::Stop(args) => lifecycle::stop(run, &args).await,
         ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,
         ServiceVerb::Logs { instances, task, follow, all_hosts, tail, since } => {

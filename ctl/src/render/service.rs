@@ -6,6 +6,7 @@ use muster_core::spec::file::ServiceFile;
 use muster_view::service::{Instance, Rollout, Service, ServiceDetail, ServiceList};
 use serde::Serialize;
 
+use super::replication;
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 use crate::time_format;
@@ -31,6 +32,10 @@ fn place(service: &Service, screen: &Screen) -> String {
             format!("on {first}, {second} and {} more", rest.len() + 2)
         }
         few => format!("on {}", few.join(", ")),
+    };
+    let nodes = match service.replication.as_ref().and_then(|replicas| replicas.primary.as_ref()) {
+        Some(primary) => format!("{nodes} (primary: {primary})"),
+        None => nodes,
     };
     let why = service
         .paused()
@@ -170,6 +175,9 @@ impl View for ServiceDetail {
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
         head.row(["instances".into(), counts.into()]);
+        if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
+            replication::add_summary(&mut head, replicas);
+        }
         if let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") {
             head.row(["rollout".into(), rollout_text(rollout).into()]);
         }
@@ -192,6 +200,10 @@ impl View for ServiceDetail {
             head.row(["annotation".into(), format!("{key} = {value}").into()]);
         }
         let mut text = head.draw(screen);
+        if let Some(replicas) = &service.replication {
+            text.push('\n');
+            text.push_str(&replication::details(replicas, screen));
+        }
         if !service.instances.is_empty() {
             text.push('\n');
             text.push_str(&instances_table(&service.instances, screen));

@@ -7,7 +7,7 @@ use muster_proto::v1 as pb;
 use tokio::time::Instant;
 
 use super::node::is_over;
-use super::{Verdict, rollout};
+use super::{Verdict, replication, rollout};
 use crate::failure::Failure;
 use crate::run::find_service;
 
@@ -150,6 +150,9 @@ impl Running {
             } else if instance.settling {
                 missing.push(format!("{place} to stay up"));
             }
+        }
+        if let Some(replicas) = &service.replication {
+            missing.extend(replication::missing(&service.name, replicas));
         }
         // What was lost with its host stays listed until the host comes back; nobody waits for that.
         let is_old = |instance: &pb::InstanceStatus| {

@@ -25,6 +25,7 @@ mod logs;
 mod nodes;
 mod planner;
 mod plans;
+mod promotion;
 mod quorum;
 mod recoveries;
 mod removal;

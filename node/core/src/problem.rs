@@ -1,5 +1,7 @@
 //! Problems that an agent finds on its own host and reports to the cluster.
 
+pub mod replication;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -71,6 +73,22 @@ pub mod kind {
     pub const FENCE_DEVICE: &str = "fence_device";
     /// The configured watchdog cannot be used.
     pub const WATCHDOG: &str = "watchdog";
+    /// A promotable service has no primary that accepts writes.
+    pub const NO_PRIMARY: &str = "no_primary";
+    /// A primary has fewer standbys than a commit waits for.
+    pub const COMMITS_BLOCKED: &str = "commits_blocked";
+    /// A primary commits with fewer confirmations than the service spec declares.
+    pub const CONFIRMATIONS_REDUCED: &str = "confirmations_reduced";
+    /// No standby would be promoted if the primary failed now.
+    pub const CANNOT_FAIL_OVER: &str = "cannot_fail_over";
+    /// Automatic failover of a promotable service is paused.
+    pub const FAILOVER_PAUSED: &str = "failover_paused";
+    /// An instance of a promotable service reports a fault.
+    pub const REPLICA_FAULT: &str = "replica_fault";
+    /// The report of an instance of a promotable service may be out of date.
+    pub const REPLICA_STALE: &str = "replica_stale";
+    /// A changed parameter of a database takes effect at the next restart.
+    pub const PENDING_RESTART: &str = "pending_restart";
 }
 
 /// One problem.

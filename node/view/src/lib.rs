@@ -22,6 +22,7 @@ pub mod outcome;
 pub mod plan;
 pub mod raft;
 pub mod recoveries;
+pub mod replication;
 pub mod restore;
 pub mod rollout;
 pub mod secret;

@@ -6,6 +6,7 @@ use muster_core::spec::file::ServiceEntry;
 use muster_proto::v1 as pb;
 use serde::Serialize;
 
+use crate::replication::Replication;
 use crate::{some, time};
 
 /// The status of a service.
@@ -13,7 +14,7 @@ use crate::{some, time};
 pub struct Service {
     /// Service name.
     pub name: String,
-    /// exclusive, replicated or everywhere.
+    /// exclusive, replicated, everywhere or promotable.
     pub mode: String,
     /// Desired number of instances.
     pub wanted: u32,
@@ -21,7 +22,7 @@ pub struct Service {
     pub running: u32,
     /// Number of running and healthy instances.
     pub healthy: u32,
-    /// running, ended (all tasks exited normally), degraded, starting, stopped or unplaced.
+    /// running, ended (all tasks exited normally), degraded, starting, down, stopped or unplaced.
     pub state: String,
     /// The reason why the service is not in its desired state.
     pub reason: Option<String>,
@@ -35,6 +36,9 @@ pub struct Service {
     pub priority: u32,
     /// The service's instances.
     pub instances: Vec<Instance>,
+    /// The primary and the standbys; present only for promotable services.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
 }
 
 /// The progress of a rolling update or restart.
@@ -105,6 +109,7 @@ impl From<pb::ServiceStatus> for Service {
             rollout_status: wire.rollout_status.map(Rollout::from),
             priority: wire.priority,
             instances: wire.instances.into_iter().map(Instance::from).collect(),
+            replication: wire.replication.map(Replication::from),
         }
     }
 }

@@ -54,8 +54,11 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
     }
     let mut asked = Vec::new();
     for service in names {
-        let request =
-            pb::ActOnServiceRequest { service: service.clone(), act: Some(*act), ..Default::default() };
+        let request = pb::ActOnServiceRequest {
+            service: service.clone(),
+            act: Some(act.clone()),
+            ..Default::default()
+        };
         match run.client.act_on_service(request).await {
             Ok(reply) => asked.push((service, reply)),
             Err(failure) => {
@@ -99,6 +102,12 @@ pub async fn scale(run: &mut Run, names: &[String], detach: bool) -> Result<Exit
         count.parse().map_err(|_| Failure::Usage(format!("'{count}' is not a valid number of instances")))?;
     let services = services.to_vec();
     act(run, &WaitingArgs { services, detach }, Act::Scale(count), &format!("is scaled to {count}")).await
+}
+
+/// Pauses or resumes automatic failover, which takes effect at once.
+pub async fn pause_failover(run: &mut Run, names: &[String], is_paused: bool) -> Result<Exit, Failure> {
+    let asked = ask(run, names, &Act::PauseFailover(is_paused)).await?;
+    asked.begun(run, if is_paused { "has its failover paused" } else { "has its failover resumed" })
 }
 
 /// Goes back to a former declaration.

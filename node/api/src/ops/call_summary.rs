@@ -95,6 +95,17 @@ impl Summarize for v1::ActOnServiceRequest {
             Some(Act::Rollout(_)) => CallSummary::new("service rollout resume", name),
             Some(Act::RollbackTo(made)) => CallSummary::new("service rollback", format!("{name} to={made}")),
             Some(Act::ClearFailures(_)) => CallSummary::new("service clear-failures", name),
+            Some(Act::Switchover(act)) if act.to.is_empty() => CallSummary::new("service switchover", name),
+            Some(Act::Switchover(act)) => {
+                CallSummary::new("service switchover", format!("{name} node={}", act.to))
+            }
+            Some(Act::Promote(act)) => {
+                let loss = if act.accept_loss { " accept-loss" } else { "" };
+                CallSummary::new("service promote", format!("{name} node={}{loss}", act.node))
+            }
+            Some(Act::Reinit(act)) => CallSummary::new("service reinit", format!("{name} node={}", act.node)),
+            Some(Act::PauseFailover(true)) => CallSummary::new("service pause-failover", name),
+            Some(Act::PauseFailover(false)) => CallSummary::new("service resume-failover", name),
             None => CallSummary::new("service", name),
         })
     }

@@ -15,6 +15,7 @@ use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
 
 use super::forward::CallKind;
+use super::promotion::PromotionRequest;
 use super::submit::act_reply;
 use super::{CallContext, OpResult, Operations, convert, planner, plans};
 use muster_auth::api_error::ApiError;
@@ -84,7 +85,13 @@ impl Operations {
         context.summarize(&request);
         let name = convert::service_name(&request.service)?;
         let service = name.clone();
+        let id = request.request;
+        let promotion = |act| Box::pin(self.act_on_replicas(context, id, &name, act));
         let (command, done, nothing) = match convert::required(request.act, "act")? {
+            Act::Switchover(act) => return promotion(PromotionRequest::Switchover(act)).await,
+            Act::Promote(act) => return promotion(PromotionRequest::Promote(act)).await,
+            Act::Reinit(act) => return promotion(PromotionRequest::Reinit(act)).await,
+            Act::PauseFailover(pause) => return promotion(PromotionRequest::PauseFailover(pause)).await,
             Act::Wanted(wanted) => {
                 let word = if wanted { "started" } else { "stopped" };
                 let command = Command::SetServiceWanted { service, wanted };
@@ -109,23 +116,10 @@ impl Operations {
                 String::new(),
             ),
             Act::Rollout(decision) => {
-                let state = self.state();
-                state.check_spoken(features::LEVEL_4_TASK_OPTIONS)?;
-                if !state.has_features(features::LEVEL_4_TASK_OPTIONS) {
-                    return Err(ApiError::NotInForce(service.to_string()).into());
-                }
-                let revert = decision == i32::from(v1::RolloutDecision::Revert);
-                let decision = if revert { RolloutDecision::Revert } else { RolloutDecision::Resume };
-                let done = if revert {
-                    "is being reverted to its previous service spec"
-                } else {
-                    "is resuming its rollout"
-                };
-                (
-                    Command::DecideRollout { service, decision },
-                    done.into(),
-                    "has no rollout waiting for a decision".into(),
-                )
+                self.check_rollback_is_active(&name)?;
+                let (decision, done) = rollout_decision(decision);
+                let nothing = "has no rollout waiting for a decision";
+                (Command::DecideRollout { service, decision }, done.into(), nothing.into())
             }
             Act::RollbackTo(made) => {
                 self.check_rollback_is_active(&name)?;
@@ -140,7 +134,7 @@ impl Operations {
             ),
         };
         let done = format!("service {name} {done}");
-        Ok(self.act(context, request.request, command, done, format!("service {name} {nothing}")).await?)
+        Ok(self.act(context, id, command, done, format!("service {name} {nothing}")).await?)
     }
 
     /// An older agent would stop at a command that it does not know.
@@ -229,6 +223,15 @@ impl Operations {
         }
         answer.warnings.extend(super::heartbeat_load::warning(&self.state(), &timing));
         Ok(answer)
+    }
+}
+
+/// Converts a decision, and describes its effect.
+fn rollout_decision(wire: i32) -> (RolloutDecision, &'static str) {
+    if wire == i32::from(v1::RolloutDecision::Revert) {
+        (RolloutDecision::Revert, "is being reverted to its previous service spec")
+    } else {
+        (RolloutDecision::Resume, "is resuming its rollout")
     }
 }
 

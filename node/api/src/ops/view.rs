@@ -7,6 +7,7 @@ mod node;
 mod page;
 mod problems;
 mod raft;
+mod replication;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use muster_proto::v1;
 pub(super) use self::page::Page;
 pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
+pub(super) use self::replication::lsn;
 pub(super) use self::token::token_view;
 use super::quorum::margin;
 

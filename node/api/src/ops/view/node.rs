@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_core::command::Role;
 use muster_core::detector::SessionHealth;
+use muster_core::id::NodeId;
 use muster_core::lease::voter::AgentHeard;
 use muster_core::scheduler;
 use muster_core::state::node::{LostCause, Node};
@@ -62,6 +63,12 @@ impl View<'_> {
                 .and_then(|session| session.watchdog.as_ref())
                 .map(muster_wire::watchdog_to_proto),
         }
+    }
+
+    /// Whether a node has a session, but its agent is not responding.
+    pub(super) fn is_agent_down(&self, node: NodeId) -> bool {
+        let session = self.state.session_of(node);
+        session.is_some_and(|session| agent_of(session, self.live_status.healths.get(&session.id)) == "down")
     }
 
     /// Without a quorum the leases say nothing about a voter; whether it answers does.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_core::id::{NodeId, ServiceName, SlotId};
-use muster_core::spec::{Mode, OnQuorumLoss, Restart, TaskSpec};
+use muster_core::spec::{Mode, OnQuorumLoss, Replication, Restart, TaskSpec};
 use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_core::state::service::{Halt, Service};
@@ -37,7 +37,7 @@ impl View<'_> {
             coming: current().any(is_on_its_way) && !current().any(is_in_trouble),
             ended: current().filter(|p| has_ended(p)).count(),
         };
-        v1::ServiceStatus {
+        let mut status = v1::ServiceStatus {
             name: name.to_string(),
             mode: service.spec.mode.as_str().to_owned(),
             wanted: count(wanted),
@@ -53,6 +53,27 @@ impl View<'_> {
             priority: service.spec.priority,
             rollout: service.rollout.0,
             rollout_status: Some(rollout(service, &slots, self.live_status.now)),
+            replication: self.replication(service),
+        };
+        if service.wanted && !service.removing && left {
+            self.consider_primary(name, &mut status);
+        }
+        status
+    }
+
+    /// A promotable service runs only while it has a primary that can commit.
+    fn consider_primary(&self, name: &ServiceName, status: &mut v1::ServiceStatus) {
+        let (Some(replication), Some(set)) = (&status.replication, self.state.replica_sets.get(name)) else {
+            return;
+        };
+        if replication.state != "serving" {
+            let is_first = set.forks.len() <= usize::from(set.primary().is_some());
+            let is_starting = (is_first || replication.state == "opening") && status.state != "degraded";
+            status.state = if is_starting { "starting" } else { "down" }.to_owned();
+            status.reason = format!("no primary: {}", replication.obstacle);
+        } else if replication.commits_blocked {
+            "degraded".clone_into(&mut status.state);
+            "commits are blocked: too few standbys replicate from the primary".clone_into(&mut status.reason);
         }
     }
 
@@ -68,7 +89,7 @@ impl View<'_> {
     }
 
     /// Whether a host has been silent for the configured TTL, and only a longer lease, as in a pause, keeps its session open.
-    fn outlasts_lease(&self, node: NodeId) -> bool {
+    pub(super) fn outlasts_lease(&self, node: NodeId) -> bool {
         let session = self.state.nodes.get(&node).and_then(|node| self.state.sessions.get(&node.session?));
         session.is_some_and(|session| {
             let health = self.live_status.healths.get(&session.id);
@@ -82,7 +103,7 @@ impl View<'_> {
     fn wanted(&self, service: &Service) -> usize {
         match service.spec.mode {
             Mode::Exclusive => 1,
-            Mode::Replicated { count } | Mode::Promotable(muster_core::spec::Replication { count, .. }) => {
+            Mode::Replicated { count } | Mode::Promotable(Replication { count, .. }) => {
                 usize::try_from(count).unwrap_or(usize::MAX)
             }
             Mode::Everywhere => {

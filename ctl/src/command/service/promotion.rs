@@ -1,0 +1,108 @@
+//! Switches over, promotes and reinitializes instances of promotable services, and waits for the result.
+
+use std::time::Duration;
+
+use muster_proto::v1 as pb;
+use muster_view::outcome::Outcome;
+use pb::act_on_service_request::Act;
+use tokio::time::Instant;
+
+use crate::cli::promotion::{PromoteArgs, ReinitArgs, SwitchoverArgs};
+use crate::command::{Run, find_service};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::wait::{self, replication};
+
+/// Longer than the two minutes after which the cluster abandons a switchover, so that the command reports the result.
+const PROMOTION_TIME: Duration = Duration::from_secs(180);
+/// A copy of a large database takes hours.
+const COPY_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// `service switchover`.
+pub async fn switchover(run: &mut Run, args: &SwitchoverArgs) -> Result<Exit, Failure> {
+    let outcome = switch(run, &args.service, args.to.as_deref(), args.detach).await?;
+    run.told(vec![outcome]).map(|()| Exit::Done)
+}
+
+/// Begins a switchover, or joins the same one if it is in progress.
+pub async fn switch(
+    run: &mut Run,
+    service: &str,
+    to: Option<&str>,
+    detach: bool,
+) -> Result<Outcome, Failure> {
+    let status = run.client.get_status(false).await?;
+    let before = find_service(&status, service)?.replication.clone().unwrap_or_default();
+    let (start, target) = (Instant::now(), &before.switchover_to);
+    let reply = if !target.is_empty() && to.is_none_or(|to| to == target) {
+        let message = format!("service {service} is already switching over to {target}");
+        pb::ActReply { revision: status.revision, changed: true, message, warnings: Vec::new() }
+    } else {
+        submit(run, service, Act::Switchover(pb::SwitchoverAct { to: to.unwrap_or_default().to_owned() }))
+            .await?
+    };
+    if detach || !reply.changed {
+        return Ok(Outcome::new(reply, service, "switchover"));
+    }
+    run.wait_at_most(PROMOTION_TIME);
+    let status = wait::until(run, |status, _| replication::switched(status, service, &before, to)).await?;
+    Ok(Outcome::awaited(reply, service, &new_primary(&status, service, "switchover", start)?))
+}
+
+/// `service promote`.
+pub async fn promote(run: &mut Run, args: &PromoteArgs) -> Result<Exit, Failure> {
+    let (PromoteArgs { service, node, accept_loss, detach }, start) = (args, Instant::now());
+    let act = Act::Promote(pb::PromoteAct { node: node.clone(), accept_loss: *accept_loss });
+    let mut reply = submit(run, service, act).await?;
+    if *detach {
+        return run.acted(reply, service, "promotion").map(|()| Exit::Done);
+    }
+    // The warnings are shown even if the wait fails or is interrupted.
+    let warnings = std::mem::take(&mut reply.warnings);
+    warnings.iter().for_each(|warning| run.out.warn(warning));
+    run.wait_at_most(PROMOTION_TIME);
+    let status = wait::until(run, |status, _| replication::promoted(status, service, node)).await?;
+    let outcome = Outcome::awaited(reply, service, &new_primary(&status, service, "promotion", start)?);
+    run.out.show_outcome(&Outcome { warnings, ..outcome }).map(|()| Exit::Done)
+}
+
+/// `service reinit`.
+pub async fn reinit(run: &mut Run, args: &ReinitArgs) -> Result<Exit, Failure> {
+    let (ReinitArgs { service, node, detach }, start) = (args, Instant::now());
+    let mut reply = submit(run, service, Act::Reinit(pb::ReinitAct { node: node.clone() })).await?;
+    if *detach {
+        return run.acted(reply, service, "reinit").map(|()| Exit::Done);
+    }
+    let warnings = std::mem::take(&mut reply.warnings);
+    warnings.iter().for_each(|warning| run.out.warn(warning));
+    run.wait_at_most(COPY_TIME);
+    wait::until(run, |status, _| replication::copied(status, service, node)).await?;
+    let message = format!(
+        "the standby of service {service} on {node} was copied and is in sync ({:.1} s)",
+        start.elapsed().as_secs_f64()
+    );
+    run.out
+        .show_outcome(&Outcome { message, warnings, ..Outcome::new(reply, service, "") })
+        .map(|()| Exit::Done)
+}
+
+async fn submit(run: &mut Run, service: &str, act: Act) -> Result<pb::ActReply, Failure> {
+    let request =
+        pb::ActOnServiceRequest { service: service.to_owned(), act: Some(act), ..Default::default() };
+    run.client.act_on_service(request).await
+}
+
+fn new_primary(
+    status: &pb::ClusterStatus,
+    service: &str,
+    cause: &str,
+    start: Instant,
+) -> Result<String, Failure> {
+    let now = find_service(status, service)?.replication.clone().unwrap_or_default();
+    Ok(format!(
+        "the primary of service {service} is on {}, timeline {} (the {cause} took {:.1} s)",
+        now.primary,
+        now.timeline,
+        start.elapsed().as_secs_f64()
+    ))
+}

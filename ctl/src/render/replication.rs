@@ -1,0 +1,131 @@
+//! The primary and the standbys of a promotable service as text.
+
+use muster_view::replication::{Replica, Replication};
+
+use crate::output::plain::one_line;
+use crate::output::table::Cell;
+use crate::output::{Paint, Screen, Table};
+
+/// Adds the summary to the head of `service show`.
+pub fn add_summary(head: &mut Table, replication: &Replication) {
+    let Replication { timeline, confirmed_by, declared_confirmed_by: declared, .. } = replication;
+    let primary = match (&replication.primary, &replication.switchover_to) {
+        (Some(node), Some(to)) => {
+            Cell::painted(format!("{node}, timeline {timeline}, switching over to {to}"), Paint::Warn)
+        }
+        (Some(node), None) if replication.state == "serving" => format!("{node}, timeline {timeline}").into(),
+        (Some(node), None) => {
+            Cell::painted(format!("{node}, timeline {timeline}, not ready for clients"), Paint::Warn)
+        }
+        (None, _) => Cell::painted("none", Paint::Bad),
+    };
+    head.row(["primary".into(), primary]);
+    if replication.state == "serving" {
+        let rule = match confirmed_by {
+            0 => "not confirmed by a standby".to_owned(),
+            1 => "confirmed by 1 standby".to_owned(),
+            more => format!("confirmed by {more} standbys"),
+        };
+        let commits = if replication.commits_blocked {
+            Cell::painted("blocked: too few standbys replicate", Paint::Bad)
+        } else if confirmed_by < declared {
+            Cell::painted(format!("{rule} (confirmed_by = {declared} is not in effect)"), Paint::Warn)
+        } else {
+            rule.into()
+        };
+        head.row(["commits".into(), commits]);
+    }
+    let failover = match (replication.failover_paused, replication.can_fail_over) {
+        (true, _) => Cell::painted("paused", Paint::Warn),
+        (false, true) => "ready".into(),
+        (false, false) if replication.state == "serving" => {
+            Cell::painted("not possible: too few standbys are in sync", Paint::Warn)
+        }
+        (false, false) => return,
+    };
+    head.row(["failover".into(), failover]);
+}
+
+/// The table of the copies, and the connection strings.
+pub fn details(replication: &Replication, screen: &Screen) -> String {
+    let mut table = Table::new()
+        .shrinks("INSTANCE")
+        .shrinks("NODE")
+        .fixed("ROLE")
+        .fixed("STATE")
+        .right("TIMELINE")
+        .right(if replication.connection_string.is_some() { "LSN" } else { "POSITION" })
+        .right("LAG")
+        .fixed("IN SYNC");
+    let mut remarks = Table::new().fixed("").wraps("");
+    for replica in &replication.instances {
+        let position = replica.position.as_ref();
+        let is_bytes = position.is_some_and(|at| at.lsn.is_some());
+        table.row([
+            replica.instance.as_str().into(),
+            replica.node.clone().unwrap_or_default().into(),
+            replica.role.as_str().into(),
+            Cell::painted(replica.state.as_str(), paint(replica)),
+            position.map(|at| at.timeline.to_string()).unwrap_or_default().into(),
+            position
+                .map(|at| at.lsn.clone().unwrap_or_else(|| at.offset.to_string()))
+                .unwrap_or_default()
+                .into(),
+            replica
+                .lag
+                .map(|lag| if is_bytes { size(lag) } else { lag.to_string() })
+                .unwrap_or_default()
+                .into(),
+            if replica.in_sync { "yes" } else { "no" }.into(),
+        ]);
+        for remark in remarks_of(replica) {
+            remarks.row([replica.instance.as_str().into(), remark]);
+        }
+    }
+    let mut text = table.draw(screen);
+    if !remarks.is_empty() {
+        text.push('\n');
+        text.push_str(&remarks.draw(screen));
+    }
+    let strings =
+        [("", &replication.connection_string), (" for the virtual IP", &replication.vip_connection_string)];
+    for (purpose, string) in strings {
+        // Not in a table: a wrapped line could not be copied.
+        text.extend(
+            string.iter().map(|string| format!("\nconnection string{purpose}:\n  {}\n", one_line(string))),
+        );
+    }
+    text
+}
+
+fn paint(replica: &Replica) -> Paint {
+    match replica.state.as_str() {
+        "down" => Paint::Bad,
+        "primary" | "streaming" if !replica.stale => Paint::Good,
+        _ => Paint::Warn,
+    }
+}
+
+fn remarks_of(replica: &Replica) -> impl Iterator<Item = Cell> {
+    let warn = |text: String| Cell::painted(text, Paint::Warn);
+    let pending = &replica.pending_restart;
+    [
+        replica
+            .stale
+            .then(|| warn("its agent is not responding, so this report may be out of date".to_owned())),
+        replica.problem.as_ref().map(|problem| Cell::painted(format!("problem: {problem}"), Paint::Bad)),
+        replica.retiring.then(|| "being removed".into()),
+        replica.reinit_pending.then(|| "reinit in progress".into()),
+        (!pending.is_empty()).then(|| warn(format!("pending restart: {}", pending.join(", ")))),
+        replica.message.clone().map(Cell::from),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// Formats bytes in the largest unit that leaves two digits.
+fn size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift >= 10).unwrap_or((0, "B"));
+    format!("{} {unit}", bytes >> shift)
+}

@@ -1,0 +1,132 @@
+//! Decides when an operation on a promotable service has finished.
+
+use muster_proto::v1 as pb;
+
+use super::Verdict;
+use crate::failure::Failure;
+use crate::run::find_service;
+
+/// The conditions that a running promotable service does not meet yet.
+pub fn missing(name: &str, replication: &pb::ReplicationStatus) -> Vec<String> {
+    let mut missing = Vec::new();
+    if replication.state != "serving" {
+        missing.push(format!("a primary of {name}: {}", replication.obstacle));
+    }
+    for replica in replication.instances.iter().filter(|replica| replica.role != "primary") {
+        if replica.retiring {
+            missing.push(format!("{} to be removed", place(replica)));
+        } else if !is_ready(replica) {
+            missing.push(progress(replica));
+        }
+    }
+    let is_changing =
+        replication.quorum_changing || replication.confirmed_by != replication.declared_confirmed_by;
+    if missing.is_empty() && is_changing {
+        missing.push(format!("{name} to run with confirmed_by = {}", replication.declared_confirmed_by));
+    }
+    missing
+}
+
+/// A standby on `to`, or any standby, has taken over from the primary in `before`.
+pub fn switched(
+    status: &pb::ClusterStatus,
+    name: &str,
+    before: &pb::ReplicationStatus,
+    to: Option<&str>,
+) -> Verdict {
+    evaluate(status, name, |now| {
+        if now.state != "serving" {
+            Verdict::Waiting(vec![format!("a primary of {name}: {}", now.obstacle)])
+        } else if !now.switchover_to.is_empty() {
+            Verdict::Waiting(vec![format!("the standby on {} to catch up", now.switchover_to)])
+        } else if to.map_or(now.primary != before.primary, |to| to == now.primary) {
+            Verdict::Done
+        } else if now.timeline == before.timeline && now.primary == before.primary {
+            let cause = "was abandoned, because the standby stopped or did not catch up";
+            ended(
+                name,
+                format!("the switchover of service {name} {cause}; the primary is still on {}", now.primary),
+            )
+        } else {
+            let winner = &now.primary;
+            ended(
+                name,
+                format!("the switchover of service {name} failed: the instance on {winner} won the election"),
+            )
+        }
+    })
+}
+
+/// The instance on `node` is the primary and accepts writes.
+pub fn promoted(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
+    evaluate(status, name, |now| match now.state.as_str() {
+        "serving" if now.primary == node => Verdict::Done,
+        "opening" if now.primary == node => Verdict::Waiting(vec![format!("the primary: {}", now.obstacle)]),
+        _ if now.primary.is_empty() => ended(
+            name,
+            format!("the instance of service {name} on {node} stopped after its promotion: {}", now.obstacle),
+        ),
+        _ => ended(name, format!("the primary of service {name} is on {}, not on {node}", now.primary)),
+    })
+}
+
+/// The standby on `node` has been copied and is in sync.
+pub fn copied(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
+    evaluate(status, name, |now| match now.instances.iter().find(|replica| replica.node == node) {
+        Some(replica) if is_ready(replica) => Verdict::Done,
+        Some(replica) if replica.role == "primary" => {
+            ended(name, format!("{} has become the primary, so it is not copied", place(replica)))
+        }
+        Some(replica) => Verdict::Waiting(vec![progress(replica)]),
+        None => ended(name, format!("service {name} no longer has an instance on {node}")),
+    })
+}
+
+/// The instance `old` is gone, and every instance that remains is in sync.
+pub fn replaced(status: &pb::ClusterStatus, name: &str, old: &str) -> Verdict {
+    evaluate(status, name, |now| match now.instances.iter().find(|replica| replica.instance == old) {
+        Some(replica) if !replica.retiring => {
+            ended(name, format!("{} has become the primary, so it is not replaced", place(replica)))
+        }
+        Some(_) | None => Verdict::all([Verdict::Waiting(missing(name, now))]),
+    })
+}
+
+fn evaluate(
+    status: &pb::ClusterStatus,
+    name: &str,
+    judge: impl FnOnce(&pb::ReplicationStatus) -> Verdict,
+) -> Verdict {
+    match find_service(status, name).map(|service| (service.wanted, &service.replication)) {
+        Ok((0, _)) => ended(name, format!("service {name} is stopped")),
+        Ok((_, Some(replication))) => judge(replication),
+        Ok((_, None)) => ended(name, format!("service {name} is not promotable")),
+        Err(failure) => Verdict::Over(failure),
+    }
+}
+
+fn ended(name: &str, message: String) -> Verdict {
+    let hint = format!(
+        "'musterctl service show {name}' lists the instances, and 'musterctl service history {name}' the events"
+    );
+    Verdict::Over(Failure::Ended { message, hint: Some(hint) })
+}
+
+fn is_ready(standby: &pb::ReplicaStatus) -> bool {
+    standby.state == "streaming" && standby.in_sync && !standby.reinit_pending
+}
+
+fn place(replica: &pb::ReplicaStatus) -> String {
+    if replica.node.is_empty() {
+        replica.instance.clone()
+    } else {
+        format!("{} on {}", replica.instance, replica.node)
+    }
+}
+
+fn progress(replica: &pb::ReplicaStatus) -> String {
+    let details = [&replica.state, &replica.problem, &replica.message];
+    let details: Vec<&str> =
+        details.into_iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
+    format!("{} to be in sync ({})", place(replica), details.join(": "))
+}

@@ -1,0 +1,159 @@
+//! Operations on the primary and the standbys of a promotable service.
+
+use std::sync::Arc;
+
+use muster_auth::api_error::ApiError;
+use muster_core::command::Command;
+use muster_core::id::{NodeId, Revision, ServiceName};
+use muster_core::problem::replication::Assessment;
+use muster_core::promotion::{Phase, Position};
+use muster_core::spec::WhenAlone;
+use muster_core::state::State;
+use muster_core::state::replica_sets::PromotionCommand;
+use muster_proto::v1;
+
+use super::view::lsn;
+use super::{CallContext, OpResult, Operations, convert};
+
+/// An operator's request.
+pub(super) enum PromotionRequest {
+    /// Hands the primary role to a standby.
+    Switchover(v1::SwitchoverAct),
+    /// Promotes an instance while there is no primary.
+    Promote(v1::PromoteAct),
+    /// Copies the data of a standby again.
+    Reinit(v1::ReinitAct),
+    /// Pauses or resumes automatic failover.
+    PauseFailover(bool),
+}
+
+/// A command with the texts of its response.
+struct Prepared {
+    command: PromotionCommand,
+    done: String,
+    unchanged: String,
+    /// Shown only if the command changes something.
+    warnings: Vec<String>,
+}
+
+impl Operations {
+    /// Submits a request that concerns a promotable service.
+    pub(super) async fn act_on_replicas(
+        &self,
+        context: &CallContext,
+        id: Option<v1::RequestId>,
+        service: &ServiceName,
+        request: PromotionRequest,
+    ) -> OpResult<v1::ActReply> {
+        // A warning about lost writes must not be derived from an old state.
+        let newest = Revision(self.newest_revision(context).await?);
+        let state = self.state_at_or_lagging(context, newest).await?;
+        Ok(self.act_on_replicas_in(context, &state, id, service, request).await?)
+    }
+
+    /// The same, given the newest state.
+    pub(super) async fn act_on_replicas_in(
+        &self,
+        context: &CallContext,
+        state: &State,
+        id: Option<v1::RequestId>,
+        service: &ServiceName,
+        request: PromotionRequest,
+    ) -> Result<v1::ActReply, ApiError> {
+        let Prepared { command, done, unchanged, warnings } = prepare(state, service, request)?;
+        let command = Command::Promotion { service: service.clone(), command };
+        let reply = self.act(context, id, command, done, unchanged).await?;
+        Ok(v1::ActReply { warnings: if reply.changed { warnings } else { Vec::new() }, ..reply })
+    }
+}
+
+fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> Result<Prepared, ApiError> {
+    Ok(match request {
+        PromotionRequest::Switchover(v1::SwitchoverAct { to }) => Prepared {
+            command: PromotionCommand::Switchover {
+                to: convert::optional_node(state, &to)?.map(|node| node.id),
+            },
+            done: format!(
+                "service {service} is switching over to {}",
+                if to.is_empty() { "its best standby" } else { &to }
+            ),
+            unchanged: format!("the primary of service {service} is already on {to}"),
+            warnings: Vec::new(),
+        },
+        PromotionRequest::Promote(v1::PromoteAct { node: name, accept_loss }) => {
+            let node = convert::node(state, &name)?.id;
+            Prepared {
+                command: PromotionCommand::Promote { node, accept_loss },
+                done: format!("the instance of service {service} on {name} is being promoted"),
+                unchanged: format!("the primary of service {service} is already on {name}"),
+                warnings: loss_warnings(state, service, node).unwrap_or_default(),
+            }
+        }
+        PromotionRequest::Reinit(v1::ReinitAct { node: name }) => {
+            let node = convert::node(state, &name)?.id;
+            Prepared {
+                command: PromotionCommand::Reinit { node },
+                done: format!("the standby of service {service} on {name} is being copied from the primary"),
+                unchanged: format!("the standby of service {service} on {name} is already being copied"),
+                warnings: Vec::from_iter(reinit_warning(state, service, node)),
+            }
+        }
+        PromotionRequest::PauseFailover(is_paused) => {
+            let verb = if is_paused { "paused" } else { "resumed" };
+            let warning = format!(
+                "if the primary fails, service {service} is down until it returns or you run 'musterctl service \
+                 resume-failover {service}'"
+            );
+            Prepared {
+                command: PromotionCommand::PauseFailover(is_paused),
+                done: format!("automatic failover of service {service} is {verb}"),
+                unchanged: format!(
+                    "automatic failover of service {service} is {}",
+                    if is_paused { "already paused" } else { "not paused" }
+                ),
+                warnings: Vec::from_iter(is_paused.then_some(warning)),
+            }
+        }
+    })
+}
+
+/// Describes what a promotion gives up; `None` if it provably loses nothing.
+fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<Vec<String>> {
+    let (set, context) = state.replica_set(service, state.now)?;
+    let (Phase::Electing(election), Some(id)) = (&set.phase, set.member_on(node)) else { return None };
+    set.clone().request_promotion(&context, id, false).err()?;
+    let task = state.services.get(service).map(Arc::as_ref)?.spec.replicated_task()?;
+    let text = |at: Position| match task.driver.as_postgres() {
+        Some(_) => format!("LSN {} on timeline {}", lsn(at.offset), at.timeline),
+        None => format!("position {} on timeline {}", at.offset, at.timeline),
+    };
+    let position = set.members.get(&id)?.report.position?;
+    let reported = set.members.values().filter_map(|member| member.report.position);
+    let newest = match reported.chain(election.last_position).max().filter(|newest| *newest > position) {
+        Some(newest) => format!("another instance had reached at least {}", text(newest)),
+        None => "no instance has reported a later position, but reports lag behind commits".to_owned(),
+    };
+    Some(vec![
+        format!(
+            "every write after {} is given up, even if it was acknowledged; {newest}. Instances that have such writes \
+             are rewound or copied when they rejoin",
+            text(position)
+        ),
+        format!(
+            "{} commits alone until standbys are in sync; until then, its writes exist on one host only",
+            context.name(id)
+        ),
+    ])
+}
+
+fn reinit_warning(state: &State, service: &ServiceName, node: NodeId) -> Option<String> {
+    let assessment = Assessment::of(state, service, state.now)?;
+    let (id, quorum) = (assessment.set.member_on(node)?, assessment.set.active_quorum());
+    let is_needed = quorum.members.contains(&id)
+        && assessment.is_streaming(id)
+        && assessment.confirming() <= quorum.confirmed_by
+        && assessment.context.policy.when_alone == WhenAlone::Wait;
+    is_needed.then(|| {
+        "commits wait until the copy has finished, because too few other standbys replicate".to_owned()
+    })
+}

@@ -234,6 +234,7 @@ impl Guard {
             return Err(Refusal::SlotBusy { running: task.order.generation });
         }
         self.tasks.all.retain(|task| task.order.slot != *slot);
+        self.shims.retire(slot);
         Ok(())
     }
 

@@ -220,6 +220,15 @@ impl Shims {
         Ok(&self.all[index])
     }
 
+    /// Ends the shim of a promotable slot that has no tasks left.
+    pub(crate) fn retire(&mut self, slot: &SlotId) {
+        if let Some(shim) = self.of_slot(slot).filter(|shim| shim.confirm_to.is_none()) {
+            shim.set_primary(false);
+            shim.kill();
+            shim.dead = true;
+        }
+    }
+
     /// Gives the task's init the page on which its shim's timer stands, if there is one.
     pub(crate) fn show_timer(&self, task: &Task) -> nix::Result<()> {
         let shim = self.all.iter().find(|shim| shim.number == task.shim);

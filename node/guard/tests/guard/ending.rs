@@ -11,8 +11,8 @@ use muster_guard::protocol::{
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, NOBODY, TTL_MS, TestResult, boottime_ns, descendants, eventually, last_stamp_ns, runs, shell,
-    signal, skipped, slot, trial,
+    Host, NOBODY, TTL_MS, TestResult, boottime_ns, descendants, eventually, last_stamp_ns, parent_of, runs,
+    shell, signal, skipped, slot, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -20,6 +20,7 @@ pub fn trials() -> Vec<Trial> {
         trial("a_lease_that_ends_kills_and_fences", false, a_lease_that_ends_kills_and_fences),
         trial("tasks_that_are_free_outlive_the_lease", false, tasks_that_are_free_outlive_the_lease),
         trial("a_primary_dies_with_the_lease", false, a_primary_dies_with_the_lease),
+        trial("a_forgotten_primary_leaves_no_shim", false, a_forgotten_primary_leaves_no_shim),
         trial("a_closed_session_kills_at_once", false, a_closed_session_kills_at_once),
         trial("an_agent_ends_its_own_session", false, an_agent_ends_its_own_session),
         trial("a_frozen_guard_does_not_save_its_tasks", false, a_frozen_guard_does_not_save_its_tasks),
@@ -130,6 +131,22 @@ fn a_primary_dies_with_the_lease() -> TestResult {
     signal(host.pid(), Signal::SIGCONT);
     host.wait_for_phase(LeasePhase::Lapsed)?;
     assert!(runs(secondary));
+    Ok(())
+}
+
+fn a_forgotten_primary_leaves_no_shim() -> TestResult {
+    let mut host = Host::start()?;
+    let session = host.open_session()?;
+    for generation in [5, 6] {
+        let order = host.order("a", generation, Binding::Promotable, host.stamping("stamp", "a"));
+        let shim = parent_of(parent_of(host.start_task(order)?)?)?;
+        host.call(Request::SetPrimary { slot: slot("a"), session, primary: true })?;
+        host.call(Request::Revoke { slot: slot("a"), generation: Generation(generation) })?;
+        assert!(runs(shim));
+        host.call(Request::ForgetSlot { slot: slot("a") })?;
+        eventually("the shim to exit", || (!runs(shim)).then_some(()))?;
+        assert_eq!(host.phase()?, LeasePhase::Valid);
+    }
     Ok(())
 }
 

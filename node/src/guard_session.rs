@@ -92,7 +92,8 @@ impl Connection {
 
     async fn has_exclusive_tasks(&mut self) -> io::Result<bool> {
         let remains = |task: &TaskReport| {
-            task.binding == Binding::Exclusive && !matches!(task.state, TaskState::Exited { .. })
+            (task.binding == Binding::Exclusive || task.primary)
+                && !matches!(task.state, TaskState::Exited { .. })
         };
         Ok(matches!(self.call(Request::ListTasks).await?, Reply::Tasks(tasks) if tasks.iter().any(remains)))
     }

@@ -3,6 +3,7 @@
 mod control;
 mod found;
 mod life;
+mod role;
 mod steps;
 
 use std::collections::BTreeMap;

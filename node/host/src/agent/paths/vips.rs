@@ -53,7 +53,7 @@ pub(super) fn declared(state: &State) -> Vec<VipSpec> {
         return all;
     }
     let services =
-        || state.services.values().filter(|service| service.wanted && service.spec.mode.is_exclusive());
+        || state.services.values().filter(|service| service.wanted && service.spec.mode.needs_lease());
     // Reports name only the address. While a rollout is paused, failovers run the previous version, so its keys decide.
     let next = services().map(|service| service.fallback().unwrap_or(service.current()).spec);
     let running = services().flat_map(|service| {

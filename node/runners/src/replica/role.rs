@@ -1,61 +1,295 @@
-//! PLACEHOLDER
-#![allow(missing_docs, unused, reason = "placeholder")]
+//! A database that is controlled by the `role` commands of an `exec` task. `docs/reference/drivers/role.md` is their contract.
+
+mod commands;
+mod output;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_core::promotion::instance::Sample;
+use muster_core::promotion::{Activity, Directive, Order, Position, Quorum};
+use muster_core::spec::RoleSpec;
+use nix::sys::signal::Signal;
+
 use super::backend::{Backend, Error, Observation, Progress};
+use super::data_dir::write_durably;
 use super::process::Server;
-use muster_core::promotion::{Activity, Directive, Position};
-use std::path::Path;
-pub struct RoleCommands(Server);
+use super::{Config, say};
+use commands::{Commands, Outcome, Verb};
+use output::Reading;
+
+/// The time limit of a command. The runner takes no new directive while one runs.
+const COMMAND_TIME: Duration = Duration::from_secs(10);
+/// The time limit of a `follow` that fills an empty server. It is cancelled when the primary changes.
+const FILL_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The inputs of `promote` and `follow`. The command is run again when they change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Assignment {
+    timeline: u64,
+    quorum: Quorum,
+    primary_address: Option<String>,
+}
+
+impl From<&Directive> for Assignment {
+    fn from(directive: &Directive) -> Self {
+        Self {
+            timeline: directive.timeline,
+            quorum: directive.quorum.clone(),
+            primary_address: directive.upstream().map(|(_, address)| address.to_owned()),
+        }
+    }
+}
+
+/// The server of an `exec` task and its `role` commands.
+pub struct RoleCommands {
+    server: Server,
+    server_command: Vec<String>,
+    stop_signal: Signal,
+    stop_timeout: Duration,
+    data: PathBuf,
+    commands: Commands,
+    /// The inputs with which `promote` or `follow` last succeeded.
+    applied: Option<Assignment>,
+    /// The data directory was emptied for a copy, and `follow` has not succeeded since.
+    is_unfilled: bool,
+    /// Why a command has asked for a full copy.
+    copy_request: Option<String>,
+    /// The highest position that the running server has reported as a streaming standby.
+    highest: Option<Position>,
+}
+
 impl RoleCommands {
+    /// Starts nothing yet.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the stop signal is unknown.
     pub fn new(
-        config: &super::Config,
-        role: &muster_core::spec::RoleSpec,
+        config: &Config,
+        role: &RoleSpec,
         command: &[String],
         stop_signal: i32,
     ) -> Result<Self, Error> {
-        Ok(Self(Server::default()))
+        Ok(Self {
+            server: Server::default(),
+            server_command: command.to_vec(),
+            stop_signal: Signal::try_from(stop_signal)
+                .map_err(|_| Error::Fatal(format!("the stop signal {stop_signal} is unknown")))?,
+            stop_timeout: config.stop_timeout,
+            data: config.data.clone(),
+            commands: Commands::new(role, &config.data),
+            applied: None,
+            is_unfilled: false,
+            copy_request: None,
+            highest: None,
+        })
+    }
+
+    fn write_anchor(directive: &Directive, directory: &Path) -> Result<(), Error> {
+        write_durably(&directory.join(Self::ANCHOR), format!("{}\n", directive.set).as_bytes())
+    }
+
+    /// Runs a command, unless the server exits first.
+    async fn run(&mut self, verb: Verb, directive: &Directive) -> Result<Outcome, Error> {
+        let limit = if verb == Verb::Follow && self.is_unfilled { FILL_TIME } else { COMMAND_TIME };
+        tokio::select! {
+            biased;
+            error = self.server.exited() => Err(error),
+            outcome = self.commands.run(verb, directive, self.is_unfilled, limit) => outcome,
+        }
+    }
+
+    /// Runs a command that must not ask for a copy, and returns its output.
+    async fn output(&mut self, verb: Verb, directive: &Directive) -> Result<String, Error> {
+        match self.run(verb, directive).await? {
+            Outcome::Done(output) => Ok(output),
+            Outcome::NeedsCopy(reason) => Err(Error::Failed(format!(
+                "{verb} asks for a full copy ({reason}); run 'musterctl service reinit' once another instance is the primary"
+            ))),
+        }
+    }
+
+    async fn run_follow(&mut self, directive: &Directive) -> Result<(), Error> {
+        match self.run(Verb::Follow, directive).await? {
+            Outcome::Done(_) => self.is_unfilled = false,
+            // Another copy would end in the same way.
+            Outcome::NeedsCopy(reason) if self.is_unfilled => {
+                return Err(Error::Failed(format!(
+                    "{} cannot fill the empty server: {reason}",
+                    Verb::Follow
+                )));
+            }
+            Outcome::NeedsCopy(reason) => self.request_copy(reason),
+        }
+        self.applied = Some(directive.into());
+        Ok(())
+    }
+
+    fn request_copy(&mut self, reason: String) {
+        say(format_args!("a full copy is needed: {reason}"));
+        self.copy_request = Some(reason);
+    }
+
+    async fn observe_standby(&mut self, directive: &Directive) -> Result<Observation, Error> {
+        let is_outdated = self.applied.as_ref().is_some_and(|applied| {
+            applied.timeline == directive.timeline && *applied != Assignment::from(directive)
+        });
+        let mut problem = None;
+        if is_outdated && directive.upstream().is_some() && self.copy_request.is_none() {
+            match self.run_follow(directive).await {
+                Err(Error::Failed(failure)) => problem = Some(failure),
+                result => result?,
+            }
+        }
+        if self.copy_request.is_none() {
+            match self.run(Verb::Position, directive).await? {
+                Outcome::Done(text) => {
+                    let reading = read(Verb::Position, &text)?;
+                    let position = Some(reading.position).filter(|_| reading.is_streaming);
+                    self.highest = self.highest.max(position);
+                    let sample = Sample { position, is_streaming: reading.is_streaming, ..Sample::default() };
+                    return Ok(Observation { sample, message: None, problem: problem.or(reading.problem) });
+                }
+                Outcome::NeedsCopy(reason) => self.request_copy(reason),
+            }
+        }
+        let sample = Sample { needs_copy: true, ..Sample::default() };
+        Ok(Observation { sample, message: self.copy_request.clone(), problem: None })
     }
 }
+
+fn read(verb: Verb, text: &str) -> Result<Reading, Error> {
+    output::parse(text).map_err(|error| Error::Failed(format!("the output of {verb} is invalid: {error}")))
+}
+
 impl Backend for RoleCommands {
-    const ANCHOR: &'static str = "x";
+    const ANCHOR: &'static str = "muster-identity";
     const CAN_REWIND: bool = false;
+
     fn server(&mut self) -> &mut Server {
-        &mut self.0
+        &mut self.server
     }
+
     async fn identity(&mut self) -> Option<String> {
-        None
+        let text = tokio::fs::read_to_string(self.data.join(Self::ANCHOR)).await.ok()?;
+        Some(text.trim().to_owned()).filter(|identity| !identity.is_empty())
     }
+
     async fn create(&mut self, directive: &Directive, target: &Path) -> Result<(), Error> {
-        todo!()
+        Self::write_anchor(directive, target)
     }
+
     async fn adopt(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        Self::write_anchor(directive, &self.data)
     }
-    async fn copy(&mut self, directive: &Directive, target: &Path, progress: &Progress) -> Result<(), Error> {
-        todo!()
+
+    async fn copy(&mut self, directive: &Directive, target: &Path, _: &Progress) -> Result<(), Error> {
+        Self::write_anchor(directive, target)?;
+        (self.is_unfilled, self.copy_request) = (true, None);
+        Ok(())
     }
-    async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+
+    async fn prepare_resync(&mut self, _: &Directive) -> Result<(), Error> {
+        // The server may have children, which only the end of the task is sure to kill.
+        if self.server.is_started() {
+            let seconds = self.stop_timeout.as_secs();
+            return Err(Error::Fatal(format!("the server did not stop within {seconds} s (stop_timeout)")));
+        }
+        Ok(())
     }
-    async fn rewind(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+
+    async fn rewind(&mut self, _: &Directive) -> Result<(), Error> {
+        Err(Error::Failed("role commands cannot rewind data".to_owned()))
     }
+
     async fn start(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        if self.server.is_started() {
+            return Ok(());
+        }
+        let entries = std::fs::read_dir(&self.data).map_err(Error::io("read", &self.data))?;
+        let is_empty = entries.into_iter().all(|entry| entry.is_ok_and(|e| e.file_name() == Self::ANCHOR));
+        // A copy whose installation failed has left the previous data in place.
+        self.is_unfilled &= is_empty;
+        (self.applied, self.highest) = (None, None);
+        let mut command = self.commands.command(&self.server_command, directive, is_empty)?;
+        self.server.spawn(&mut command).map(drop)
     }
+
     async fn detach(&mut self, directive: &Directive) -> Result<Position, Error> {
-        todo!()
+        self.applied = None;
+        let position = read(Verb::Status, &self.output(Verb::Status, directive).await?)?.position;
+        match self.highest.filter(|highest| position < *highest) {
+            None => Ok(position),
+            Some(highest) => Err(Error::Failed(format!(
+                "{} printed {position}, but the server had reached {highest}, so it has lost records; \
+                 run 'musterctl service reinit' once another instance is the primary",
+                Verb::Status
+            ))),
+        }
     }
+
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        if directive.upstream().is_none() {
+            return Err(Error::Failed("the primary's node has no address".to_owned()));
+        }
+        self.start(directive).await?;
+        self.copy_request = None;
+        match self.run_follow(directive).await {
+            // The message stays in the report during the next attempt, which may be the long one.
+            Err(Error::Pending(_)) if self.is_unfilled => {
+                Err(Error::Pending("loading the primary's data".to_owned()))
+            }
+            result => result,
+        }
     }
+
     async fn promote(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        self.applied = None;
+        self.output(Verb::Promote, directive).await?;
+        self.applied = Some(directive.into());
+        Ok(())
     }
+
     async fn barrier(&mut self, directive: &Directive) -> Result<Position, Error> {
-        todo!()
+        if self.applied != Some(directive.into()) {
+            self.promote(directive).await?;
+        }
+        let position = read(Verb::Position, &self.output(Verb::Position, directive).await?)?.position;
+        if position.timeline != directive.timeline {
+            // The next attempt runs `promote` again, which restores a record that a client has removed.
+            self.applied = None;
+            return Err(Error::Failed(format!(
+                "{} printed timeline {} after the promotion to timeline {}; promote must write MUSTER_TIMELINE to the log",
+                Verb::Position,
+                position.timeline,
+                directive.timeline
+            )));
+        }
+        Ok(position)
     }
+
     async fn observe(&mut self, directive: &Directive, activity: Activity) -> Result<Observation, Error> {
-        todo!()
+        if matches!(activity, Activity::Connecting | Activity::Streaming) {
+            return self.observe_standby(directive).await;
+        }
+        let is_primary = activity == Activity::Primary && matches!(directive.order, Order::Lead { .. });
+        let reading = match self.output(Verb::Position, directive).await {
+            // A primary has been ready before, so this counts towards the limit for an unresponsive server.
+            Err(Error::Pending(reason)) if is_primary => return Err(Error::Failed(reason)),
+            result => read(Verb::Position, &result?)?,
+        };
+        let sample = Sample {
+            position: Some(reading.position),
+            is_source: is_primary,
+            standbys: reading.standbys,
+            ..Sample::default()
+        };
+        Ok(Observation { sample, message: None, problem: reading.problem })
     }
-    async fn stop(&mut self) {}
+
+    async fn stop(&mut self) {
+        if !self.server.stop(self.stop_signal, self.stop_timeout).await {
+            say("the server has not stopped within stop_timeout");
+        }
+    }
 }

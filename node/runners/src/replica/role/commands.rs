@@ -1,0 +1,129 @@
+//! Runs the `role` commands: their environment and their exit statuses.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_core::promotion::{Directive, Order};
+use muster_core::spec::RoleSpec;
+use tokio::process::Command;
+
+use super::output::printable;
+use crate::replica::backend::Error;
+use crate::replica::process;
+
+/// The exit status of a command that is to be run again (`EX_TEMPFAIL`).
+const NOT_READY: i32 = 75;
+/// The exit status with which a standby asks for a full copy.
+const NEEDS_COPY: i32 = 76;
+/// The pause after a command was not ready grows by the first of these, up to the second.
+const NOT_READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+
+/// One of the commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Status,
+    Position,
+    Promote,
+    Follow,
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Status => "role.status",
+            Self::Position => "role.position",
+            Self::Promote => "role.promote",
+            Self::Follow => "role.follow",
+        })
+    }
+}
+
+/// The result of a command that has neither failed nor asked to be run again.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It succeeded with this output.
+    Done(String),
+    /// It asks for a full copy, for this reason.
+    NeedsCopy(String),
+}
+
+/// The commands of one task.
+pub(super) struct Commands {
+    role: RoleSpec,
+    data: PathBuf,
+    /// The pause after the next command that is not ready.
+    pause: Duration,
+}
+
+impl Commands {
+    pub fn new(role: &RoleSpec, data: &Path) -> Self {
+        Self { role: role.clone(), data: data.to_owned(), pause: Duration::ZERO }
+    }
+
+    /// Prepares a command, or the server's, with the variables that describe the directive.
+    pub fn command(&self, argv: &[String], directive: &Directive, is_empty: bool) -> Result<Command, Error> {
+        let (program, arguments) =
+            argv.split_first().ok_or_else(|| Error::Fatal("a command of the task is empty".to_owned()))?;
+        let mut command = process::command(program);
+        command.args(arguments).env("MUSTER_DATA", &self.data).envs(variables(directive, is_empty));
+        Ok(command)
+    }
+
+    /// Runs a command. [`Error::Pending`] means that it is not ready.
+    pub async fn run(
+        &mut self,
+        verb: Verb,
+        directive: &Directive,
+        is_empty: bool,
+        limit: Duration,
+    ) -> Result<Outcome, Error> {
+        let argv = match verb {
+            Verb::Status => &self.role.status,
+            Verb::Position => &self.role.position,
+            Verb::Promote => &self.role.promote,
+            Verb::Follow => &self.role.follow,
+        };
+        let output = process::run(&mut self.command(argv, directive, is_empty)?, limit).await;
+        let output = output.map_err(|error| Error::Failed(format!("{verb}: {error}")))?;
+        let reason = output.stderr.lines().map(printable).rfind(|line| !line.is_empty());
+        if output.status.code() == Some(NOT_READY) {
+            // The runner repeats a pending step at once, and each attempt starts several processes.
+            tokio::time::sleep(self.pause).await;
+            self.pause = (self.pause + NOT_READY_PAUSES.0).min(NOT_READY_PAUSES.1);
+            return Err(Error::Pending(reason.unwrap_or_else(|| format!("{verb} is not ready"))));
+        }
+        self.pause = Duration::ZERO;
+        if output.status.code() == Some(NEEDS_COPY) {
+            return Ok(Outcome::NeedsCopy(reason.unwrap_or_else(|| format!("{verb} gave no reason"))));
+        }
+        let result = output.success(&verb.to_string());
+        result.map(Outcome::Done).map_err(|error| Error::Failed(printable(&error.to_string())))
+    }
+}
+
+/// Every variable is always set, so that none is inherited. One that does not apply is empty.
+fn variables(directive: &Directive, is_empty: bool) -> [(&'static str, String); 9] {
+    let (primary, is_first) = match directive.order {
+        Order::Lead { is_first, .. } => (Some(directive.member), is_first),
+        Order::Follow { primary, .. } => (Some(primary), false),
+        Order::Wait | Order::Seed { .. } | Order::Respond => (None, false),
+    };
+    let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();
+    let peers: Vec<_> = directive.peers.iter().map(|(id, address)| format!("{id}={address}")).collect();
+    let quorum: Vec<_> = directive.quorum.members.iter().map(ToString::to_string).collect();
+    [
+        ("MUSTER_INSTANCE", directive.member.to_string()),
+        ("MUSTER_PEERS", peers.join(" ")),
+        ("MUSTER_PRIMARY", primary.map(|id| id.to_string()).unwrap_or_default()),
+        (
+            "MUSTER_PRIMARY_ADDRESS",
+            primary.and_then(|id| directive.peers.get(&id)).cloned().unwrap_or_default(),
+        ),
+        ("MUSTER_TIMELINE", directive.timeline.to_string()),
+        ("MUSTER_CONFIRMED_BY", directive.quorum.confirmed_by.to_string()),
+        ("MUSTER_QUORUM", quorum.join(" ")),
+        ("MUSTER_FIRST", flag(is_first)),
+        ("MUSTER_EMPTY", flag(is_empty)),
+    ]
+}

@@ -52,6 +52,9 @@ for name in muster musterctl; do
     cp "$share/zsh/vendor-completions/_$name" "$share/zsh/site-functions/_$name"
 done
 put 755 "$here/systemd/handoff" /usr/lib/muster/handoff
+for script in redis mariadb; do
+    put 755 "$here/roles/$script" "/usr/lib/muster/roles/$script"
+done
 for unit in muster-guard.service muster.service muster-handoff.service muster@.service muster-guard@.service; do
     put 644 "$here/systemd/$unit" "/usr/lib/systemd/system/$unit"
 done

@@ -1,56 +1,242 @@
-//! PLACEHOLDER
-#![allow(missing_docs, unused, reason = "placeholder")]
+//! The `postgres` driver: PostgreSQL 13 and later.
+//!
+//! The runner generates the server's configuration, and controls the server through one SQL session on a private Unix socket.
+//! PostgreSQL's own programs do everything that needs a connection to another host.
+
+mod adopt;
+mod archive;
+mod config;
+mod health;
+mod history;
+mod lock_file;
+mod primary;
+mod server;
+mod settings;
+mod sql;
+mod standby;
+mod tools;
+
+use std::ffi::OsString;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::promotion::{Activity, Directive, Position};
+use muster_core::spec::PostgresSpec;
+use nix::unistd::{User, geteuid};
+
 use super::backend::{Backend, Error, Observation, Progress};
 use super::process::Server;
-use muster_core::promotion::{Activity, Directive, Position};
-use std::path::Path;
-pub struct Postgres(Server);
-impl Postgres {
-    pub fn new(config: &super::Config, spec: &muster_core::spec::PostgresSpec) -> Result<Self, Error> {
-        Ok(Self(Server::default()))
+use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir};
+use config::Role;
+
+/// The role with which standbys connect to the primary.
+const REPLICATION_ROLE: &str = "muster_replication";
+/// The pause between two queries while a change of role is awaited.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The facts about an instance that are fixed for one run.
+#[derive(Clone)]
+struct Layout {
+    spec: PostgresSpec,
+    data: PathBuf,
+    /// The directory of the generated files.
+    state: PathBuf,
+    /// The directory of the runner's Unix socket.
+    socket_dir: PathBuf,
+    /// The operating system user, who is also the superuser.
+    user: String,
+    password: OsString,
+    superuser_password: Option<OsString>,
+}
+
+impl Layout {
+    fn wal(&self) -> PathBuf {
+        self.data.join("pg_wal")
+    }
+
+    fn socket_in(&self, directory: &Path) -> PathBuf {
+        directory.join(format!(".s.PGSQL.{}", self.spec.port))
+    }
+
+    /// A new session. It connects when it is first used.
+    fn session(&self) -> sql::Session {
+        sql::Session::new(self.socket_in(&self.socket_dir), self.user.clone())
     }
 }
+
+/// One PostgreSQL server.
+pub struct Postgres {
+    layout: Layout,
+    stop_timeout: Duration,
+    server: Server,
+    session: sql::Session,
+    role: Role,
+    /// The short retry interval of a failover applies until then.
+    urgent_until: tokio::time::Instant,
+    running: server::Running,
+    settings: settings::State,
+    standby: standby::State,
+    primary: primary::State,
+    health: health::State,
+}
+
+impl Postgres {
+    /// Reads the passwords from the environment. It changes no files.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the replication password is empty, or the user has no name.
+    pub fn new(config: &Config, spec: &PostgresSpec) -> Result<Self, Error> {
+        let secret = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let password = secret(PASSWORD_VARIABLE).ok_or_else(|| {
+            Error::Fatal(format!(
+                "the secret {} is empty; store the replication password in it",
+                spec.password
+            ))
+        })?;
+        let user = User::from_uid(geteuid()).ok().flatten().ok_or_else(|| {
+            Error::Fatal(format!("user {} has no name; PostgreSQL needs an account on this host", geteuid()))
+        })?;
+        let state = data_dir::state_dir(&config.data);
+        let layout = Layout {
+            spec: spec.clone(),
+            data: config.data.clone(),
+            socket_dir: config::socket_dir(&state),
+            state,
+            user: user.name,
+            password,
+            superuser_password: secret(SUPERUSER_PASSWORD_VARIABLE),
+        };
+        Ok(Self {
+            session: layout.session(),
+            layout,
+            stop_timeout: config.stop_timeout,
+            server: Server::default(),
+            role: Role::Detached,
+            urgent_until: clock::monotonic(),
+            running: server::Running::default(),
+            settings: settings::State::default(),
+            standby: standby::State::default(),
+            primary: primary::State::default(),
+            health: health::State::default(),
+        })
+    }
+}
+
 impl Backend for Postgres {
-    const ANCHOR: &'static str = "x";
-    const CAN_REWIND: bool = false;
+    const ANCHOR: &'static str = "global/pg_control";
+    const CAN_REWIND: bool = true;
+
     fn server(&mut self) -> &mut Server {
-        &mut self.0
+        &mut self.server
     }
+
+    /// The system identifier, which is the first field of the control file in every version.
     async fn identity(&mut self) -> Option<String> {
-        None
+        let mut bytes = [0; 8];
+        std::fs::File::open(self.layout.data.join(Self::ANCHOR)).ok()?.read_exact(&mut bytes).ok()?;
+        Some(u64::from_ne_bytes(bytes).to_string())
     }
-    async fn create(&mut self, directive: &Directive, target: &Path) -> Result<(), Error> {
-        todo!()
+
+    async fn create(&mut self, _: &Directive, target: &Path) -> Result<(), Error> {
+        tools::initdb(&self.layout, target).await
     }
+
     async fn adopt(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        adopt::prepare(&self.layout, &directive.settings).await
     }
+
     async fn copy(&mut self, directive: &Directive, target: &Path, progress: &Progress) -> Result<(), Error> {
-        todo!()
+        tools::base_backup(&self.layout, upstream(directive)?, target, progress).await
     }
+
     async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        lock_file::release(&self.layout.data).await?;
+        let source = tools::inspect_primary(&self.layout, upstream(directive)?).await?;
+        if source.timeline != Some(directive.timeline) {
+            return Err(Error::Failed(format!(
+                "the primary is not on timeline {} yet; the data is left unchanged until it is",
+                directive.timeline
+            )));
+        }
+        Ok(())
     }
+
     async fn rewind(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        tools::rewind(&self.layout, upstream(directive)?).await
     }
+
     async fn start(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        self.role = Role::Detached;
+        self.launch(directive).await
     }
+
     async fn detach(&mut self, directive: &Directive) -> Result<Position, Error> {
-        todo!()
+        self.stop_receiving(directive).await
     }
+
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        self.start_receiving(directive).await
     }
+
     async fn promote(&mut self, directive: &Directive) -> Result<(), Error> {
-        todo!()
+        self.end_recovery(directive).await
     }
+
     async fn barrier(&mut self, directive: &Directive) -> Result<Position, Error> {
-        todo!()
+        self.read_barrier(directive).await
     }
-    async fn observe(&mut self, directive: &Directive, activity: Activity) -> Result<Observation, Error> {
-        todo!()
+
+    async fn observe(&mut self, directive: &Directive, _: Activity) -> Result<Observation, Error> {
+        let mut observation = match self.role {
+            Role::Primary => self.observe_primary(directive).await?,
+            Role::Detached | Role::Following(_) => self.observe_standby(directive).await?,
+        };
+        self.add_health(&mut observation).await?;
+        Ok(observation)
     }
-    async fn stop(&mut self) {}
+
+    async fn stop(&mut self) {
+        if self.role == Role::Primary {
+            self.checkpoint_before_shutdown().await;
+        }
+        self.shut_down().await;
+    }
+}
+
+/// The address of the primary.
+fn upstream(directive: &Directive) -> Result<&str, Error> {
+    let address = directive.upstream().map(|(_, address)| address);
+    address.ok_or_else(|| Error::Failed("the primary's node has no advertised address".to_owned()))
+}
+
+/// Removes a file, if it exists.
+fn remove_file(path: &Path) -> Result<(), Error> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Replaces a file atomically, without waiting for the disk. For files that are generated again at each start.
+fn replace_file(path: &Path, content: &str) -> Result<(), Error> {
+    let temporary = path.with_extension("new");
+    let written = std::fs::write(&temporary, content).and_then(|()| std::fs::rename(&temporary, path));
+    written.map_err(Error::io("write", path))
+}
+
+/// Work that continues between two operations. It is cancelled when it is dropped.
+struct Background<T>(tokio_util::task::AbortOnDropHandle<Result<T, Error>>);
+
+impl<T: Send + 'static> Background<T> {
+    fn spawn(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
+        Self(tokio_util::task::AbortOnDropHandle::new(tokio::spawn(work)))
+    }
+
+    /// Takes the result out of `slot`, if the work has finished.
+    async fn take(slot: &mut Option<Self>) -> Option<Result<T, Error>> {
+        let finished = slot.take_if(|work| work.0.is_finished())?;
+        Some(finished.0.await.unwrap_or_else(|error| Err(Error::Fatal(error.to_string()))))
+    }
 }

@@ -211,6 +211,7 @@ impl<B: Backend> Supervisor<B> {
         let (now, (copy, data)) = (clock::monotonic(), self.dir.state());
         self.instance.set_data(copy, data);
         self.urgent_until = now + URGENT_TIME;
+        let is_pending = matches!(result, Err(Error::Pending(_)));
         let report = &mut self.instance.report;
         match result {
             Ok(position) => {
@@ -235,9 +236,8 @@ impl<B: Backend> Supervisor<B> {
             }
             Err(error) => return Err(error),
         }
-        // A primary that cannot finish a step must make way for another one. A switchover's checkpoint may take longer.
-        let is_switching = matches!(directive.order, Order::Lead { is_switching: true, .. });
-        if step == Step::Promote || (step == Step::Barrier && !is_switching) {
+        // A primary that cannot finish a step must make way for another one. A barrier may wait for a long checkpoint.
+        if step == Step::Promote || (step == Step::Barrier && !is_pending) {
             self.note_unresponsive("a change of its role has not finished")?;
         }
         Ok(())

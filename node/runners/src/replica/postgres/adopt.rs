@@ -1,0 +1,208 @@
+//! Takes over an existing database in place. Nothing is changed until every check has passed.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_core::promotion::Settings;
+
+use super::tools::{self, ControlData};
+use super::{Layout, config, lock_file, remove_file, replace_file};
+use crate::replica::backend::Error;
+use crate::replica::data_dir::write_durably;
+use crate::replica::say;
+
+/// Debian and Ubuntu keep the configuration of each cluster in `VERSION/NAME` below this directory.
+const DEBIAN_CLUSTERS: &str = "/etc/postgresql";
+const SYSTEMD_UNITS: &str = "/etc/systemd/system";
+/// PostgreSQL's own limit for nested configuration files.
+const MAX_INCLUDE_DEPTH: usize = 10;
+/// Parameters that refer to the files or the name of a Debian cluster.
+const DEBIAN_PARAMETERS: [&str; 3] = ["cluster_name", "ident_file", "stats_temp_directory"];
+
+pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Error> {
+    let data = &layout.data;
+    let refuse = |reason: String| Error::Failed(format!("cannot adopt {}: {reason}", data.display()));
+    let version = tools::check_version(layout).await?;
+    let debian = find_debian_cluster(Path::new(DEBIAN_CLUSTERS), version, data);
+    if let Some(reason) =
+        debian.as_ref().and_then(|cluster| autostart(cluster, version, Path::new(SYSTEMD_UNITS)))
+    {
+        return Err(refuse(reason));
+    }
+    lock_file::release(data).await?;
+    if let Some(reason) = unsupported(data, &ControlData::read(layout).await?) {
+        return Err(refuse(reason));
+    }
+    let own = data.join("postgresql.conf");
+    let source = debian.as_ref().map_or(own.clone(), |cluster| cluster.join("postgresql.conf"));
+    // Copies receive only the data directory, so included files are merged into it.
+    let text = if source.exists() { flatten(&source, 0)? } else { Vec::new() };
+    if layout.spec.archive.is_none()
+        && !settings.parameters.contains_key("archive_mode")
+        && archives(layout, &source).await?
+    {
+        return Err(refuse(
+            "it archives its WAL; add archive_command and restore_command, or set the parameter archive_mode = \"off\"".to_owned(),
+        ));
+    }
+    let backup = data.join("postgresql.conf.before-muster");
+    if let Some(original) = fs::read(&own).ok().filter(|_| !backup.exists()) {
+        write_durably(&backup, &original)?;
+    }
+    write_durably(&own, &text)?;
+    if let Some(cluster) = debian {
+        write_durably(
+            &data.join("pg_ident.conf"),
+            &fs::read(cluster.join("pg_ident.conf")).unwrap_or_default(),
+        )?;
+        say(format_args!("copied the settings of {} to {}", cluster.display(), own.display()));
+    }
+    say("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
+    Ok(())
+}
+
+async fn archives(layout: &Layout, source: &Path) -> Result<bool, Error> {
+    let empty = layout.state.join("candidate.conf");
+    replace_file(&empty, "")?;
+    let mode =
+        tools::read_parameter(layout, if source.exists() { source } else { &empty }, "archive_mode").await?;
+    remove_file(&empty)?;
+    let invalid = |reason| Error::Failed(format!("{} is invalid: {reason}", source.display()));
+    Ok(mode.map_err(invalid)? != "off")
+}
+
+/// Why the data cannot be the first copy.
+fn unsupported(data: &Path, control: &ControlData) -> Option<String> {
+    let marker = ["standby.signal", "recovery.signal", "backup_label"]
+        .into_iter()
+        .find(|name| data.join(name).exists());
+    let is_link = |entry: fs::DirEntry| entry.path().is_symlink();
+    let reason = if marker.is_some() || control.text("Database cluster state").ends_with("recovery") {
+        "it is a standby or an unfinished restore; adopt the primary, or finish the recovery and stop the server"
+    } else if control.text("wal_level setting") == "minimal" {
+        "it last ran with wal_level = minimal; start it once with wal_level = replica, and stop it"
+    } else if fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten().any(is_link) {
+        "it has tablespaces outside the data directory; move their objects to pg_default and drop them"
+    } else if data.join("pg_wal").is_symlink() {
+        "pg_wal is a symbolic link; move the directory into the data directory"
+    } else {
+        return None;
+    };
+    Some(reason.to_owned())
+}
+
+/// The value of a line of a configuration file.
+fn value(line: &str) -> &str {
+    let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_.".contains(c));
+    let rest = rest.trim_start_matches([' ', '\t', '=']);
+    let mut parts = rest
+        .strip_prefix('\'')
+        .map_or_else(|| rest.split(&[' ', '\t', '#'][..]), |quoted| quoted.split(&['\''][..]));
+    parts.next().unwrap_or_default().trim_end()
+}
+
+/// The configuration directory of the Debian cluster that uses `data`.
+fn find_debian_cluster(root: &Path, version: u32, data: &Path) -> Option<PathBuf> {
+    let data = fs::canonicalize(data).ok()?;
+    let uses_data = |cluster: &PathBuf| {
+        let text = fs::read(cluster.join("postgresql.conf")).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let line = text.lines().rfind(|line| config::parameter_name(line) == "data_directory");
+        line.is_some_and(|line| fs::canonicalize(value(line)).is_ok_and(|path| path == data))
+    };
+    fs::read_dir(root.join(version.to_string())).ok()?.flatten().map(|entry| entry.path()).find(uses_data)
+}
+
+/// The remedy, if the system would start a Debian cluster at boot. It would be a second primary.
+fn autostart(cluster: &Path, version: u32, units: &Path) -> Option<String> {
+    let name = cluster.file_name()?.to_string_lossy();
+    let (unit, start) = (format!("postgresql@{version}-{name}.service"), cluster.join("start.conf"));
+    let text = fs::read_to_string(&start).unwrap_or_default();
+    let mode = text.lines().map(config::parameter_name).find(|word| !word.is_empty());
+    let is_enabled = fs::read_dir(units)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|entry| entry.path().join(&unit).is_symlink());
+    (is_enabled || mode.is_none_or(|mode| mode == "auto")).then(|| {
+        format!(
+            "the system starts this cluster at boot; run 'systemctl disable --now {unit}' and 'echo disabled > {}'",
+            start.display()
+        )
+    })
+}
+
+/// A configuration file with its includes expanded, and without the parameters that Muster sets.
+fn flatten(path: &Path, depth: usize) -> Result<Vec<u8>, Error> {
+    if depth > MAX_INCLUDE_DEPTH {
+        return Err(Error::Failed(format!(
+            "{} is nested in more than {MAX_INCLUDE_DEPTH} files",
+            path.display()
+        )));
+    }
+    let mut result = Vec::new();
+    for bytes in fs::read(path).map_err(Error::io("read", path))?.split_inclusive(|byte| *byte == b'\n') {
+        let line = String::from_utf8_lossy(bytes);
+        let target = path.with_file_name("").join(value(&line));
+        let included = match config::parameter_name(&line).as_str() {
+            "include_if_exists" if !target.exists() => Vec::new(),
+            "include" | "include_if_exists" => vec![target],
+            "include_dir" => {
+                let entries = fs::read_dir(&target).map_err(Error::io("read", &target))?.flatten();
+                let visible = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+                let is_conf = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "conf");
+                let mut files: Vec<_> = visible.map(|entry| entry.path()).filter(is_conf).collect();
+                files.sort();
+                files
+            }
+            name if config::is_reserved(bytes) || DEBIAN_PARAMETERS.contains(&name) => Vec::new(),
+            _ => {
+                result.extend(bytes.strip_suffix(b"\n").unwrap_or(bytes).iter().chain(b"\n"));
+                Vec::new()
+            }
+        };
+        for file in included {
+            result.extend(flatten(&file, depth + 1)?);
+        }
+    }
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_debian_cluster_is_found_checked_and_flattened() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, cluster, units] = ["data", "15/main", "units"].map(|name| root.path().join(name));
+        for directory in [&data, &cluster.join("conf.d"), &units.join("multi-user.target.wants")] {
+            fs::create_dir_all(directory).unwrap();
+        }
+        let main = format!(
+            "data_directory = '{}' # x\nwork_mem = 1MB\nport = 5\ninclude_dir 'conf.d'\n",
+            data.display()
+        );
+        fs::write(cluster.join("postgresql.conf"), main).unwrap();
+        fs::write(cluster.join("conf.d/a.conf"), "work_mem = 2MB").unwrap();
+        fs::write(cluster.join("conf.d/a.conf.old"), "work_mem = 3MB").unwrap();
+        assert_eq!(find_debian_cluster(root.path(), 15, &data), Some(cluster.clone()));
+        assert_eq!(find_debian_cluster(root.path(), 15, &units), None);
+        assert_eq!(
+            flatten(&cluster.join("postgresql.conf"), 0).unwrap(),
+            b"work_mem = 1MB\nwork_mem = 2MB\n"
+        );
+
+        fs::write(cluster.join("start.conf"), "# manual\nauto\n").unwrap();
+        assert!(
+            autostart(&cluster, 15, &units)
+                .unwrap()
+                .contains("systemctl disable --now postgresql@15-main.service")
+        );
+        fs::write(cluster.join("start.conf"), "# auto\nmanual\n").unwrap();
+        assert_eq!(autostart(&cluster, 15, &units), None);
+        std::os::unix::fs::symlink("unit", units.join("multi-user.target.wants/postgresql@15-main.service"))
+            .unwrap();
+        assert!(autostart(&cluster, 15, &units).is_some());
+    }
+}

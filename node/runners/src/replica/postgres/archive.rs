@@ -1,0 +1,95 @@
+//! The WAL archive: when a standby may read it, and which files a new primary must add to it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_core::promotion::{Fork, Position};
+
+use super::{Layout, history, remove_file, replace_file};
+use crate::replica::backend::Error;
+use crate::replica::{process, say};
+
+/// The time limit of one `restore_command`.
+const RESTORE_TIME: Duration = Duration::from_secs(300);
+
+/// `restore_command` runs only while this file exists, and only for segments that it does not list.
+fn gate(layout: &Layout) -> PathBuf {
+    layout.state.join("restore-gate")
+}
+
+/// Wraps `restore_command`. The archive also holds abandoned timelines, and records of a failed primary that its successor
+/// never received. A standby must replay neither, so it takes history files only from the primary (P8).
+pub(super) fn gated(layout: &Layout, command: &str) -> String {
+    let gate = gate(layout).to_string_lossy().replace('\'', r"'\''").replace('%', "%%");
+    format!("case %f in *.history) exit 1;; esac; grep -qsx %f '{gate}'; [ $? = 1 ] || exit 1; {command}")
+}
+
+/// Lets a standby read the archive, except the segments in which a timeline was left. The next timeline has a copy of their
+/// valid part.
+pub(super) fn open_gate(layout: &Layout, forks: &[Fork], segment_bytes: u64) -> Result<(), Error> {
+    if layout.spec.archive.is_none() || gate(layout).exists() {
+        return Ok(());
+    }
+    let mut ancestor = forks.last().map(|fork| fork.timeline);
+    let mut excluded = String::new();
+    for fork in forks.iter().rev() {
+        if ancestor == Some(fork.timeline) {
+            excluded += &(history::segment_name(fork.parent, segment_bytes) + "\n");
+            ancestor = Some(fork.parent.timeline);
+        }
+    }
+    replace_file(&gate(layout), &excluded)
+}
+
+pub(super) fn close_gate(layout: &Layout) -> Result<(), Error> {
+    remove_file(&gate(layout))
+}
+
+/// Queues the files that a restore needs and that the previous primary has not archived: history files, and its last complete
+/// segments. PostgreSQL assumes that everything a standby has received is archived.
+pub(super) async fn complete(layout: Layout, timeline: u64, segment_bytes: u64) -> Result<(), Error> {
+    let Some((_, command)) = &layout.spec.archive else { return Ok(()) };
+    let ancestors = history::ancestors(&layout.wal(), timeline)?;
+    let mut offset = ancestors.last().map_or(0, |fork| fork.offset);
+    let mut oldest = ancestors.last().map_or(timeline, |fork| fork.timeline);
+    while let Some(previous) = offset.checked_sub(segment_bytes) {
+        offset = previous;
+        // A segment belongs to the timeline of its last byte.
+        let Some(owner) = ancestors.iter().find(|end| end.offset / segment_bytes > offset / segment_bytes)
+        else {
+            break;
+        };
+        let name = history::segment_name(Position { timeline: owner.timeline, offset }, segment_bytes);
+        if !layout.wal().join(&name).exists() || !queue_if_missing(&layout, command, &name).await? {
+            break;
+        }
+        oldest = owner.timeline;
+    }
+    let first = ancestors.iter().rev().find(|end| end.timeline < oldest).map_or(1, |end| end.timeline) + 1;
+    for earlier in first..timeline {
+        queue_if_missing(&layout, command, &history::file_name(earlier)).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether the archive lacks the file.
+async fn queue_if_missing(layout: &Layout, restore_command: &str, name: &str) -> Result<bool, Error> {
+    const TARGET: &str = "pg_wal/MUSTER_ARCHIVE_CHECK";
+    let status = |suffix| layout.wal().join(format!("archive_status/{name}.{suffix}"));
+    if status("ready").exists() {
+        return Ok(true);
+    }
+    let expand = |part: &str| part.replace("%f", name).replace("%p", TARGET).replace("%r", &"0".repeat(24));
+    let script = restore_command.split("%%").map(expand).collect::<Vec<_>>().join("%");
+    let mut shell = process::command("/bin/sh");
+    let output = process::run(shell.args(["-c", &script]).current_dir(&layout.data), RESTORE_TIME).await;
+    remove_file(&layout.data.join(TARGET))?;
+    if output?.status.success() {
+        return Ok(false);
+    }
+    say(format_args!("the archive lacks {name}; archiving it"));
+    remove_file(&status("done"))?;
+    fs::write(status("ready"), "").map_err(Error::io("create", &status("ready")))?;
+    Ok(true)
+}

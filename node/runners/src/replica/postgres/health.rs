@@ -1,0 +1,87 @@
+//! Periodic checks that do not affect elections: pending restarts, the archiver, disk space and unsupported features.
+
+use std::path::Path;
+use std::time::Duration;
+
+use muster_base::clock;
+use tokio::time::Instant;
+
+use super::Postgres;
+use super::config::Role;
+use crate::replica::backend::{Error, Observation};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A disk is nearly full if both less than this and less than a twentieth of it is free.
+const LOW_SPACE_BYTES: u64 = 1 << 30;
+
+const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE pending_restart) AS pending, \
+    (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity')) AS unarchived, \
+    EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS has_logical_slots, \
+    EXISTS (SELECT FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%') AS has_tablespaces";
+
+#[derive(Default)]
+pub(super) struct State {
+    /// `None`: at once.
+    due: Option<Instant>,
+    pending_restart: Vec<String>,
+    message: Option<String>,
+    problem: Option<String>,
+}
+
+impl State {
+    pub fn check_now(&mut self) {
+        self.due = None;
+    }
+
+    /// Keeps the checks out of a failover.
+    pub fn postpone(&mut self) {
+        self.due = Some(clock::monotonic() + CHECK_INTERVAL);
+    }
+}
+
+impl Postgres {
+    pub(super) async fn add_health(&mut self, observation: &mut Observation) -> Result<(), Error> {
+        if self.health.due.is_none_or(|due| clock::monotonic() >= due) {
+            self.check_health().await?;
+            self.health.postpone();
+        }
+        observation.sample.pending_restart.clone_from(&self.health.pending_restart);
+        observation.message = observation.message.take().or_else(|| self.health.message.clone());
+        observation.problem = observation.problem.take().or_else(|| self.health.problem.clone());
+        Ok(())
+    }
+
+    async fn check_health(&mut self) -> Result<(), Error> {
+        // The kept session also works while the postmaster hangs.
+        self.session.ping().await?;
+        let row = self.session.row(QUERY).await?;
+        let pending = row.text("pending").split_whitespace().chain(self.running.raised.iter().copied());
+        self.health.pending_restart =
+            pending.map(str::to_owned).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+        let is_primary = self.role == Role::Primary;
+        let archiver =
+            Some(row.text("unarchived")).filter(|file| is_primary && !file.is_empty()).map(|file| {
+                format!(
+                    "archive_command fails for {file}, so WAL accumulates on the primary; see the task's log"
+                )
+            });
+        let tablespaces = (is_primary && row.is_true("has_tablespaces")).then(|| {
+            "standbys cannot be copied again while a tablespace exists; move its objects to pg_default and drop it".to_owned()
+        });
+        self.health.problem = low_space(&self.layout.data).or(archiver).or(tablespaces);
+        self.health.message = (is_primary && row.is_true("has_logical_slots"))
+            .then(|| "logical replication slots are lost in a failover or switchover".to_owned());
+        Ok(())
+    }
+}
+
+fn low_space(data: &Path) -> Option<String> {
+    let disk = nix::sys::statvfs::statvfs(data).ok()?;
+    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    (free < LOW_SPACE_BYTES && disk.blocks_available() < disk.blocks() / 20).then(|| {
+        format!(
+            "the disk of {} is nearly full; free some space, because PostgreSQL stops when it is full",
+            data.display()
+        )
+    })
+}

@@ -1,0 +1,267 @@
+//! A primary: promotion (P2), changes of the quorum (P10), and the preparation for copies and rewinds.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::promotion::{Directive, Order, Position};
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use postgres_protocol::password::scram_sha_256;
+use tokio::time::{sleep, timeout};
+
+use super::config::{self, Role, STANDBY_PREFIX};
+use super::sql::Row;
+use super::{Background, Layout, POLL_INTERVAL, Postgres, REPLICATION_ROLE, archive, history};
+use crate::replica::backend::{Error, Observation};
+use crate::replica::say;
+
+/// The time limit of the end of recovery, and of the start that may follow it.
+const PROMOTION_TIME: Duration = Duration::from_secs(60);
+/// The pause between a promotion and its checkpoint, which would slow down the first commits.
+const CHECKPOINT_DELAY: Duration = Duration::from_millis(500);
+/// The time limit for the WAL senders to load a new quorum.
+const SENDER_TIME: Duration = Duration::from_secs(5);
+/// The functions that `pg_rewind` calls on its source.
+const REWIND_FUNCTIONS: &str = "pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
+    pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean)";
+
+#[derive(Default)]
+pub(super) struct State {
+    is_source: bool,
+    /// Creates the replication role, and performs the timeline's first checkpoint.
+    preparation: Option<Background<()>>,
+    preparation_problem: Option<String>,
+    archiving: Option<Background<()>>,
+    archiving_problem: Option<String>,
+    /// Checkpoints that prove that the checkpointer has loaded the quorum.
+    quorum_checkpoints: Option<Background<()>>,
+    switchover_checkpoint: Option<Background<()>>,
+    /// Whether the checkpoint for the current switchover has finished.
+    is_flushed: bool,
+}
+
+impl Postgres {
+    pub(super) async fn end_recovery(&mut self, directive: &Directive) -> Result<(), Error> {
+        let response = match self.standby.response {
+            Some(response) => response,
+            None => self.stop_receiving(directive).await?,
+        };
+        self.role = Role::Primary;
+        self.apply_quorum(directive).await?;
+        let wal = self.layout.wal();
+        history::reserve(&wal, directive.timeline)?;
+        let promotion = async {
+            self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;
+            while self.session.row("SELECT pg_is_in_recovery() AS waits").await?.is_true("waits") {
+                sleep(POLL_INTERVAL).await;
+            }
+            if !self.running.raised.is_empty() {
+                self.restart_as_primary(directive).await?;
+            }
+            self.session.row("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline").await
+        };
+        let late = |_| Error::Fatal(format!("the promotion took more than {} s", PROMOTION_TIME.as_secs()));
+        let row = timeout(PROMOTION_TIME, promotion).await.map_err(late)?;
+        let row = row.map_err(|error| Error::Fatal(format!("the promotion failed: {error}")))?;
+        let timeline = u64::from_str_radix(row.text("timeline"), 16).unwrap_or(0);
+        let fork = history::ancestors(&wal, timeline)?.pop().unwrap_or_default();
+        if (timeline, fork) != (directive.timeline, response) {
+            return Err(Error::Fatal(format!(
+                "PostgreSQL has started timeline {timeline} at {fork}, instead of timeline {} at {response}",
+                directive.timeline
+            )));
+        }
+        self.health.postpone();
+        self.prepare_as_source(directive);
+        let completion = archive::complete(self.layout.clone(), timeline, self.running.segment_bytes);
+        self.primary.archiving = Some(Background::spawn(completion));
+        Ok(())
+    }
+
+    /// Only a server that starts as a primary can have a lower capacity than its predecessor.
+    async fn restart_as_primary(&mut self, directive: &Directive) -> Result<(), Error> {
+        say(format_args!("restarting PostgreSQL, to lower {}", self.running.raised.join(", ")));
+        self.shut_down().await;
+        loop {
+            match self.require_ready(directive).await {
+                Err(Error::Pending(_)) => sleep(POLL_INTERVAL).await,
+                result => return result,
+            }
+        }
+    }
+
+    fn prepare_as_source(&mut self, directive: &Directive) {
+        let layout = self.layout.clone();
+        let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
+        let is_prompt = is_first && self.primary.preparation_problem.is_none();
+        self.primary.preparation = Some(Background::spawn(async move {
+            sleep(if is_prompt { Duration::ZERO } else { CHECKPOINT_DELAY }).await;
+            create_roles(&layout, is_first).await?;
+            // pg_rewind reads the source's timeline from its last checkpoint.
+            layout.session().checkpoint().await
+        }));
+    }
+
+    /// Returns once no further commit can be acknowledged under an earlier quorum. A reload is asynchronous.
+    async fn apply_quorum(&mut self, directive: &Directive) -> Result<(), Error> {
+        self.configure(directive).await?;
+        if !self.running.senders_are_current {
+            self.primary.quorum_checkpoints = None;
+            self.session.ping().await?;
+            self.wait_for_senders().await?;
+            self.running.senders_are_current = true;
+        }
+        if self.running.commits_wait || directive.quorum.confirmed_by == 0 {
+            return Ok(());
+        }
+        if Background::take(&mut self.primary.quorum_checkpoints).await.transpose()?.is_some() {
+            self.running.commits_wait = true;
+            return Ok(());
+        }
+        let mut session = self.layout.session();
+        // The checkpointer handles a pending reload between two checkpoints at the latest.
+        let checkpoints = async move { session.checkpoint().await.and(session.checkpoint().await) };
+        self.primary.quorum_checkpoints.get_or_insert_with(|| Background::spawn(checkpoints));
+        Err(Error::Pending("enabling synchronous replication".to_owned()))
+    }
+
+    /// A WAL sender that waits or has sent more handles a pending reload before it processes another confirmation.
+    async fn wait_for_senders(&mut self) -> Result<(), Error> {
+        const BUSY: &str = "SELECT pid || ' ' || coalesce(sent_lsn, '0/0') AS state \
+            FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
+            WHERE coalesce(wait_event_type, '') NOT IN ('Activity', 'Client', 'IO', 'Timeout') \
+            AND pg_stat_replication.state IN ('streaming', 'catchup', 'stopping')";
+        let deadline = clock::monotonic() + SENDER_TIME;
+        let mut busy = self.session.rows(BUSY).await?;
+        while !busy.is_empty() {
+            if clock::monotonic() >= deadline {
+                return Err(Error::Failed("a WAL sender has not loaded the new quorum".to_owned()));
+            }
+            sleep(POLL_INTERVAL).await;
+            let still = self.session.rows(BUSY).await?;
+            busy.retain(|before| still.iter().any(|now| now.text("state") == before.text("state")));
+        }
+        Ok(())
+    }
+
+    /// Reads the flushed position, and checks that `ALTER SYSTEM` has not overridden the quorum.
+    async fn flushed(&mut self, directive: &Directive) -> Result<Position, Error> {
+        const QUERY: &str = "SELECT pg_current_wal_flush_lsn() AS flushed, current_setting('synchronous_standby_names') AS names";
+        let row = self.session.row(QUERY).await?;
+        if self.settings.is_loaded()
+            && row.text("names") != config::standby_names(&directive.quorum, &self.role)
+        {
+            self.running.note_standby_names(row.text("names").to_owned());
+            self.settings.invalidate();
+            return Err(Error::Pending(
+                "restoring synchronous_standby_names, which was changed outside Muster".to_owned(),
+            ));
+        }
+        let offset =
+            row.lsn("flushed").ok_or_else(|| Error::Failed("PostgreSQL returned no position".to_owned()))?;
+        Ok(Position { timeline: directive.timeline, offset })
+    }
+
+    pub(super) async fn read_barrier(&mut self, directive: &Directive) -> Result<Position, Error> {
+        let quorum = self.apply_quorum(directive).await;
+        // This also notices a server that hangs while a checkpoint is awaited.
+        let position = self.flushed(directive).await?;
+        quorum?;
+        if !matches!(directive.order, Order::Lead { is_switching: true, .. }) {
+            (self.primary.switchover_checkpoint, self.primary.is_flushed) = (None, false);
+        } else if !self.primary.is_flushed {
+            let mut session = self.layout.session();
+            let checkpoint = &mut self.primary.switchover_checkpoint;
+            checkpoint.get_or_insert_with(|| Background::spawn(async move { session.checkpoint().await }));
+            self.primary.is_flushed = Background::take(checkpoint).await.transpose()?.is_some();
+            return Err(Error::Pending("performing a checkpoint before the switchover".to_owned()));
+        }
+        Ok(position)
+    }
+
+    /// Writes dirty pages while clients are still served, so that the shutdown is short.
+    pub(super) async fn checkpoint_before_shutdown(&mut self) {
+        let is_flushed = std::mem::take(&mut self.primary).is_flushed;
+        if !is_flushed
+            && self.server.is_started()
+            && let Err(error) = self.session.rows_within("CHECKPOINT", self.stop_timeout / 2).await
+        {
+            say(format_args!("the checkpoint before the shutdown failed: {error}"));
+        }
+    }
+
+    pub(super) async fn observe_primary(&mut self, directive: &Directive) -> Result<Observation, Error> {
+        if !matches!(directive.order, Order::Lead { is_switching: true, .. }) {
+            self.primary.is_flushed = false;
+        }
+        if let Some(result) = Background::take(&mut self.primary.preparation).await {
+            self.primary.is_source = result.is_ok();
+            self.primary.preparation_problem =
+                result.err().map(|error| format!("cannot prepare the primary for its standbys: {error}"));
+            if !self.primary.is_source {
+                self.prepare_as_source(directive);
+            }
+        }
+        if let Some(Err(error)) = Background::take(&mut self.primary.archiving).await {
+            self.primary.archiving_problem = Some(format!(
+                "the archive may lack WAL of the previous primary: {error}; take a new base backup"
+            ));
+        }
+        let problem = self.try_configure(directive).await?;
+        let problem = problem.or_else(|| self.primary.preparation_problem.clone());
+        let mut observation = Observation {
+            problem: problem.or_else(|| self.primary.archiving_problem.clone()),
+            ..Observation::default()
+        };
+        let position = self.flushed(directive).await?;
+        observation.sample.position = Some(position);
+        observation.sample.standbys = Some(self.standbys(position).await?);
+        observation.sample.is_source = self.primary.is_source;
+        Ok(observation)
+    }
+
+    /// The connected standbys with their replay lag in bytes.
+    async fn standbys(&mut self, position: Position) -> Result<BTreeMap<u64, u64>, Error> {
+        const QUERY: &str = "SELECT application_name, coalesce(replay_lsn, sent_lsn) AS replayed \
+            FROM pg_stat_replication WHERE state IN ('streaming', 'catchup')";
+        let standby = |row: &Row| {
+            let member = row.text("application_name").strip_prefix(STANDBY_PREFIX)?.parse().ok()?;
+            Some((member, position.offset.saturating_sub(row.lsn("replayed")?)))
+        };
+        Ok(self.session.rows(QUERY).await?.iter().filter_map(standby).collect())
+    }
+}
+
+/// Creates the replication role, and sets missing passwords. An existing password is replaced only at the first promotion:
+/// later, this task's secret may be older than the password.
+async fn create_roles(layout: &Layout, is_first: bool) -> Result<(), Error> {
+    let mut session = layout.session();
+    let query = format!(
+        "SELECT EXISTS (SELECT FROM pg_authid WHERE rolname = '{REPLICATION_ROLE}') AS has_role, \
+         rolpassword IS NOT NULL AS has_password FROM pg_authid WHERE rolname = session_user"
+    );
+    let row = session.row(&query).await?;
+    let verifier = |password: &OsStr| escape_literal(&scram_sha_256(password.as_bytes()));
+    let mut statements = Vec::new();
+    if is_first || !row.is_true("has_role") {
+        let verb = if row.is_true("has_role") { "ALTER" } else { "CREATE" };
+        statements.push(format!(
+            "{verb} ROLE {REPLICATION_ROLE} LOGIN REPLICATION PASSWORD {}",
+            verifier(&layout.password)
+        ));
+        statements.push(format!("GRANT CONNECT, TEMPORARY ON DATABASE postgres TO {REPLICATION_ROLE}"));
+        statements.push(format!("GRANT EXECUTE ON FUNCTION {REWIND_FUNCTIONS} TO {REPLICATION_ROLE}"));
+    }
+    if let Some(password) =
+        layout.superuser_password.as_ref().filter(|_| is_first || !row.is_true("has_password"))
+    {
+        statements.push(format!(
+            "ALTER ROLE {} PASSWORD {}",
+            escape_identifier(&layout.user),
+            verifier(password)
+        ));
+    }
+    session.rows(&statements.join("; ")).await.map(drop)
+}

@@ -1,0 +1,166 @@
+//! Starts and stops the postmaster.
+
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::time::Duration;
+
+use muster_core::promotion::Directive;
+use nix::sys::signal::Signal;
+
+use super::config::{self, Role};
+use super::tools::{self, ControlData};
+use super::{Layout, Postgres, archive, history, lock_file};
+use crate::replica::backend::Error;
+use crate::replica::data_dir::write_durably;
+use crate::replica::say;
+
+/// The time limit of an immediate shutdown.
+const ABORT_TIME: Duration = Duration::from_secs(10);
+/// The parameters that must not be lower on a standby than on its primary, with their labels in `pg_controldata`.
+const CAPACITIES: [(&str, &str); 5] = [
+    ("max_connections", "max_connections setting"),
+    ("max_locks_per_transaction", "max_locks_per_xact setting"),
+    ("max_prepared_transactions", "max_prepared_xacts setting"),
+    ("max_wal_senders", "max_wal_senders setting"),
+    ("max_worker_processes", "max_worker_processes setting"),
+];
+
+/// The facts about the current postmaster.
+#[derive(Default)]
+pub(super) struct Running {
+    /// The major version.
+    pub version: u32,
+    /// The size of a WAL segment.
+    pub segment_bytes: u64,
+    /// The capacity parameters that were raised above their configured values, to match the primary.
+    pub raised: Vec<&'static str>,
+    /// The values of [`CAPACITIES`] in effect.
+    capacities: [u64; 5],
+    is_ready: bool,
+    /// The configured `synchronous_standby_names`.
+    standby_names: String,
+    /// Whether every WAL sender is known to use that value.
+    pub senders_are_current: bool,
+    /// Whether commits are known to wait for standbys. The checkpointer publishes this to the other processes.
+    pub commits_wait: bool,
+}
+
+impl Running {
+    /// Records the value of `synchronous_standby_names` that is about to be loaded.
+    pub fn note_standby_names(&mut self, names: String) {
+        self.senders_are_current &= names == self.standby_names;
+        self.commits_wait &= !names.is_empty();
+        self.standby_names = names;
+    }
+}
+
+impl Postgres {
+    /// Starts the postmaster in the current role, unless it is running.
+    pub(super) async fn launch(&mut self, directive: &Directive) -> Result<(), Error> {
+        if self.server.is_started() {
+            return Ok(());
+        }
+        let layout = self.layout.clone();
+        lock_file::release(&layout.data).await?;
+        let (version, control) = tokio::join!(tools::check_version(&layout), ControlData::read(&layout));
+        let (version, control) = (version?, control?);
+        let standby_names = config::standby_names(&directive.quorum, &self.role);
+        self.running = Running {
+            version,
+            segment_bytes: control.number("Bytes per WAL segment")?.max(1),
+            senders_are_current: true,
+            commits_wait: !standby_names.is_empty(),
+            standby_names,
+            ..Running::default()
+        };
+        create_socket_dir(&layout)?;
+        archive::close_gate(&layout)?;
+        history::repair(&layout.wal())?;
+        self.configure_offline(directive).await?;
+        for directory in config::socket_dirs(&layout, self.settings.parameters()) {
+            lock_file::release_socket(&layout.socket_in(&directory)).await;
+        }
+        let mut command = tools::postgres(&layout, &self.config_path());
+        command.args(self.choose_capacities(&control).await?).env("PGPASSWORD", &layout.password);
+        let signal = layout.data.join("standby.signal");
+        if self.role != Role::Primary && !signal.exists() {
+            write_durably(&signal, b"")?;
+        }
+        self.health.check_now();
+        self.server.spawn(&mut command).map(drop)
+    }
+
+    /// Returns the options that raise a standby's capacity parameters to those of the WAL that it replays.
+    async fn choose_capacities(&mut self, control: &ControlData) -> Result<Vec<String>, Error> {
+        let path = self.config_path();
+        let reads = CAPACITIES.map(|(name, _)| tools::read_parameter(&self.layout, &path, name));
+        let values = futures::future::try_join_all(reads).await?;
+        let mut options = Vec::new();
+        for (((name, label), value), used) in
+            CAPACITIES.into_iter().zip(values).zip(&mut self.running.capacities)
+        {
+            let value = value.map_err(|reason| {
+                let data = self.layout.data.display();
+                Error::Failed(format!("the configuration is invalid: {reason}; correct the file in {data}"))
+            })?;
+            let configured: u64 = value.parse().unwrap_or_default();
+            *used =
+                if self.role == Role::Primary { configured } else { configured.max(control.number(label)?) };
+            if *used > configured {
+                say(format_args!(
+                    "starting with {name} = {used} instead of {configured}, to match the primary"
+                ));
+                self.running.raised.push(name);
+                options.push(format!("--{name}={used}"));
+            }
+        }
+        Ok(options)
+    }
+
+    /// The capacity parameter that is too low for the WAL being replayed. The server pauses its replay in that case.
+    pub(super) async fn insufficient_capacity(&self) -> Result<Option<&'static str>, Error> {
+        let control = ControlData::read(&self.layout).await?;
+        let is_low = |label, used| control.number(label).is_ok_and(|needed| needed > used);
+        let mut all = CAPACITIES.into_iter().zip(self.running.capacities);
+        Ok(all.find(|((_, label), used)| is_low(label, *used)).map(|((name, _), _)| name))
+    }
+
+    /// Starts the server if necessary, and returns `Pending` until it accepts connections.
+    pub(super) async fn require_ready(&mut self, directive: &Directive) -> Result<(), Error> {
+        self.launch(directive).await?;
+        self.server.check()?;
+        self.running.is_ready = self.running.is_ready || lock_file::is_ready(&self.layout.data);
+        if self.running.is_ready {
+            return Ok(());
+        }
+        Err(Error::Pending("PostgreSQL is starting, and replays its WAL".to_owned()))
+    }
+
+    /// Performs a fast shutdown, or an immediate one if that exceeds `stop_timeout`.
+    pub(super) async fn shut_down(&mut self) {
+        self.session.close();
+        self.running.is_ready = false;
+        if self.server.stop(Signal::SIGINT, self.stop_timeout).await {
+            return;
+        }
+        say("the fast shutdown has exceeded stop_timeout; shutting down immediately");
+        if !self.server.stop(Signal::SIGQUIT, ABORT_TIME).await {
+            self.server.stop(Signal::SIGKILL, ABORT_TIME).await;
+        }
+    }
+}
+
+/// The directory may be in `/tmp`, where another user could have created it.
+fn create_socket_dir(layout: &Layout) -> Result<(), Error> {
+    let path = &layout.socket_dir;
+    if *path == layout.state {
+        return Ok(());
+    }
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::io("create", path))?;
+    let metadata = fs::symlink_metadata(path).map_err(Error::io("read", path))?;
+    if metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o077 == 0
+    {
+        return Ok(());
+    }
+    Err(Error::Failed(format!("{} is not a private directory of {}; remove it", path.display(), layout.user)))
+}

@@ -1,0 +1,226 @@
+//! PostgreSQL's programs. The password reaches them through the environment.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
+
+use super::{Layout, config};
+use crate::replica::backend::{Error, Progress};
+use crate::replica::process::{self, Job, Output};
+use crate::replica::say;
+use muster_core::spec::driver::postgres::OLDEST_VERSION;
+
+/// The time limit of a program that only reads a few values.
+const QUICK_TIME: Duration = Duration::from_secs(15);
+/// The time limit of `initdb`.
+const INITDB_TIME: Duration = Duration::from_secs(600);
+/// The time limit of `pg_rewind`.
+const REWIND_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The longest silence of `pg_basebackup`, which prints nothing during the primary's checkpoint and its own final flush.
+const BACKUP_SILENCE: Duration = Duration::from_secs(3600);
+const MAX_LINE_BYTES: usize = 16 * 1024;
+/// The `application_name` of the programs. It differs from those of standbys, or a base backup would confirm commits.
+const APPLICATION: &str = "muster-copy";
+
+fn program(layout: &Layout, name: &str) -> Command {
+    let mut command = process::command(Path::new(layout.spec.programs.directory()).join(name));
+    command.current_dir("/");
+    command
+}
+
+/// A program whose output is parsed, and so must not be translated.
+fn tool(layout: &Layout, name: &str) -> Command {
+    let mut command = program(layout, name);
+    command.env("LC_ALL", "C");
+    command
+}
+
+/// A program that connects to the primary. `option` introduces the connection string.
+fn client(layout: &Layout, name: &str, option: &str, host: &str) -> Command {
+    let mut command = tool(layout, name);
+    command.arg(option).arg(config::connection_string(layout, host, APPLICATION));
+    command
+        .env("PGPASSWORD", &layout.password)
+        .env("PGOPTIONS", "-c wal_sender_timeout=60s -c statement_timeout=0");
+    command
+}
+
+/// The server's command.
+pub(super) fn postgres(layout: &Layout, config_file: &Path) -> Command {
+    let mut command = program(layout, "postgres");
+    command.arg("-D").arg(&layout.data).arg(format!("--config-file={}", config_file.display()));
+    command
+}
+
+/// Reads a parameter from a configuration. The inner error is the reason why the configuration is invalid.
+pub(super) async fn read_parameter(
+    layout: &Layout,
+    file: &Path,
+    name: &str,
+) -> Result<Result<String, String>, Error> {
+    let output = process::run(postgres(layout, file).args(["-C", name]), QUICK_TIME).await?;
+    if output.status.success() {
+        return Ok(Ok(output.stdout.trim().to_owned()));
+    }
+    // Each line is "PREFIX SEVERITY:  TEXT". The last one only says that the file contains errors.
+    let lines: Vec<&str> =
+        output.stderr.lines().map(|line| line.split_once(":  ").map_or(line, |(_, text)| text)).collect();
+    let count = lines.len().saturating_sub(1).max(1);
+    Ok(Err(lines.into_iter().take(count).collect::<Vec<_>>().join("; ")))
+}
+
+/// Returns the major version of the programs, if it is supported and is that of the data.
+pub(super) async fn check_version(layout: &Layout) -> Result<u32, Error> {
+    let output =
+        process::run(tool(layout, "postgres").arg("--version"), QUICK_TIME).await?.success("postgres")?;
+    let digits = output.split(|c: char| !c.is_ascii_digit()).find(|word| !word.is_empty());
+    let (bin, data) = (layout.spec.programs.directory(), layout.data.display());
+    let Some(version) =
+        digits.and_then(|word| word.parse::<u32>().ok()).filter(|version| *version >= OLDEST_VERSION)
+    else {
+        return Err(Error::Failed(format!(
+            "{bin} has {}; use version {OLDEST_VERSION} or later",
+            output.trim()
+        )));
+    };
+    let path = layout.data.join("PG_VERSION");
+    let stored = std::fs::read_to_string(&path).map_err(Error::io("read", &path))?;
+    if stored.trim() != version.to_string() {
+        return Err(Error::Failed(format!(
+            "{data} belongs to PostgreSQL {}, but {bin} has version {version}; correct version or bin, or run pg_upgrade",
+            stored.trim()
+        )));
+    }
+    Ok(version)
+}
+
+/// The output of `pg_controldata`.
+pub(super) struct ControlData(BTreeMap<String, String>);
+
+impl ControlData {
+    pub async fn read(layout: &Layout) -> Result<Self, Error> {
+        let output = process::run(tool(layout, "pg_controldata").arg(&layout.data), QUICK_TIME).await?;
+        let text = output.success("pg_controldata")?;
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Ok(Self(fields.map(|(label, value)| (label.to_owned(), value.trim().to_owned())).collect()))
+    }
+
+    pub fn text(&self, label: &str) -> &str {
+        self.0.get(label).map_or("", String::as_str)
+    }
+
+    pub fn number(&self, label: &str) -> Result<u64, Error> {
+        self.text(label)
+            .parse()
+            .map_err(|_| Error::Failed(format!("pg_controldata does not print {label:?}")))
+    }
+}
+
+pub(super) async fn initdb(layout: &Layout, target: &Path) -> Result<(), Error> {
+    let mut command = program(layout, "initdb");
+    command.args([
+        "--data-checksums",
+        "--encoding=UTF8",
+        "--locale=C.UTF-8",
+        "--auth-local=peer",
+        "--auth-host=reject",
+    ]);
+    command.args(["--username", &layout.user, "--pgdata"]).arg(target);
+    process::run(&mut command, INITDB_TIME).await?.success("initdb").map(drop)
+}
+
+pub(super) async fn base_backup(
+    layout: &Layout,
+    host: &str,
+    target: &Path,
+    progress: &Progress,
+) -> Result<(), Error> {
+    let mut command = client(layout, "pg_basebackup", "--dbname", host);
+    command.args([
+        "--wal-method=stream",
+        "--checkpoint=fast",
+        "--progress",
+        "--no-manifest",
+        "--no-password",
+    ]);
+    let mut job = Job::spawn(command.arg("--pgdata").arg(target))?;
+    let failed = |cause: String| Error::Failed(format!("pg_basebackup failed: {cause}"));
+    let silent = |_| failed(format!("no progress for {} s", BACKUP_SILENCE.as_secs()));
+    let stream = job.0.stderr.take().ok_or_else(|| failed("it has no error output".to_owned()))?;
+    let codec = AnyDelimiterCodec::new_with_max_length(b"\r\n".to_vec(), Vec::new(), MAX_LINE_BYTES);
+    let (mut lines, mut stderr) = (FramedRead::new(stream, codec), String::new());
+    progress.send_replace(Some("copying: waiting for the primary's checkpoint".to_owned()));
+    while let Some(Ok(line)) = timeout(BACKUP_SILENCE, lines.next()).await.map_err(silent)? {
+        let line = String::from_utf8_lossy(&line);
+        if let Some((amount, _)) = line.split_once("%), ") {
+            progress.send_replace(Some(format!("copying: {}%)", amount.trim())));
+        } else if stderr.len() < MAX_LINE_BYTES && !line.starts_with("waiting for checkpoint") {
+            stderr += &format!("{line}\n");
+        }
+    }
+    let status = timeout(BACKUP_SILENCE, job.0.wait()).await.map_err(silent)?;
+    let status = status.map_err(|error| failed(error.to_string()))?;
+    Output { status, stdout: String::new(), stderr }.success("pg_basebackup").map(drop)
+}
+
+pub(super) async fn rewind(layout: &Layout, host: &str) -> Result<(), Error> {
+    let control = ControlData::read(layout).await?;
+    // Before version 16, pg_rewind takes the timeline from the last checkpoint, and would overlook changes on a later one.
+    if control.number("Min recovery ending loc's timeline")?
+        > control.number("Latest checkpoint's TimeLineID")?
+        && check_version(layout).await? < 16
+    {
+        return Err(Error::Failed(
+            "the data has no checkpoint on its last timeline, so it is copied again".to_owned(),
+        ));
+    }
+    let mut command = client(layout, "pg_rewind", "--source-server", host);
+    command.args(["--no-ensure-shutdown", "--target-pgdata"]).arg(&layout.data);
+    let output = process::run(&mut command, REWIND_TIME).await?;
+    output.stderr.lines().for_each(say);
+    output.success("pg_rewind")?;
+    if !layout.data.join("backup_label").exists() {
+        return Err(Error::Failed(
+            "pg_rewind has found no divergence, so the data is copied again".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+/// The primary, as a standby sees it.
+pub(super) struct Source {
+    /// Its system identifier.
+    pub identity: String,
+    /// `None` while it is in recovery.
+    pub timeline: Option<u64>,
+    /// The name of its oldest WAL segment, without the timeline.
+    pub oldest_segment: String,
+}
+
+pub(super) async fn inspect_primary(layout: &Layout, host: &str) -> Result<Source, Error> {
+    const QUERY: &str = "SET search_path = pg_catalog, pg_temp; SELECT system_identifier, \
+        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END, \
+        (SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_dir('pg_wal', true, false) name WHERE name ~ '^[0-9A-F]{24}$') \
+        FROM pg_control_system()";
+    let mut command = client(layout, "psql", "--dbname", host);
+    let output = process::run(command.args(["-XAtqw", "-c", QUERY]), QUICK_TIME).await?;
+    let text = output.success("psql").map_err(|error| {
+        Error::Failed(format!(
+            "cannot query the primary at {host}: {error}; check the network, hba and the password"
+        ))
+    })?;
+    let mut fields = text.trim().split('|');
+    let mut next = || fields.next().unwrap_or_default();
+    // The column is signed.
+    let identity = next().parse::<i64>().map_err(|_| Error::Failed(format!("psql printed {text:?}")))?;
+    Ok(Source {
+        identity: u64::from_ne_bytes(identity.to_ne_bytes()).to_string(),
+        timeline: u64::from_str_radix(next(), 16).ok(),
+        oldest_segment: next().to_owned(),
+    })
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::id::Revision;
+use muster_core::problem::replication::Assessment;
 use muster_core::problem::{Problem, kind};
 use muster_core::scheduler::{self, Budget, ItemAction};
 use muster_core::state::State;
@@ -132,10 +133,14 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
         .filter_map(|item| Some((&item.service, item.node.as_ref().filter(|node| is_up(node.as_str()))?)))
         .collect();
     let problem = |(service, node)| {
-        let message = format!(
-            "an instance of {service} could not be placed if {node} failed; 'musterctl simulate --lose {node}' shows why"
-        );
-        Problem::new(kind::NO_FAILOVER_TARGET, message).of(service)
+        let effect = match Assessment::of(state, service, now) {
+            None => format!("an instance of {service} could not be placed"),
+            // These conditions are problems of their own.
+            Some(assessment) if !assessment.can_fail_over() || assessment.set.is_paused => return None,
+            Some(_) => format!("service {service} would accept no writes"),
+        };
+        let message = format!("{effect} if {node} failed; 'musterctl simulate --lose {node}' shows why");
+        Some(Problem::new(kind::NO_FAILOVER_TARGET, message).of(service))
     };
-    services.into_iter().take(MAX_SERVICES_NAMED).map(problem).collect()
+    services.into_iter().filter_map(problem).take(MAX_SERVICES_NAMED).collect()
 }

@@ -1,5 +1,6 @@
 //! Why an instance is where it is, and why not elsewhere.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::backoff;
@@ -150,7 +151,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
 
 /// Whether something must not run twice that the kernel alone does not end in time, on whatever host.
 fn is_weakly_enforced(spec: &ServiceSpec) -> bool {
-    spec.mode.is_exclusive() && spec.best_enforcement() == Enforcement::User
+    spec.mode.needs_lease() && spec.best_enforcement() == Enforcement::User
 }
 
 /// Every node that comes into question for a slot, as for a vacant one, or as for one that could stay.
@@ -162,7 +163,19 @@ pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candid
 
 fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::slot::Placement) -> String {
     let drained = context.is_draining(placement.node);
+    let is_pinned = context.state.replica_sets.contains_key(&slot.service);
     match placement.phase {
+        Phase::Orphaned { since } if is_pinned => format!(
+            "{} was lost {}; after replace_after, a new instance replaces it if there is a primary and a spare node",
+            context.name(placement.node),
+            ago(context.now.since(since))
+        ),
+        Phase::Revoking { target: Some(_), .. } if is_pinned => "is being restarted".to_owned(),
+        Phase::Active if is_pinned && drained && context.is_touchable(placement.node) => {
+            let obstacle =
+                context.state.drain_obstacle(slot).unwrap_or_else(|| "it is about to stop".to_owned());
+            format!("{} is being drained; {obstacle}", context.name(placement.node))
+        }
         Phase::Orphaned { since } => {
             let service = context.service(&slot.service);
             let due = service.map(|s| since.plus(s.spec.replace_after)).unwrap_or_default();
@@ -189,6 +202,12 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::
             format!("{} is being drained, but no other node can take it now", context.name(placement.node))
         }
         Phase::Active => match violated_constraint(context, slot, placement.node) {
+            Some(broken) if is_pinned => {
+                format!(
+                    "{} {broken}; it stays with its data until you run 'musterctl move'",
+                    context.name(placement.node)
+                )
+            }
             Some(broken) => {
                 format!("{} {broken}; no other node can take it now", context.name(placement.node))
             }
@@ -224,6 +243,10 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
     if let Some(at) = retry.and_then(|(s, service)| backoff::retry_at(s, &service.spec, context.now)) {
         return format!("it failed on every eligible node; retrying in {}", span(at.since(context.now)));
     }
+    let member = context.state.replica_sets.get(&slot.service).and_then(|set| set.members.get(&slot.index));
+    if let Some(own) = member.and_then(|member| member.node) {
+        return format!("its data is on {}, which cannot take it", context.name(own));
+    }
     match candidates.len() {
         0 => "there are no nodes".to_owned(),
         1 => "the only node cannot take it".to_owned(),
@@ -255,20 +278,30 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
     here.filter_map(|(slot, _)| stuck(slot).map(|why| (slot.clone(), why))).collect()
 }
 
+/// An instance of a promotable service moves by being replaced. Returns the state with its replacement, and the new slot.
+fn with_replacement(state: &State, slot: &SlotId) -> Option<(State, SlotId)> {
+    let mut set = state.replica_sets.get(&slot.service)?.as_ref().clone();
+    let (index, mut trial) = (set.add_member(None)?, state.clone());
+    trial.replica_sets.insert(slot.service.clone(), Arc::new(set));
+    Some((trial, SlotId { service: slot.service.clone(), index }))
+}
+
 /// Whether an instance may go to a node: an operator's move is refused before it stops anything.
 ///
 /// # Errors
 /// [`Refusal::NotEligible`] with the first thing that speaks against the node; or no such service or node.
 pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> Result<(), Refusal> {
+    let replacement = with_replacement(state, slot);
+    let (state, placed) = replacement.as_ref().map_or((state, slot), |(state, slot)| (state, slot));
     let context = PlanContext::new(state, now);
     let site = context.site(to).ok_or_else(|| Refusal::NoSuchNode(format!("#{to}")))?;
-    let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
+    let current = context.slot(placed).and_then(|s| s.current()).map(|p| p.node);
     let purpose = match current {
         Some(from) if from == to => Purpose::Stay(from),
         Some(from) => Purpose::Leave(from),
         None => Purpose::Place,
     };
-    let query = PlacementQuery::new(&context, slot, purpose)
+    let query = PlacementQuery::new(&context, placed, purpose)
         .ok_or_else(|| Refusal::NoSuchService(slot.service.clone()))?;
     match query.refusals(&site).next() {
         None => Ok(()),
@@ -282,6 +315,8 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> R
 /// The best node other than the current one: where an instance goes that is to be anywhere else.
 #[must_use]
 pub fn best_elsewhere(state: &State, slot: &SlotId, now: Timestamp) -> Option<NodeId> {
+    let replacement = with_replacement(state, slot);
+    let (state, slot) = replacement.as_ref().map_or((state, slot), |(state, slot)| (state, slot));
     let context = PlanContext::new(state, now);
     let current = context.slot(slot).and_then(|s| s.current()).map(|p| p.node);
     let purpose = current.map_or(Purpose::Place, Purpose::Leave);

@@ -20,7 +20,7 @@ use crate::state::slot::Phase;
 /// The candidates for preemption on each node: gathered once for all vacant slots of a pass.
 #[derive(Default)]
 pub(super) struct Victims {
-    /// Without those that others name in `with` or `after`.
+    /// Without those that others name in `with` or `after`, and without instances of promotable services.
     by_node: BTreeMap<NodeId, Vec<Victim>>,
     least_priority: Option<u32>,
     /// Where something is on its way out: its room is free soon, however important it is.
@@ -42,7 +42,11 @@ impl Victims {
         let relations = declared.map(|service| &service.spec.placement);
         let named: BTreeSet<&ServiceName> = relations.flat_map(|p| p.with.iter().chain(&p.after)).collect();
         // What needs the room may be one of those that need these, or belong with them.
-        for (id, slot) in context.state.slots.iter().filter(|(id, _)| !named.contains(&id.service)) {
+        // An instance of a promotable service could run nowhere else, and commits or elections may depend on it.
+        let may_stop = |id: &SlotId| {
+            !named.contains(&id.service) && !context.state.replica_sets.contains_key(&id.service)
+        };
+        for (id, slot) in context.state.slots.iter().filter(|(id, _)| may_stop(id)) {
             let priority = context.state.services.get(&id.service).map_or(0, |s| s.spec.priority);
             let nodes = slot.placements.iter().flat_map(|p| [Some(p.node), home(p)]).flatten();
             for node in nodes.collect::<BTreeSet<_>>() {

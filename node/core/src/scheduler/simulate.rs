@@ -1,5 +1,7 @@
 //! What would happen: the scheduler's own plans, carried out on a copy of the state by hosts that always obey.
 
+pub(super) mod replicas;
+
 use std::time::Duration;
 
 use super::budget::Budget;
@@ -30,7 +32,12 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
     }
     let then = now.plus(longest_replace_after(state));
     let settled = settle(after, then, budget);
-    difference(state, &settled, then, budget)
+    let (mut items, members) =
+        (difference(state, &settled, then, budget), replicas::after_loss(state, lost, now));
+    items.retain(|item| members.iter().all(|member| member.instance != item.instance));
+    items.extend(members);
+    items.sort_by(|a, b| a.instance.cmp(&b.instance));
+    items
 }
 
 /// The time after which no service waits any longer for a lost host to return.
@@ -54,7 +61,7 @@ pub(super) fn without_quorum(state: &State, lost: &[NodeId]) -> Vec<Item> {
     let ends = |id: &SlotId, node: NodeId| {
         let stops =
             state.services.get(&id.service).is_some_and(|s| s.spec.on_quorum_loss == OnQuorumLoss::Stop);
-        match (lost.contains(&node), stops) {
+        match (lost.contains(&node), stops || state.is_primary(id)) {
             (true, _) => Some("its host is lost, and nothing is rescheduled without a quorum"),
             (false, true) => Some("it stops on every node without a quorum"),
             (false, false) => None,
@@ -101,6 +108,10 @@ pub fn plan_for_services(
         let (action, reason) = match old {
             None => (ItemAction::Create, "the service is new"),
             Some(old) if *old.spec == *spec => (ItemAction::Keep, "the service spec is unchanged"),
+            Some(old) if old.spec.needs_rollout(spec) && spec.mode.is_promotable() => (
+                ItemAction::Change,
+                "the change affects running tasks: the standbys are restarted one at a time, then the primary",
+            ),
             Some(old) if old.spec.needs_rollout(spec) => (
                 ItemAction::Change,
                 "the change affects running tasks: the instances are restarted one at a time",
@@ -136,7 +147,7 @@ pub fn drain_preview(
     let mut after = state.clone();
     let options = DrainOptions { deadline: None, max_parallel: 0 };
     run(&mut after, Command::ChangeNode { node, change: NodeChange::Drain(options) }, now).reply?;
-    let settled = settle(after, now, budget);
+    let settled = settle(after.clone(), now, budget);
     let mut items = difference(state, &settled, now, budget);
     for item in &mut items {
         // An instance of an `everywhere` service has no other place: its end here is no lack.
@@ -150,7 +161,7 @@ pub fn drain_preview(
         return Ok(items);
     }
     for (slot, reason) in super::drain_blocked(&settled, node, now) {
-        items.push(Item {
+        items.push(replicas::switchover(&after, &slot, node, now).unwrap_or_else(|| Item {
             service: slot.service.clone(),
             instance: Some(slot),
             node: Some(state.name_of(node)),
@@ -158,7 +169,7 @@ pub fn drain_preview(
             action: ItemAction::Keep,
             reason,
             refusals: Vec::new(),
-        });
+        }));
     }
     Ok(items)
 }
@@ -192,7 +203,7 @@ pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> S
 /// Every host stops what it is told to stop and runs what it is told to run.
 fn obey(state: &mut State, now: Timestamp) {
     for report in reports(state) {
-        state.suppose(&report, now);
+        replicas::suppose(state, &report, now);
     }
 }
 

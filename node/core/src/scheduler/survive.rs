@@ -10,7 +10,7 @@ use super::item::{Item, ItemAction, lacks_replacement};
 use super::occupancy::Occupancy;
 use super::plan_context::PlanContext;
 use super::simulate::{
-    MAX_ROUNDS, keeps_quorum, longest_replace_after, reports_of, settle, simulate, without_quorum,
+    MAX_ROUNDS, keeps_quorum, longest_replace_after, replicas, reports_of, settle, simulate, without_quorum,
 };
 use super::work_queue::WorkQueue;
 use super::{place, run_agenda};
@@ -145,7 +145,15 @@ impl Rest {
                 break;
             }
         }
-        self.compare(&after, &work_queue.held)
+        let (unplaced, changed) = self.compare(&after, &work_queue.held);
+        let (outages, members) = damage(&self.state, &replicas::after_loss(&self.state, lost, self.then));
+        // Of two losses that a promotable service survives, that of its primary is the worse one.
+        let primaries = lost
+            .iter()
+            .filter_map(|node| self.held.get(node))
+            .flatten()
+            .filter(|slot| self.state.is_primary(slot));
+        (unplaced + outages, changed + members + primaries.count())
     }
 
     /// Plans what is on the agenda, and carries it out.
@@ -173,7 +181,7 @@ impl Rest {
             }
             charge(occupancy, state, slot, false);
             for report in reports {
-                state.suppose(&report, self.then);
+                replicas::suppose(state, &report, self.then);
             }
             charge(occupancy, state, slot, true);
             has_acted = true;
@@ -181,10 +189,10 @@ impl Rest {
         has_acted
     }
 
-    /// The same as [`damage`] of what differs, without saying it in words.
+    /// The same as [`damage`] of what differs, without saying it in words. Promotable services are assessed separately.
     fn compare(&self, after: &State, touched: &BTreeSet<SlotId>) -> Damage {
         let (mut unplaced, mut changed) = (0, 0);
-        for slot in touched {
+        for slot in touched.iter().filter(|slot| !self.state.replica_sets.contains_key(&slot.service)) {
             let was = self.state.slots.get(slot).and_then(|entry| entry.current());
             match after.slots.get(slot).and_then(|entry| entry.current()) {
                 Some(is)

@@ -120,6 +120,10 @@ fn operation_in_progress(state: &State, now: Timestamp) -> Option<String> {
     if let Some(node) = state.fencing.attempts.keys().next() {
         return Some(format!("node {} is being fenced", state.name_of(*node)));
     }
+    let mut sets = state.replica_sets.iter();
+    if let Some((name, _)) = sets.find(|(_, set)| set.primary().is_some_and(|p| p.switchover.is_some())) {
+        return Some(format!("the switchover of {name} is not finished"));
+    }
     state.slots_with_services().find_map(|(service, id, slot)| {
         let (service, placement) = service.zip(slot.current()).filter(|_| state.wants(id))?;
         let is_on_trial = placement.on_trial
@@ -158,8 +162,15 @@ fn plan_instance(state: &State, slot: &SlotId, now: Timestamp) -> Result<DrillPl
     if service.spec.mode == Mode::Everywhere {
         return Err(format!("service {} runs on every node and does not fail over", slot.service));
     }
-    require_healthy(slot, placement)?;
     let from = state.name_of(placement.node);
+    if service.spec.mode.is_promotable() {
+        return Err(format!(
+            "service {0} is promotable; run 'musterctl drill node/{from}' for a failure of this instance's host, or \
+             'musterctl service switchover {0}' for a planned change of the primary",
+            slot.service
+        ));
+    }
+    require_healthy(slot, placement)?;
     let to = scheduler::best_elsewhere(state, slot, now).filter(|to| *to != placement.node);
     let to = to.ok_or_else(|| no_target(slot, &from))?;
     let affected =
@@ -202,16 +213,36 @@ fn plan_node(state: &State, node: NodeId, now: Timestamp, budget: &Budget<'_>) -
     if let Some(victim) = items.iter().find_map(|item| displaced(item, &name)) {
         return Err(format!("instance {victim} would be stopped to make room for the instances of {name}"));
     }
+    if let Some(item) = items.iter().find(|item| is_outage(state, item, &name)) {
+        return Err(format!(
+            "service {} would accept no writes without {name}: {}",
+            item.service, item.reason
+        ));
+    }
     let targets: BTreeMap<&SlotId, &String> =
         items.iter().filter_map(|item| item.instance.as_ref().zip(item.to.as_ref())).collect();
     let affected = |(slot, placement, service): (&SlotId, &Placement, &Service)| {
         let to = targets.get(slot).map(|to| (*to).clone()).ok_or_else(|| no_target(slot, &name))?;
         let running = service.declaration_of(placement);
-        let killed = running.mode.is_exclusive() || running.on_quorum_loss == OnQuorumLoss::Stop;
+        let killed = running.mode.needs_lease() || running.on_quorum_loss == OnQuorumLoss::Stop;
         Ok(Affected { slot: slot.clone(), from: name.clone(), to, killed, rto: service.spec.rto })
     };
-    let instances = hosted.into_iter().map(affected).collect::<Result<_, String>>()?;
+    // A standby needs no lease, and keeps its place.
+    let fails_over =
+        |slot: &SlotId| !state.replica_sets.contains_key(&slot.service) || state.is_primary(slot);
+    let instances = hosted
+        .into_iter()
+        .filter(|(slot, ..)| fails_over(slot))
+        .map(affected)
+        .collect::<Result<_, String>>()?;
     Ok(DrillPlan { command: DrillCommand::Node(session), instances })
+}
+
+/// Returns whether the item says that a promotable service depends on its instance on the node `lost`.
+fn is_outage(state: &State, item: &Item, lost: &str) -> bool {
+    item.action == ItemAction::Unplaced
+        && item.node.as_deref() == Some(lost)
+        && state.replica_sets.contains_key(&item.service)
 }
 
 /// Returns the instance if it runs on another node than `lost` and would be left without a node.

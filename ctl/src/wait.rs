@@ -64,7 +64,7 @@ pub async fn until(
 ) -> Result<pb::ClusterStatus, Failure> {
     let progress = Progress::new(run.out.draws_progress());
     let (mut missing, mut lacked_last) = (Vec::new(), None);
-    let mut fewest = usize::MAX;
+    let (mut fewest, mut copies) = (usize::MAX, Vec::new());
     for look in 0.. {
         match run.client.get_status(false).await {
             Ok(status) => match evaluate(&status, Instant::now()) {
@@ -72,7 +72,8 @@ pub async fn until(
                 Verdict::Over(failure) => return Err(failure),
                 Verdict::Waiting(what) => {
                     lacked_last = what.first().cloned();
-                    if is_progress(&mut fewest, what.len()) {
+                    let earlier = std::mem::replace(&mut copies, replication::copy_progress(&status, &what));
+                    if is_progress(&mut fewest, what.len()) || (!copies.is_empty() && copies != earlier) {
                         run.has_progressed();
                     }
                     missing = what;

@@ -7,9 +7,13 @@ use crate::complete;
 
 /// `move …`
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(
+    after_help = "A standby of a promotable service is replaced by a new instance, which is copied from the primary.
+
+Examples:
   musterctl move orders-db web/2 --to n2
-  musterctl move web/3 --to n1 --detach")]
+  musterctl move web/3 --to n1 --detach"
+)]
 pub struct MoveArgs {
     /// SERVICE or SERVICE/INDEX
     #[arg(required = true, value_name = "INSTANCE", add = ArgValueCandidates::new(complete::instances))]
@@ -25,6 +29,7 @@ pub struct MoveArgs {
 /// `failover …`
 #[derive(Debug, Args)]
 #[command(after_help = "The new instance starts only after the old one is known to have stopped.
+For a promotable service or its primary, this command is the same as 'service switchover'.
 
 Examples:
   musterctl failover orders-db

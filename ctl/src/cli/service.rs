@@ -36,8 +36,8 @@ Examples:
     /// Print a starter service file
     #[command(after_help = "Example:\n  musterctl service init exec > orders.toml")]
     Init {
-        /// Driver: exec (a process), unit (a systemd unit), ocf (a resource agent), or vip (a process with a
-        /// virtual IP)
+        /// Driver: exec (a process), unit (a systemd unit), ocf (a resource agent), container, postgres (a
+        /// replicated PostgreSQL database), or vip (a process with a virtual IP)
         #[arg(value_name = "DRIVER")]
         driver: String,
         /// Service name

@@ -11,6 +11,7 @@ use muster_view::status::Status;
 use super::Run;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::plain::one_line;
 
 /// The agents' code for what did not end in time.
 const TIMED_OUT: &str = "MU2010";
@@ -37,7 +38,7 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
             )
         };
         cut_short = worst.cut_short.then(unknown);
-        items.extend(of_loss(worst));
+        items.extend(of_loss(&status, worst));
     }
     let mut summary = match items.len() {
         0 => "nothing needs attention".to_owned(),
@@ -49,6 +50,9 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
     }
     let (changes, revision) = (!items.is_empty(), status.cluster.revision);
     run.out.show(&Plan { items, summary, changes, revision, incomplete, ..Plan::default() })?;
+    for problem in status.cluster.problems.iter().filter(|problem| problem.kind == kind::PENDING_RESTART) {
+        run.out.note(&one_line(&problem.message));
+    }
     if !status.has_quorum() {
         return Err(Failure::NoQuorum("the quorum is lost".to_owned()));
     }
@@ -144,6 +148,7 @@ fn recommendation(least_ms: i64, ttl_ms: u32) -> String {
 fn of_services(status: &Status) -> Vec<Item> {
     let degraded = status.services.iter().filter(|service| !service.is_in_desired_state());
     degraded
+        .filter(|service| !is_reported(status, &service.name, &[kind::NO_PRIMARY, kind::COMMITS_BLOCKED]))
         .map(|service| {
             let counts = || format!("{} of {} instances are running", service.running, service.wanted);
             let reason = service.reason.clone().unwrap_or_else(counts);
@@ -153,19 +158,32 @@ fn of_services(status: &Status) -> Vec<Item> {
         .collect()
 }
 
-/// Instances that would run nowhere after the worst loss of one host.
-fn of_loss(worst: pb::PlanReply) -> Vec<Item> {
+/// Whether the warnings already include a problem of one of these kinds for a service.
+fn is_reported(status: &Status, service: &str, kinds: &[&str]) -> bool {
+    let mut problems = status.cluster.problems.iter().filter(|problem| !problem.advisory);
+    problems
+        .any(|problem| problem.service.as_deref() == Some(service) && kinds.contains(&problem.kind.as_str()))
+}
+
+/// Instances that would run nowhere, and promotable services that would not commit, after the worst loss of one host.
+fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
     if worst.quorum_lost {
         // That no voter may fail is said already, and it is the cause of all the rest.
         return Vec::new();
     }
     let homeless = worst.items.into_iter().filter(|item| item.action == "unplaced");
+    let known = [kind::NO_PRIMARY, kind::COMMITS_BLOCKED, kind::CANNOT_FAIL_OVER, kind::FAILOVER_PAUSED];
+    let is_promotable =
+        |name: &str| status.services.iter().any(|s| s.name == name && s.replication.is_some());
     homeless
+        .filter(|item| !is_reported(status, &item.service, &known))
         .map(Item::from)
         .map(|item| {
+            let is_outage = item.node.is_some() && item.service.as_deref().is_some_and(is_promotable);
+            let effect = if is_outage { "the service would accept no writes" } else { "could not be placed" };
             let why = item.reason.clone().unwrap_or_else(|| "no node is eligible".to_owned());
             let loss = item.node.as_deref().map_or("of one host".to_owned(), |node| format!("of {node}"));
-            let item_reason = format!("could not be placed after the loss {loss}: {why}");
+            let item_reason = format!("{effect} after the loss {loss}: {why}");
             Item { action: "attention".to_owned(), reason: Some(item_reason), ..item }
         })
         .collect()

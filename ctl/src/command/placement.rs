@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use muster_view::plan::Plan;
 
+use super::service::promotion;
 use super::{Run, each_once, find_service};
 use crate::cli::placement::SimulateArgs;
 use crate::cli::placement::{FailoverArgs, MoveArgs};
@@ -71,6 +72,16 @@ async fn place(
     failover: bool,
     detach: bool,
 ) -> Result<Outcome, Failure> {
+    let status = run.client.get_status(false).await?;
+    let service = status.services.iter().find(|service| service.name == instance.service);
+    let replication = service.and_then(|service| service.replication.as_ref());
+    let id = instance.to_string();
+    let is_primary = |replica: &pb::ReplicaStatus| replica.instance == id && replica.role == "primary";
+    if failover
+        && replication.is_some_and(|all| instance.index.is_none() || all.instances.iter().any(is_primary))
+    {
+        return promotion::switch(run, &instance.service, to, detach).await;
+    }
     let request = pb::MoveRequest {
         service: instance.service.clone(),
         index: instance.index,
@@ -81,6 +92,10 @@ async fn place(
     let reply = run.client.r#move(request).await?;
     let target = to.unwrap_or("another node");
     let subject = instance.to_string();
+    let is_retiring = |replica: &pb::ReplicaStatus| replica.instance == id && replica.retiring;
+    if !detach && replication.is_some_and(|all| reply.changed || all.instances.iter().any(is_retiring)) {
+        return promotion::await_replacement(run, instance, reply).await;
+    }
     if detach || !reply.changed {
         let message = if reply.changed { "will run" } else { "runs" };
         return Ok(Outcome::new(reply, &subject, &format!("{instance} {message} on {target}")));

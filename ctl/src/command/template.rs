@@ -10,6 +10,7 @@ pub fn template(driver: &str, name: &str) -> Option<String> {
         "ocf" => OCF,
         "unit" => UNIT,
         "container" => CONTAINER,
+        "postgres" => POSTGRES,
         "vip" => VIP,
         _ => return None,
     };
@@ -126,6 +127,39 @@ ports = ["8080:80"]             # HOST_PORT:CONTAINER_PORT
 
 [service.task.health]
 tcp = "127.0.0.1:8080"          # or exec = ["/path/to/check"], which runs in the container
+"#;
+
+const POSTGRES: &str = r#"# A PostgreSQL database with one primary and two standbys. Install the server package on each host.
+# Password: musterctl secret create NAME-replication
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+[[service]]
+name = "NAME"
+mode = "promotable"
+count = 3                       # instances, including the primary
+confirmed_by = 1                # standbys that must have a commit before it is acknowledged
+# when_alone = "wait"           # with too few standbys, commits wait; or: go-on
+
+[[service.task]]
+name = "server"
+[service.task.postgres]
+version = 15                    # Debian's or Ubuntu's package; for another build, set bin instead
+data = "/var/lib/postgresql/15/NAME"
+password = { secret = "NAME-replication" }
+hba = ["host all all 10.0.0.0/24 scram-sha-256"]
+# adopt = "db1"                 # start from the existing data directory on this node
+# port = 5432
+# parameters = { max_connections = 200 }
+# archive_command = "test ! -f /mnt/archive/%f && cp %p /mnt/archive/%f"
+# restore_command = "cp /mnt/archive/%f %p"
+# tls = { certificate = "/etc/ssl/certs/db.pem", key = "/etc/ssl/private/db.key" }
+
+# A virtual IP that follows the primary.
+# [[service.task]]
+# name = "address"
+# only = "primary"
+# [service.task.vip]
+# address = "10.0.0.50"
 "#;
 
 const VIP: &str = r#"# A Muster service with a virtual IP (VIP) that moves with it.

@@ -26,16 +26,14 @@ fn place(service: &Service, screen: &Screen) -> String {
     let current = service.instances.iter().filter(|i| !i.superseded && i.state != "lost");
     let nodes: BTreeSet<&str> = current.filter_map(|i| i.node.as_deref()).collect();
     let nodes: Vec<&str> = nodes.into_iter().collect();
+    let primary = service.replication.as_ref().and_then(|replication| replication.primary.as_deref());
     let nodes = match nodes.as_slice() {
+        all if primary.is_some() => roles(primary.unwrap_or_default(), all),
         [] => String::new(),
         [first, second, _, _, rest @ ..] if !rest.is_empty() => {
             format!("on {first}, {second} and {} more", rest.len() + 2)
         }
         few => format!("on {}", few.join(", ")),
-    };
-    let nodes = match service.replication.as_ref().and_then(|replicas| replicas.primary.as_ref()) {
-        Some(primary) => format!("{nodes} (primary: {primary})"),
-        None => nodes,
     };
     let why = service
         .paused()
@@ -54,6 +52,15 @@ fn place(service: &Service, screen: &Screen) -> String {
     let (start, end): (String, String) =
         (text.chars().take(head).collect(), text.chars().skip(head + skipped).collect());
     format!("{start}…{end} ('service explain {}')", service.name)
+}
+
+fn roles(primary: &str, nodes: &[&str]) -> String {
+    let standbys: Vec<&str> = nodes.iter().copied().filter(|node| *node != primary).collect();
+    if standbys.is_empty() {
+        format!("primary on {primary}")
+    } else {
+        format!("primary on {primary}; also {}", standbys.join(", "))
+    }
 }
 
 fn since(service: &Service, now_ms: u64) -> String {

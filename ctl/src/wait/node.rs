@@ -29,7 +29,12 @@ pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
     let is_stuck = |drain: &pb::DrainStatus| {
         u32::try_from(drain.blocked.len()).is_ok_and(|blocked| blocked >= drain.remaining)
     };
-    node.is_some_and(|node| node.maintenance || node.drain.as_ref().is_some_and(is_stuck))
+    // The instance of a promotable service is listed as blocked until another one has taken over.
+    let is_switching = status.services.iter().flat_map(|service| &service.replication).any(|replication| {
+        (!replication.switchover_to.is_empty() || replication.state == "opening")
+            && replication.instances.iter().any(|replica| replica.node == name)
+    });
+    node.is_some_and(|node| node.maintenance || (!is_switching && node.drain.as_ref().is_some_and(is_stuck)))
 }
 
 fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) -> Vec<String> {

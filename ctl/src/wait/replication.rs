@@ -82,14 +82,27 @@ pub fn copied(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
     })
 }
 
-/// The instance `old` is gone, and every instance that remains is in sync.
+/// The instance `old` is gone, and its replacement is in sync.
 pub fn replaced(status: &pb::ClusterStatus, name: &str, old: &str) -> Verdict {
     evaluate(status, name, |now| match now.instances.iter().find(|replica| replica.instance == old) {
         Some(replica) if !replica.retiring => {
             ended(name, format!("{} has become the primary, so it is not replaced", place(replica)))
         }
-        Some(_) | None => Verdict::all([Verdict::Waiting(missing(name, now))]),
+        Some(_) => Verdict::Waiting(missing(name, now)),
+        // Instances are listed in the order of their creation.
+        None => match now.instances.last().filter(|new| new.role != "primary" && !is_ready(new)) {
+            Some(new) => Verdict::Waiting(vec![progress(new)]),
+            None => Verdict::Done,
+        },
     })
+}
+
+/// The progress messages of the copies that are named in `missing`. While they change, a wait is extended.
+pub fn copy_progress(status: &pb::ClusterStatus, missing: &[String]) -> Vec<String> {
+    let replicas =
+        status.services.iter().flat_map(|service| &service.replication).flat_map(|all| &all.instances);
+    let copying = replicas.filter(|replica| replica.state == "copying" && replica.problem.is_empty());
+    copying.map(progress).filter(|line| missing.contains(line)).collect()
 }
 
 fn evaluate(
@@ -125,6 +138,9 @@ fn place(replica: &pb::ReplicaStatus) -> String {
 }
 
 fn progress(replica: &pb::ReplicaStatus) -> String {
+    if replica.node.is_empty() {
+        return format!("a node for {}", replica.instance);
+    }
     let details = [&replica.state, &replica.problem, &replica.message];
     let details: Vec<&str> =
         details.into_iter().map(String::as_str).filter(|text| !text.is_empty()).collect();

@@ -95,7 +95,7 @@ fn options_may_stand_between_names_and_what_follows_them() {
     }
     fake.ctl(&["service", "scale", "web", "--detach", "3"]).expect(0);
     fake.ctl(&["service", "scale", "web", "orders-db", "--detach", "-o", "json", "4"]).expect(0);
-    let counts: Vec<_> = fake.scene().acts.iter().map(|(name, act)| (name.clone(), *act)).collect();
+    let counts: Vec<_> = fake.scene().acts.iter().map(|(name, act)| (name.clone(), act.clone())).collect();
     let scaled = |name: &str, count| (name.to_owned(), pb::act_on_service_request::Act::Scale(count));
     assert_eq!(counts, [scaled("web", 3), scaled("web", 4), scaled("orders-db", 4)]);
     for line in

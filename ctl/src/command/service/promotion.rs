@@ -11,6 +11,7 @@ use crate::cli::promotion::{PromoteArgs, ReinitArgs, SwitchoverArgs};
 use crate::command::{Run, find_service};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::wait::service::Instance;
 use crate::wait::{self, replication};
 
 /// Longer than the two minutes after which the cluster abandons a switchover, so that the command reports the result.
@@ -84,6 +85,25 @@ pub async fn reinit(run: &mut Run, args: &ReinitArgs) -> Result<Exit, Failure> {
     run.out
         .show_outcome(&Outcome { message, warnings, ..Outcome::new(reply, service, "") })
         .map(|()| Exit::Done)
+}
+
+/// Waits until a standby that is being moved has been replaced.
+pub async fn await_replacement(
+    run: &mut Run,
+    old: &Instance,
+    reply: pb::ActReply,
+) -> Result<Outcome, Failure> {
+    let (id, start) = (old.to_string(), Instant::now());
+    run.wait_at_most(COPY_TIME);
+    let status = wait::until(run, |status, _| replication::replaced(status, &old.service, &id)).await?;
+    let newest =
+        find_service(&status, &old.service)?.replication.as_ref().and_then(|all| all.instances.last());
+    let new = newest.map(|new| format!(" by {} on {}", new.instance, new.node)).unwrap_or_default();
+    let message = format!(
+        "{id} was replaced{new} ({:.1} s); its data directory is kept",
+        start.elapsed().as_secs_f64()
+    );
+    Ok(Outcome { message, ..Outcome::new(reply, &id, "") })
 }
 
 async fn submit(run: &mut Run, service: &str, act: Act) -> Result<pb::ActReply, Failure> {

@@ -4,6 +4,7 @@ mod backup;
 mod control;
 mod fence;
 mod recoveries;
+mod replication;
 
 use std::sync::atomic::Ordering;
 
@@ -37,6 +38,7 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
         control::record(&state);
         backup::record(&state);
         fence::record(&state);
+        replication::record(&status);
         if let Some(lease) = &lease {
             guard(lease);
         }

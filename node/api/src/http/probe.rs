@@ -12,18 +12,23 @@ use muster_cluster::raft::{RaftStatus, Role};
 const BEHIND_MAX: u64 = 64;
 
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
+    match why_not_ready(&handles) {
+        None => (StatusCode::OK, "ready\n".to_owned()),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+    }
+}
+
+/// Returns why this agent's copy of the state may be out of date.
+pub(super) fn why_not_ready(handles: &Handles) -> Option<String> {
     let state = handles.published.state.borrow().clone();
     let is_in_touch = *handles.is_in_touch.borrow();
-    match not_ready_reason(
+    not_ready_reason(
         &state,
         &handles.raft.status(),
         is_in_touch,
         handles.me,
         handles.lease_voter.identity().boot,
-    ) {
-        None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
-    }
+    )
 }
 
 fn not_ready_reason(

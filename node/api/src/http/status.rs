@@ -51,7 +51,21 @@ const SERVICE: Fields = Fields {
     nested: &[
         ("rollout_status", Fields::only(&["state", "message", "updated", "outdated"])),
         ("instances", Fields::only(&["id", "node", "state", "generation", "since", "restarts", "message"])),
+        ("replication", REPLICATION),
     ],
+};
+const REPLICATION: Fields = Fields {
+    whole: &[
+        "state",
+        "primary",
+        "timeline",
+        "confirmed_by",
+        "declared_confirmed_by",
+        "commits_blocked",
+        "failover_paused",
+        "can_fail_over",
+    ],
+    nested: &[("instances", Fields::only(&["instance", "node", "role", "state", "lag", "in_sync", "stale"]))],
 };
 
 impl Fields {

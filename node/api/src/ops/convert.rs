@@ -1,5 +1,7 @@
 //! Converts request fields to the core's types, and checks that required fields and named objects exist.
 
+use std::collections::BTreeSet;
+
 use muster_core::id::{NodeName, RequestId, ServiceName, SlotId};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -39,7 +41,11 @@ pub(super) fn slot(state: &State, service: &str, index: Option<u64>) -> Result<S
     if !state.services.contains_key(&name) {
         return Err(Refusal::NoSuchService(name).into());
     }
-    let slots: Vec<SlotId> = state.slots_of(&name).map(|(id, _)| id.clone()).collect();
+    // An instance of a promotable service exists while it is not placed, because its data does.
+    let members = state.replica_sets.get(&name).into_iter().flat_map(|set| set.members.keys().copied());
+    let indexes: BTreeSet<u64> = state.slots_of(&name).map(|(id, _)| id.index).chain(members).collect();
+    let slots: Vec<SlotId> =
+        indexes.into_iter().map(|index| SlotId { service: name.clone(), index }).collect();
     match (index, slots.as_slice()) {
         (Some(index), all) => {
             let wanted = SlotId { service: name, index };
@@ -49,6 +55,12 @@ pub(super) fn slot(state: &State, service: &str, index: Option<u64>) -> Result<S
         (None, []) => Err(Refusal::NoSuchInstance(SlotId { service: name, index: 0 }).into()),
         (None, all) => Err(ApiError::WhichInstance { service: service.to_owned(), instances: all.len() }),
     }
+}
+
+/// The same, but a promotable service stands for its primary.
+pub(super) fn slot_or_primary(state: &State, service: &str, index: Option<u64>) -> Result<SlotId, ApiError> {
+    let primary = state.replica_sets.get(&service_name(service)?).and_then(|set| set.primary());
+    slot(state, service, index.or(primary.map(|primary| primary.member)))
 }
 
 /// A field that must be there.

@@ -74,7 +74,7 @@ impl Operations {
         state.require_features(features::LEVEL_9_FAILOVER_RECORDS)?;
         let subject = match (request.service.as_str(), request.node.as_str()) {
             (service, "") if !service.is_empty() => {
-                Subject::Instance(convert::slot(&state, service, request.index)?)
+                Subject::Instance(convert::slot_or_primary(&state, service, request.index)?)
             }
             ("", node) if !node.is_empty() => Subject::Node(convert::node(&state, node)?.id),
             _ => return Err(ApiError::Invalid("a drill needs either a service or a node".to_owned())),

@@ -119,7 +119,9 @@ impl Operations {
         {
             return Some("the cluster would lose its quorum; restore or add other voters first".to_owned());
         }
-        let exclusive = state.placements_on(node.id).filter(|(slot, _)| state.is_exclusive(&slot.service));
+        let exclusive = state
+            .placements_on(node.id)
+            .filter(|(slot, _)| state.is_exclusive(&slot.service) || state.is_primary(slot));
         let exclusive: Vec<String> = exclusive.map(|(slot, _)| slot.to_string()).collect();
         (purpose == FencePurpose::Test && !request.force && !exclusive.is_empty()).then(|| {
             format!(

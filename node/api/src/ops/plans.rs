@@ -6,6 +6,7 @@ use std::sync::Arc;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, RequestId, Revision, SlotId};
 use muster_core::plan::{ActionKind, Plan};
+use muster_core::problem::replication::Assessment;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{self, Budget, Item, ItemAction};
 use muster_core::spec::ServiceSpec;
@@ -110,7 +111,13 @@ fn explain(
         return Err(Refusal::NoSuchInstance(slot).into());
     }
     let placed = items.iter().filter(|item| item.node.is_some()).count();
-    let summary = format!("service {name}: {placed} of {} instances are placed", items.len());
+    let mut summary = format!("service {name}: {placed} of {} instances are placed", items.len());
+    if let Some(assessment) = Assessment::of(state, &name, now) {
+        summary += &match assessment.open_primary() {
+            Some(primary) => format!("; the primary is {}", assessment.context.name(primary)),
+            None => format!("; there is no primary: {}", assessment.obstacle().unwrap_or_default()),
+        };
+    }
     Ok(reply(state, &items, summary, budget))
 }
 

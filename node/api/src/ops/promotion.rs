@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_auth::api_error::ApiError;
 use muster_core::command::Command;
-use muster_core::id::{NodeId, Revision, ServiceName};
+use muster_core::id::{NodeId, Revision, ServiceName, SlotId};
 use muster_core::problem::replication::Assessment;
 use muster_core::promotion::{Phase, Position};
 use muster_core::spec::WhenAlone;
@@ -13,7 +13,7 @@ use muster_core::state::replica_sets::PromotionCommand;
 use muster_proto::v1;
 
 use super::view::lsn;
-use super::{CallContext, OpResult, Operations, convert};
+use super::{CallContext, OpResult, Operations, convert, planner};
 
 /// An operator's request.
 pub(super) enum PromotionRequest {
@@ -64,6 +64,34 @@ impl Operations {
         let command = Command::Promotion { service: service.clone(), command };
         let reply = self.act(context, id, command, done, unchanged).await?;
         Ok(v1::ActReply { warnings: if reply.changed { warnings } else { Vec::new() }, ..reply })
+    }
+
+    /// Moves a standby: a new instance is copied on the target node, and the old one is removed.
+    pub(super) async fn replace_replica(
+        &self,
+        context: &CallContext,
+        state: &State,
+        slot: SlotId,
+        request: v1::MoveRequest,
+    ) -> Result<v1::ActReply, ApiError> {
+        let to = convert::optional_node(state, &request.to)?.map(|node| node.id);
+        let member = state.replica_sets.get(&slot.service).and_then(|set| set.members.get(&slot.index));
+        let is_retiring = member.is_some_and(|member| member.is_retiring);
+        let is_there = to.is_some() && member.is_some_and(|member| member.node == to);
+        // In these cases the command is refused or changes nothing, whichever node it names.
+        let to = if is_retiring || is_there || state.is_primary(&slot) {
+            to
+        } else {
+            planner::destination(state, &slot, to, self.handles.proposer.now(state))?
+        };
+        let target = to.map(|node| state.name_of(node)).unwrap_or_default();
+        let done = format!("instance {slot} is being replaced by a new instance on {target}");
+        let unchanged = if is_retiring {
+            format!("instance {slot} is already being replaced")
+        } else {
+            format!("instance {slot} is already on {target}")
+        };
+        self.act(context, request.request, Command::MoveInstance { slot, to }, done, unchanged).await
     }
 }
 

@@ -183,7 +183,17 @@ impl Operations {
         state: &State,
         request: v1::MoveRequest,
     ) -> Result<v1::ActReply, ApiError> {
+        let name = convert::service_name(&request.service)?;
+        let set = state.replica_sets.get(&name);
+        if request.failover && set.is_some_and(|set| request.index.is_none_or(|index| set.is_primary(index)))
+        {
+            let switchover = PromotionRequest::Switchover(v1::SwitchoverAct { to: request.to });
+            return self.act_on_replicas_in(context, state, request.request, &name, switchover).await;
+        }
         let slot = convert::slot(state, &request.service, request.index)?;
+        if set.is_some() {
+            return self.replace_replica(context, state, slot, request).await;
+        }
         let to = convert::optional_node(state, &request.to)?;
         let current = state.slots.get(&slot).and_then(|s| s.current()).filter(|p| p.session.is_some());
         let from = current.map(|p| p.node);

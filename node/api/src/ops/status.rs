@@ -154,7 +154,11 @@ const NAMED_MISPLACED: usize = 3;
 fn misplaced(state: &State) -> Vec<String> {
     let found = scheduler::misplaced(state);
     let more = found.len().saturating_sub(NAMED_MISPLACED);
-    let named = found.iter().take(NAMED_MISPLACED).map(|what| format!("misplaced instance: {what}"));
+    let named = found.iter().take(NAMED_MISPLACED).map(|what| {
+        let is_pinned = state.replica_sets.contains_key(&what.slot.service);
+        let remedy = if is_pinned { "; it stays with its data until you run 'musterctl move'" } else { "" };
+        format!("misplaced instance: {what}{remedy}")
+    });
     let rest = (more > 0).then(|| format!("{more} more instances are misplaced"));
     named.chain(rest).collect()
 }

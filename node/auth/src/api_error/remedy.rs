@@ -113,6 +113,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU1075", "'musterctl recover status' shows the hosts that the recovery waits for"),
     ("MU1076", "'musterctl check' lists what needs attention; --dry-run shows the effect of a drill"),
     ("MU1077", "correct the value and retry the command"),
+    ("MU1078", "'musterctl service show SERVICE' lists the role and state of each instance"),
     ("MU2001", "try again in a second; 'musterctl raft status --stale' shows this agent's local view"),
     ("MU2002", "bring the other voters back; to read this agent's local state, use --stale"),
     ("MU2003", "check the names and values in the request"),
@@ -184,6 +185,9 @@ pub(super) fn of_refusal(refusal: &Refusal) -> String {
         ),
         Refusal::NotEligible { slot, .. } => {
             format!("'musterctl service explain {}' shows why each node is or is not eligible", slot.service)
+        }
+        Refusal::Promotion { service, .. } => {
+            format!("'musterctl service show {service}' lists the role and state of each instance")
         }
         other => of_code(other.code()).to_owned(),
     }

@@ -70,7 +70,7 @@ impl Operations {
             return self.exec_local(id, order.command, terminal, input_stream).await;
         }
         let state = self.find(context, &selector).await?;
-        let slot = convert::slot(&state, &order.service, order.index)?;
+        let slot = convert::slot_or_primary(&state, &order.service, order.index)?;
         let id = TaskId { task: only_task(&state, &selector)?, slot };
         let placement = state.slots.get(&id.slot).and_then(|slot| slot.current());
         let nowhere = || ApiError::NotCalled(format!("instance {} is not running on any node", id.slot));

@@ -30,9 +30,16 @@ impl Operations {
             declared.keys().filter(|task| selector.matches_task(task)).cloned().collect();
         if tasks.is_empty() {
             let service = &selector.service;
-            let why = format!(
-                "service {service} does not declare how to reload it: add reload = \"HUP\" to its task"
-            );
+            let why = if selector.targets(&state).iter().any(|task| task.driver.as_postgres().is_some()) {
+                format!(
+                    "service {service} is reloaded whenever its parameters or hba lines are applied; to reload other files, \
+                     run 'musterctl service signal {service} HUP'"
+                )
+            } else {
+                format!(
+                    "service {service} does not declare how to reload it: add reload = \"HUP\" to its task"
+                )
+            };
             return Err(ApiError::NotCalled(why).into());
         }
         selector.tasks = Some(tasks);

@@ -9,6 +9,9 @@ use muster_auth::api_error::ApiError;
 use muster_host::driver::calls::Delivered;
 use muster_runners::signal::signal_number;
 
+/// The main process of a database task is Muster's runner. It passes HUP on; any signal not listed would kill it unexpectedly.
+const DATABASE_SIGNALS: [&str; 7] = ["HUP", "INT", "QUIT", "TERM", "KILL", "STOP", "CONT"];
+
 impl Operations {
     /// Sends a signal to the selected tasks.
     pub(crate) async fn signal(
@@ -21,6 +24,19 @@ impl Operations {
         let unknown = || ApiError::Invalid(format!("there is no signal '{}'", request.signal));
         let (number, to_all) = (signal_number(&request.signal).ok_or_else(unknown)?, request.all_processes);
         let state = if request.local_only { self.state() } else { self.find(context, &selector).await? };
+        let is_supported = DATABASE_SIGNALS.into_iter().any(|name| signal_number(name) == Some(number));
+        if let Some(task) =
+            selector.targets(&state).into_iter().find(|task| task.is_replicated() && !is_supported)
+        {
+            return Err(ApiError::Invalid(format!(
+                "task {} of service {} is a replicated database, which accepts only the signals {}; use 'musterctl service \
+                 exec' to signal one of its processes",
+                task.name,
+                selector.service,
+                DATABASE_SIGNALS.join(", ")
+            ))
+            .into());
+        }
         let tasks: Vec<_> = selector.targets(&state).into_iter().map(|task| task.name.clone()).collect();
         if tasks.is_empty() && !request.local_only {
             let service = &selector.service;

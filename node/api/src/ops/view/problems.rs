@@ -54,6 +54,7 @@ impl View<'_> {
             .into_iter()
             .chain(self.voting_problems())
             .chain(derived)
+            .chain(self.replication_problems())
             .take(MAX_LISTED)
             .collect()
     }

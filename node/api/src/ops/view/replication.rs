@@ -1,5 +1,7 @@
 //! Builds the status of the primary and the standbys of a promotable service.
 
+mod problems;
+
 use std::collections::BTreeSet;
 
 use muster_core::id::NodeId;
@@ -21,6 +23,17 @@ impl<'a> View<'a> {
         let assessment = Assessment::of(self.state, &service.spec.name, self.live_status.now)?;
         let is_silent = |node| self.lacks_quorum || self.is_agent_down(node) || self.outlasts_lease(node);
         Some(assessment.with_silent_nodes(is_silent))
+    }
+
+    /// The problems of the promotable services that should run.
+    pub(super) fn replication_problems(&self) -> impl Iterator<Item = v1::Problem> + '_ {
+        let services = self.state.replica_sets.keys().filter_map(|name| self.state.services.get(name));
+        services.filter(|service| service.wanted).flat_map(|service| {
+            let replication = self.replication(service);
+            replication
+                .map(|status| problems::problems(service.spec.name.as_str(), &status))
+                .unwrap_or_default()
+        })
     }
 
     /// Why the primary does not run although the log says so.
@@ -107,7 +120,9 @@ impl<'a> View<'a> {
                 .map_or(if is_first_start { "starting" } else { "down" }, |report| report.activity.as_str())
                 .to_owned(),
             position: member.report.position.map(position),
-            lag: set.lag(context, id).filter(|_| primary.is_some() && assessment.is_streaming(id)),
+            lag: set.lag(context, id).filter(|_| {
+                primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id)
+            }),
             in_sync: set.is_in_sync(context, id),
             pending_restart: report.map(|report| report.pending_restart.clone()).unwrap_or_default(),
             message: report.and_then(|report| report.message.clone()).unwrap_or_default(),

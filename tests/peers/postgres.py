@@ -95,7 +95,7 @@ def run_cluster(
     # Imported here, so that --help and the check of the prerequisites work without psycopg2.
     from pg_rounds import run_rounds
 
-    lab = Hosts(f"pg{os.getppid()}-{name}", str(work / name))
+    lab = Hosts(f"pg{os.getppid()}-{name}", str(work / "clusters" / name))
     cluster: Cluster = Muster(lab, work) if rounds[0].product == "muster" else Patroni(lab, options.patroni)
     try:
         run_rounds(lab, cluster, rounds, time.monotonic() + 60 * options.minutes, options.output / "logs", reports.put)

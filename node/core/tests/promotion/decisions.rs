@@ -1,0 +1,327 @@
+//! Directed tests. They use the simulated hosts without noise, and time passes only when a test says so.
+//! Instance N is on node N, and instance 0 is the first primary.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use muster_core::promotion::{Data, KEPT_FORKS, MemberId, Quorum};
+use muster_core::spec::WhenAlone;
+
+use crate::database::Disk;
+use crate::faults::Fault;
+use crate::mutants::SOUND;
+use crate::scenarios::{FAILOVERS, Scenario};
+use crate::world::{REPLACE_AFTER, World, node_id};
+
+const MOMENT: Duration = Duration::from_millis(1);
+const FIVE_SECONDS: Duration = Duration::from_secs(5);
+
+fn serving(sizes: &'static [(u32, u32)], when_alone: WhenAlone) -> World {
+    let mut world = World::new(Scenario { sizes, when_alone, ..FAILOVERS }, SOUND, 0);
+    world.quiesce();
+    world.commit(1);
+    assert!(world.has_converged());
+    assert_eq!(world.open_primary(), Some(0));
+    world
+}
+
+fn three() -> World {
+    serving(&[(3, 1)], WhenAlone::Wait)
+}
+
+fn quorum(members: &[MemberId], confirmed_by: u32) -> Quorum {
+    Quorum { members: members.iter().copied().collect(), confirmed_by }
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, text: &str) {
+    let refusal = result.unwrap_err();
+    assert!(refusal.contains(text), "{refusal}");
+}
+
+impl World {
+    /// Lets everything happen that does not need time.
+    fn quiesce(&mut self) {
+        self.advance();
+        (0..40).for_each(|_| self.act());
+        assert_eq!(self.ledger.violation, None);
+    }
+
+    fn wait(&mut self, time: Duration) {
+        self.now = self.now.plus(time);
+        self.quiesce();
+    }
+
+    fn commit(&mut self, writes: usize) {
+        (0..writes).for_each(|_| self.write(self.primary_node().unwrap()));
+        self.quiesce();
+    }
+
+    fn crash(&mut self, node: usize) {
+        self.lose_host(node, false);
+        self.quiesce();
+    }
+
+    fn open_primary(&self) -> Option<MemberId> {
+        self.set.primary().filter(|primary| primary.is_open).map(|primary| primary.member)
+    }
+
+    #[track_caller]
+    fn assert_obstacle(&self, text: &str) {
+        assert_refused(self.set.obstacle(&self.context()).map_or(Ok(()), Err), text);
+    }
+
+    fn switch_over(&mut self, to: Option<MemberId>) -> Result<(), String> {
+        self.edit(|set, context| set.request_switchover(context, to).map(|_| None))
+    }
+
+    fn force(&mut self, member: MemberId, accept_loss: bool) -> Result<(), String> {
+        self.edit(|set, context| set.request_promotion(context, member, accept_loss))
+    }
+}
+
+#[test]
+fn the_data_is_created_on_the_preferred_node_once_no_directory_has_other_data() {
+    let mut world = World::new(FAILOVERS, SOUND, 0);
+    (world.nodes[2].weight, world.nodes[1].disk.data) = (1, Data::Foreign);
+    world.quiesce();
+    world.assert_obstacle("the data directory on n1 is not empty; add adopt = \"n1\"");
+    world.nodes[1].disk = Disk::default();
+    world.kill_task(1);
+    world.quiesce();
+    assert_eq!(world.open_primary(), Some(2));
+}
+
+#[test]
+fn the_position_decides_before_a_drain_the_weight_and_the_instance_number() {
+    let winner = |prepare: fn(&mut World)| {
+        let mut world = three();
+        prepare(&mut world);
+        world.commit(1);
+        world.crash(0);
+        world.set.primary().unwrap().member
+    };
+    assert_eq!(winner(|_| {}), 1);
+    assert_eq!(winner(|world| world.nodes[2].weight = 1), 2);
+    assert_eq!(winner(|world| (world.nodes[1].weight, world.nodes[1].is_leaving) = (1, true)), 2);
+    assert_eq!(winner(|world| (world.nodes[1].pace.receive, world.nodes[2].is_leaving) = (0, true)), 2);
+}
+
+#[test]
+fn a_restarted_service_waits_five_seconds_for_its_last_primary() {
+    for (responds, winner) in [(true, 0), (false, 1)] {
+        let mut world = three();
+        world.is_wanted = false;
+        world.quiesce();
+        world.assert_obstacle("the service is stopped");
+        (world.is_wanted, world.nodes[0].pace.report, world.nodes[1].weight) = (true, 0, 1);
+        world.quiesce();
+        world.wait(FIVE_SECONDS - MOMENT);
+        world.assert_obstacle("instance 1 on n1 is promoted unless a better instance responds within 5 s");
+        if responds {
+            world.nodes[0].pace.report = 100;
+            world.quiesce();
+        }
+        world.wait(MOMENT);
+        assert_eq!(world.open_primary(), Some(winner));
+    }
+}
+
+#[test]
+fn an_asynchronous_standby_is_promoted_only_within_max_lag() {
+    for (max_lag, winner) in [(3, Some(1)), (2, None)] {
+        let mut world = serving(&[(2, 0)], WhenAlone::Wait);
+        world.commit(0);
+        world.receive(1, usize::MAX);
+        (world.policy.max_lag, world.nodes[1].pace.receive) = (max_lag, 0);
+        world.commit(3);
+        // Positions alone are not urgent, so they are recorded at intervals.
+        let report = world.task(0).instance.report().clone();
+        Rc::make_mut(&mut world.set).members.get_mut(&0).unwrap().report = report;
+        world.crash(0);
+        assert_eq!(world.open_primary(), winner);
+        if winner.is_none() {
+            world.assert_obstacle("more than max_lag behind");
+        }
+    }
+}
+
+#[test]
+fn a_switchover_promotes_its_target_and_keeps_every_copy() {
+    let mut world = three();
+    let copies = |world: &World| world.nodes.iter().map(|node| node.disk.copy).collect::<Vec<_>>();
+    let before = copies(&world);
+    world.nodes[1].weight = 1;
+    world.switch_over(Some(2)).unwrap();
+    world.quiesce();
+    assert!(world.has_converged());
+    assert_eq!((world.open_primary(), copies(&world)), (Some(2), before));
+    world.switch_over(None).unwrap();
+    world.quiesce();
+    assert_eq!(world.open_primary(), Some(1));
+}
+
+#[test]
+fn a_switchover_is_abandoned_after_two_minutes_or_with_the_loss_of_its_target() {
+    let mut world = three();
+    let is_switching = |world: &World| world.set.primary().unwrap().switchover.is_some();
+    world.nodes[2].pace.receive = 0;
+    world.commit(1);
+    world.switch_over(Some(2)).unwrap();
+    world.wait(Duration::from_secs(120) - MOMENT);
+    assert_refused(world.switch_over(Some(1)), "a switchover is in progress");
+    world.wait(MOMENT);
+    assert!(!is_switching(&world));
+    world.switch_over(Some(2)).unwrap();
+    assert!(is_switching(&world));
+    world.crash(2);
+    assert!(!is_switching(&world));
+    assert_eq!((world.open_primary(), world.set.timeline), (Some(0), 1));
+}
+
+#[test]
+fn go_on_waits_five_seconds_for_a_disconnected_standby_and_not_for_a_lost_one() {
+    let mut world = serving(&[(2, 1)], WhenAlone::GoOn);
+    world.nodes[1].pace.is_connected = false;
+    world.quiesce();
+    world.wait(FIVE_SECONDS - MOMENT);
+    assert_eq!(world.set.active_quorum().confirmed_by, 1);
+    world.wait(MOMENT);
+    assert_eq!(world.set.quorum.confirmed_by, 0);
+    world.nodes[1].pace.is_connected = true;
+    world.quiesce();
+    assert_eq!(world.set.quorum.confirmed_by, 1);
+    world.crash(1);
+    assert_eq!(world.set.quorum.confirmed_by, 0);
+    world.lose_host(0, false);
+    world.return_host(1);
+    world.quiesce();
+    world.assert_obstacle("Missing: instance 0 on n0 is lost");
+}
+
+#[test]
+fn go_on_survives_the_loss_of_another_standby_during_a_change() {
+    let mut world = serving(&[(3, 2)], WhenAlone::GoOn);
+    world.lose_host(1, false);
+    assert_eq!(world.set.next_quorum, Some(quorum(&[0, 1, 2], 1)));
+    world.crash(2);
+    assert_eq!((&world.set.quorum, &world.set.next_quorum), (&quorum(&[0, 1, 2], 0), &None));
+}
+
+#[test]
+fn a_pair_opens_once_its_lost_primary_is_replaced() {
+    let mut world = serving(&[(2, 1)], WhenAlone::Wait);
+    world.crash(0);
+    world.wait(REPLACE_AFTER - MOMENT);
+    assert_eq!((world.set.is_primary(1), world.open_primary()), (true, None));
+    world.wait(MOMENT);
+    assert_eq!((world.open_primary(), &world.set.quorum), (Some(1), &quorum(&[1, 2], 1)));
+}
+
+#[test]
+fn a_paused_service_promotes_only_its_last_primary_or_on_request() {
+    let mut world = three();
+    world.inject(Fault::Pause);
+    world.kill_task(0);
+    world.quiesce();
+    assert_eq!((world.open_primary(), world.set.timeline), (Some(0), 2));
+    world.crash(0);
+    world.wait(REPLACE_AFTER);
+    world.assert_obstacle("automatic failover is paused");
+    world.force(2, false).unwrap();
+    world.quiesce();
+    assert_eq!(world.open_primary(), Some(2));
+}
+
+#[test]
+fn a_promotion_that_may_lose_writes_needs_consent() {
+    let mut world = three();
+    assert_refused(
+        world.force(1, true),
+        "instance 0 on n0 is the primary; use 'musterctl service switchover'",
+    );
+    world.lose_host(2, false);
+    world.crash(0);
+    world.assert_obstacle("it needs 1 more response, or the response of the last primary (instance 0 on n0)");
+    assert_refused(world.force(2, true), "instance 2 on n2 has not reported a position");
+    assert_refused(world.force(1, false), "instance 2 on n2 is lost); add --accept-loss");
+    assert_refused(world.switch_over(None), "it has no primary");
+    world.force(1, true).unwrap();
+    world.quiesce();
+    assert_eq!((world.open_primary(), &world.set.quorum), (Some(1), &quorum(&[1], 0)));
+    assert_eq!(world.force(1, true), Ok(()));
+}
+
+#[test]
+fn requests_that_cannot_be_met_are_refused() {
+    let mut world = three();
+    world.crash(2);
+    let (mut set, mut context) = ((*world.set).clone(), world.context());
+    assert_eq!(set.request_switchover(&context, Some(0)), Ok(None));
+    assert_refused(
+        set.request_switchover(&context, Some(2)),
+        "instance 2 on n2 is not streaming and in sync",
+    );
+    assert_refused(
+        set.request_reinit(&context, 0, 1),
+        "is the primary; run 'musterctl service switchover' first",
+    );
+    assert_refused(set.request_replacement(&context, 0, None), "is the primary");
+    assert_refused(set.request_replacement(&context, 2, Some(node_id(1))), "already has instance 1 on n1");
+    context.has_spare_node = false;
+    assert_refused(set.request_replacement(&context, 2, None), "add a node first");
+    assert_eq!(set, *world.set);
+    world.crash(1);
+    assert_refused(world.switch_over(None), "no standby is streaming and in sync");
+}
+
+#[test]
+fn a_backup_from_before_the_first_promotion_does_not_bootstrap_again() {
+    let mut world = three();
+    let backup = Rc::clone(world.history.iter().find(|set| set.seed.is_some()).unwrap());
+    world.nodes[0].disk = Disk::default();
+    world.restore_set(backup);
+    world.wait(REPLACE_AFTER);
+    world.assert_obstacle("instance 0 on n0 has no data");
+    world.force(1, true).unwrap();
+    world.quiesce();
+    assert!(world.has_converged());
+}
+
+#[test]
+fn a_forced_promotion_after_a_recovery_replaces_data_of_an_unknown_timeline() {
+    let mut world = three();
+    let backup = Rc::clone(&world.set);
+    world.crash(0);
+    world.commit(2);
+    world.lose_host(1, false);
+    world.lose_host(2, false);
+    world.restore_set(backup);
+    world.return_host(0);
+    world.quiesce();
+    world.force(0, true).unwrap();
+    world.quiesce();
+    world.commit(4);
+    assert_eq!(world.set.timeline, world.nodes[1].disk.log.last().unwrap().label);
+    world.return_host(1);
+    world.return_host(2);
+    world.quiesce();
+    assert!(world.has_converged());
+}
+
+#[test]
+fn a_copy_that_is_older_than_all_kept_timelines_is_rewound() {
+    for (promotions, is_rewound) in [(KEPT_FORKS, false), (KEPT_FORKS + 1, true)] {
+        let mut world = three();
+        let copy = world.nodes[2].disk.copy;
+        world.crash(2);
+        for _ in 0..promotions {
+            world.switch_over(None).unwrap();
+            world.quiesce();
+        }
+        world.return_host(2);
+        world.quiesce();
+        assert!(world.has_converged());
+        assert_eq!((world.set.forks.len(), world.nodes[2].disk.copy != copy), (KEPT_FORKS, is_rewound));
+    }
+}

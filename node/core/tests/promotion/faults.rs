@@ -1,0 +1,213 @@
+//! Faults, and requests of operators.
+
+use std::rc::Rc;
+
+use muster_core::promotion::{Change, Context, Data, MemberId, ReplicaSet};
+
+use crate::database::{Disk, Flaw};
+use crate::runner::Task;
+use crate::world::{World, node_of};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The primary's task or its host crashes.
+    KillPrimary,
+    /// The primary's session is closed, but its server continues to run.
+    IsolatePrimary,
+    /// Any host crashes, or loses its session.
+    LoseHost,
+    RestartTask,
+    /// An agent restarts from an older state.
+    RestartAgent,
+    /// A task restarts together with its agent.
+    RestartBoth,
+    Wipe,
+    /// A data directory is replaced by a backup.
+    Restore,
+    RestorePrimary,
+    /// A data directory is replaced by another database.
+    ForeignData,
+    /// A standby needs records that the primary has discarded.
+    DiscardLog,
+    Switchover,
+    /// Pauses or resumes automatic failover.
+    Pause,
+    Reinit,
+    /// Changes `count` and `confirmed_by`.
+    Reconfigure,
+    Replace,
+    RemoveNode,
+    /// Stops or starts the service.
+    StopService,
+    Promote,
+    ForcePromotion,
+    /// The cluster is recovered from a backup of its state.
+    Recover,
+}
+
+impl World {
+    pub fn inject(&mut self, fault: Fault) {
+        let placed: Vec<_> =
+            self.set.members.keys().filter_map(|id| Some((*id, node_of(&self.set, *id)?))).collect();
+        if placed.is_empty() {
+            return;
+        }
+        let (member, mut index) = self.random.pick(&placed);
+        if matches!(fault, Fault::KillPrimary | Fault::IsolatePrimary | Fault::RestorePrimary) {
+            let Some(primary) = self.primary_node() else { return };
+            index = primary;
+        }
+        note!(self, "FAULT {fault:?}, n{index}");
+        match fault {
+            Fault::KillPrimary if self.random.percent(25) => self.kill_task(index),
+            Fault::KillPrimary => self.lose_host(index, false),
+            Fault::IsolatePrimary => self.lose_host(index, true),
+            Fault::LoseHost => {
+                let survives = self.random.percent(50);
+                self.lose_host(index, survives);
+            }
+            Fault::RestartTask => self.kill_task(index),
+            Fault::RestartAgent => self.restart_agent(index),
+            Fault::RestartBoth => {
+                self.kill_task(index);
+                self.restart_agent(index);
+            }
+            Fault::Recover => self.recover(),
+            Fault::Pause => self.request(|set, _| {
+                set.is_paused = !set.is_paused;
+                Ok(None)
+            }),
+            Fault::StopService => self.is_wanted = !self.is_wanted,
+            Fault::Reconfigure => {
+                (self.policy.count, self.policy.confirmed_by) = self.random.pick(self.scenario.sizes);
+                note!(self, "count {}, confirmed_by {}", self.policy.count, self.policy.confirmed_by);
+                self.advance();
+            }
+            Fault::Switchover | Fault::Reinit | Fault::Replace | Fault::Promote | Fault::ForcePromotion => {
+                self.operate(fault, member);
+            }
+            // Before the first promotion, these would remove the data to adopt or leave the choice of data to an operator.
+            _ if !self.set.is_initialized() => {}
+            Fault::RemoveNode => self.remove_node(index),
+            Fault::DiscardLog => self.nodes[index].disk.is_stranded = self.leader(index).is_none(),
+            Fault::Wipe | Fault::Restore | Fault::RestorePrimary | Fault::ForeignData => {
+                self.replace_data(fault, index)
+            }
+        }
+    }
+
+    pub fn request(
+        &mut self,
+        edit: impl FnOnce(&mut ReplicaSet, &Context) -> Result<Option<Change>, String>,
+    ) {
+        if let Err(refusal) = self.edit(edit) {
+            note!(self, "refused: {refusal}");
+        }
+    }
+
+    pub fn operate(&mut self, fault: Fault, member: MemberId) {
+        let number = self.unique();
+        match fault {
+            Fault::Switchover => {
+                let to = self.random.percent(50).then_some(member);
+                self.request(|set, context| set.request_switchover(context, to).map(|_| None));
+            }
+            Fault::Reinit => {
+                self.request(|set, context| set.request_reinit(context, member, number).map(|()| None))
+            }
+            Fault::Replace if self.set.is_initialized() => {
+                let new = self.set.next_member;
+                self.request(|set, context| set.request_replacement(context, member, None).map(|()| None));
+                if self.set.next_member > new {
+                    self.predecessors.insert(new, self.predecessors.get(&member).copied().unwrap_or(member));
+                }
+            }
+            Fault::Promote | Fault::ForcePromotion => {
+                self.request(|set, context| {
+                    set.request_promotion(context, member, fault == Fault::ForcePromotion)
+                });
+            }
+            _ => {}
+        }
+    }
+
+    /// Closes the host's session.
+    pub fn lose_host(&mut self, index: usize, task_survives: bool) {
+        if !task_survives {
+            self.kill_task(index);
+            self.nodes[index].placement = None;
+        }
+        self.nodes[index].lost_since.get_or_insert(self.now);
+        self.advance();
+    }
+
+    /// Opens a new session for a lost host.
+    pub fn return_host(&mut self, index: usize) {
+        if !self.nodes[index].is_removed && self.nodes[index].lost_since.take().is_some() {
+            note!(self, "n{index}: returns");
+            self.nodes[index].session = self.unique();
+            self.advance();
+        }
+    }
+
+    fn remove_node(&mut self, index: usize) {
+        if self.nodes.iter().all(|node| !node.is_removed) {
+            self.nodes[index].is_removed = true;
+            self.lose_host(index, false);
+        }
+    }
+
+    fn restart_agent(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.view = node.view.saturating_sub(self.random.below(40)).max(self.recovered.unwrap_or(0));
+        node.pace.catch_up = self.random.pick(&[0, 0, 100]);
+        if let Some(task) = &mut node.task {
+            task.directed_at = None;
+        }
+    }
+
+    /// The runner exits when its data is replaced, and the next one records a new copy.
+    fn replace_data(&mut self, fault: Fault, index: usize) {
+        let copy = if self.has(Flaw::UnnoticedRestore) { self.nodes[index].disk.copy } else { self.unique() };
+        let disk = match fault {
+            Fault::Wipe => Disk::new(copy, Data::Empty, Vec::new()),
+            Fault::ForeignData => Disk::new(copy, Data::Foreign, Vec::new()),
+            _ if self.backups.is_empty() => return,
+            _ => Disk::new(copy, Data::Present, self.backups[self.random.below(self.backups.len())].clone()),
+        };
+        self.kill_task(index);
+        self.nodes[index].disk = disk;
+    }
+
+    /// Restores an earlier set, once in a run. The backup must know all members: see `docs/internals/proof.md`.
+    fn recover(&mut self) {
+        let backup = Rc::clone(&self.history[self.random.below(self.history.len())]);
+        let nodes =
+            |set: &ReplicaSet| set.members.iter().map(|(id, member)| (*id, member.node)).collect::<Vec<_>>();
+        if self.recovered.is_none() && nodes(&backup) == nodes(&self.set) {
+            self.restore_set(backup);
+        }
+    }
+
+    /// All sessions end. A standby that has carried out its directive may continue to run.
+    pub fn restore_set(&mut self, backup: Rc<ReplicaSet>) {
+        for index in 0..self.nodes.len() {
+            let is_idle = |task: &Task| task.inbox.is_none() && task.instance.next().is_none();
+            let is_standby =
+                self.leader(index).is_none() && self.nodes[index].task.as_ref().is_some_and(is_idle);
+            if !is_standby || self.random.percent(50) {
+                self.kill_task(index);
+                self.nodes[index].placement = None;
+            }
+            (self.nodes[index].session, self.nodes[index].view) = (self.unique(), self.history.len());
+        }
+        self.network.clear();
+        (self.set, self.recovered) = (backup, Some(self.history.len()));
+        note!(self, "the set is restored at timeline {}", self.set.timeline);
+        if !self.has(Flaw::TrustedBackup) {
+            Rc::make_mut(&mut self.set).distrust(self.now);
+        }
+        self.note_recovery();
+        self.advance();
+    }
+}

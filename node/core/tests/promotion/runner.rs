@@ -1,0 +1,170 @@
+//! The runner of one task, as in `runners/src/replica/supervisor.rs`, around the production [`Instance`].
+
+use muster_core::promotion::instance::{Instance, Sample, Step};
+use muster_core::promotion::rules::Rules;
+use muster_core::promotion::{Activity, Data, Directive, MemberId, Position, Report};
+
+use crate::database::Server;
+use crate::world::{Placement, World};
+
+/// [`Instance`] without its type parameter, so that the simulation is compiled once for all mutants.
+pub trait AnyInstance {
+    fn report(&self) -> &Report;
+    fn directive(&self) -> &Directive;
+    fn direct(&mut self, directive: Directive);
+    fn next(&self) -> Option<Step>;
+    fn begin(&mut self, step: Step);
+    fn set_data(&mut self, copy: u64, data: Data);
+    fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>);
+    fn observe(&mut self, sample: Sample);
+}
+
+impl<R: Rules> AnyInstance for Instance<R> {
+    fn report(&self) -> &Report {
+        &self.report
+    }
+    fn directive(&self) -> &Directive {
+        Instance::directive(self)
+    }
+    fn direct(&mut self, directive: Directive) {
+        Instance::direct(self, directive);
+    }
+    fn next(&self) -> Option<Step> {
+        Instance::next(self)
+    }
+    fn begin(&mut self, step: Step) {
+        Instance::begin(self, step);
+    }
+    fn set_data(&mut self, copy: u64, data: Data) {
+        Instance::set_data(self, copy, data);
+    }
+    fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
+        Instance::finish(self, step, directive, position);
+    }
+    fn observe(&mut self, sample: Sample) {
+        Instance::observe(self, sample);
+    }
+}
+
+pub struct Task {
+    pub member: MemberId,
+    pub instance: Box<dyn AnyInstance>,
+    pub server: Option<Server>,
+    /// The revision of the last directive that the agent has sent.
+    pub directed_at: Option<usize>,
+    /// A directive that the runner has not taken yet, with the address of its primary.
+    pub inbox: Option<(Directive, Option<usize>)>,
+    /// The address of the primary in the directive that is in effect.
+    pub upstream: Option<usize>,
+    /// The step that has begun.
+    step: Option<Step>,
+}
+
+impl World {
+    pub fn task(&mut self, index: usize) -> &mut Task {
+        self.nodes[index].task.as_mut().unwrap()
+    }
+
+    pub fn start_task(&mut self, index: usize, placement: Placement) {
+        let run = self.unique();
+        let disk = &mut self.nodes[index].disk;
+        if matches!(disk.data, Data::Unknown | Data::Empty | Data::Foreign) {
+            disk.copy = run;
+        }
+        if disk.data == Data::Unknown {
+            disk.data = Data::Empty;
+        }
+        let instance = (self.variant.instance)(run, disk.copy, disk.data);
+        note!(self, "n{index}: run {run} starts");
+        self.nodes[index].task = Some(Task {
+            member: placement.member,
+            instance,
+            server: None,
+            directed_at: None,
+            inbox: None,
+            upstream: None,
+            step: None,
+        });
+    }
+
+    pub fn kill_task(&mut self, index: usize) {
+        self.nodes[index].task = None;
+        let disk = &mut self.nodes[index].disk;
+        if self.scenario.is_volatile && disk.log.len() > disk.durable {
+            disk.log.truncate(disk.durable + self.random.below(disk.log.len() - disk.durable));
+            note!(self, "n{index}: the log is cut to {} records", disk.log.len());
+        }
+    }
+
+    /// One turn of the runner: it begins a step, completes one, or measures the server.
+    pub fn turn(&mut self, index: usize) {
+        let pace = self.nodes[index].pace;
+        let Some(task) = &mut self.nodes[index].task else { return };
+        if task.step.is_none() {
+            if let Some((directive, upstream)) = task.inbox.take() {
+                let revision = directive.revision;
+                task.instance.direct(directive);
+                if task.instance.directive().revision == revision {
+                    task.upstream = upstream;
+                }
+            }
+            task.step = task.instance.next();
+            match task.step {
+                Some(step) => task.instance.begin(step),
+                None => return self.measure(index),
+            }
+        }
+        let Some(step) = task.step else { return };
+        let chance = match step {
+            Step::Promote => pace.promote,
+            Step::Barrier => pace.barrier,
+            _ => 100 - self.noise,
+        };
+        if self.random.percent(chance) {
+            self.complete(index, step);
+        }
+    }
+
+    fn complete(&mut self, index: usize, step: Step) {
+        let task = self.task(index);
+        task.step = None;
+        let directive = task.instance.directive().clone();
+        let is_superseded = matches!(step, Step::Copy | Step::Rewind | Step::Follow)
+            && task.inbox.as_ref().is_some_and(|(new, _)| new.timeline > directive.timeline);
+        // A step that fails or is cancelled may have had no effect, or all of its effects.
+        let fails = self.random.percent(if is_superseded { 50 } else { self.noise / 2 });
+        let result =
+            if fails && self.random.percent(50) { None } else { self.perform(index, step, &directive) };
+        let result = result.filter(|_| !fails);
+        let outcome = if result.is_some() { "done" } else { "failed" };
+        note!(self, "n{index}: {step:?} in {} {outcome}; {}", directive.timeline, self.nodes[index].disk);
+        if step == Step::Exit || (step == Step::Promote && result.is_none() && self.random.percent(50)) {
+            return self.kill_task(index);
+        }
+        self.publish(index);
+        if let Some(position) = result {
+            self.task(index).instance.finish(step, &directive, position);
+        }
+    }
+
+    fn publish(&mut self, index: usize) {
+        let (copy, data) = (self.nodes[index].disk.copy, self.nodes[index].disk.data);
+        self.task(index).instance.set_data(copy, data);
+    }
+
+    fn measure(&mut self, index: usize) {
+        if self.task(index).server.is_none() {
+            return;
+        }
+        let sample = if self.random.percent(self.noise / 4) { Sample::default() } else { self.sample(index) };
+        let activity = self.task(index).instance.report().activity;
+        if sample.is_streaming
+            && self.nodes[index].disk.data == Data::Partial
+            && activity != Activity::Starting
+        {
+            self.nodes[index].disk.data = Data::Present;
+            self.publish(index);
+        }
+        self.task(index).instance.observe(sample);
+    }
+}

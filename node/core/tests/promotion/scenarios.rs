@@ -1,0 +1,132 @@
+//! The configurations of runs. A run with a few kinds of fault finds more than one with all of them.
+
+use muster_core::spec::WhenAlone;
+
+use crate::faults::Fault::{self, *};
+
+#[derive(Clone, Copy)]
+pub struct Scenario {
+    pub name: &'static str,
+    /// `count` and `confirmed_by` at the start, followed by the values to which [`Fault::Reconfigure`] changes them.
+    pub sizes: &'static [(u32, u32)],
+    pub when_alone: WhenAlone,
+    /// Whether a restart loses the records that a standby has not replayed.
+    pub is_volatile: bool,
+    pub adopts: bool,
+    /// Whether the faults begin before the first primary is open.
+    pub disturbs_bootstrap: bool,
+    /// Each is equally likely.
+    pub faults: &'static [Fault],
+}
+
+const ALL_FAULTS: &[Fault] = &[
+    KillPrimary,
+    KillPrimary,
+    IsolatePrimary,
+    IsolatePrimary,
+    LoseHost,
+    RestartTask,
+    RestartAgent,
+    Wipe,
+    Restore,
+    ForeignData,
+    DiscardLog,
+    Switchover,
+    Switchover,
+    Pause,
+    Reinit,
+    Reconfigure,
+    Reconfigure,
+    Replace,
+    RemoveNode,
+    StopService,
+    Promote,
+    ForcePromotion,
+];
+
+pub const FAILOVERS: Scenario = Scenario {
+    name: "failovers",
+    sizes: &[(3, 1)],
+    when_alone: WhenAlone::Wait,
+    is_volatile: false,
+    adopts: false,
+    disturbs_bootstrap: false,
+    faults: &[KillPrimary],
+};
+pub const FIVE: Scenario = Scenario { name: "five", sizes: &[(5, 1)], ..FAILOVERS };
+pub const SURVIVORS: Scenario = Scenario { name: "survivors", faults: &[IsolatePrimary], ..FAILOVERS };
+pub const STALE_AGENTS: Scenario =
+    Scenario { name: "stale-agents", faults: &[IsolatePrimary, RestartAgent, RestartBoth], ..FAILOVERS };
+pub const RESTORES: Scenario = Scenario {
+    name: "restores",
+    faults: &[KillPrimary, KillPrimary, KillPrimary, Restore, Restore, RestorePrimary],
+    ..FAILOVERS
+};
+pub const VOLATILE: Scenario =
+    Scenario { name: "volatile", is_volatile: true, faults: &[KillPrimary, RestartTask], ..FAILOVERS };
+pub const CONFIRMATIONS: Scenario = Scenario {
+    name: "confirmations",
+    sizes: &[(3, 1), (3, 2)],
+    faults: &[KillPrimary, Reconfigure],
+    ..FAILOVERS
+};
+pub const COUNTS: Scenario = Scenario { name: "counts", sizes: &[(4, 1), (3, 1), (2, 1)], ..CONFIRMATIONS };
+pub const REPLACEMENTS: Scenario =
+    Scenario { name: "replacements", faults: &[KillPrimary, Replace], ..FAILOVERS };
+pub const PAIR: Scenario = Scenario {
+    name: "pair",
+    sizes: &[(2, 1)],
+    when_alone: WhenAlone::GoOn,
+    faults: &[KillPrimary, IsolatePrimary, LoseHost],
+    ..FAILOVERS
+};
+pub const RECOVERY: Scenario =
+    Scenario { name: "recovery", faults: &[KillPrimary, KillPrimary, Switchover, Recover], ..FAILOVERS };
+const FORCED_RECOVERY: Scenario = Scenario {
+    name: "forced-recovery",
+    sizes: &[(3, 1), (3, 2)],
+    disturbs_bootstrap: true,
+    faults: &[
+        KillPrimary,
+        KillPrimary,
+        IsolatePrimary,
+        LoseHost,
+        Restore,
+        Reconfigure,
+        Recover,
+        ForcePromotion,
+    ],
+    ..FAILOVERS
+};
+const MIXED: Scenario = Scenario {
+    name: "mixed",
+    sizes: &[(3, 1), (5, 2), (3, 2), (2, 1), (4, 1), (1, 0), (3, 0)],
+    disturbs_bootstrap: true,
+    faults: ALL_FAULTS,
+    ..FAILOVERS
+};
+
+pub const SCENARIOS: &[Scenario] = &[
+    FAILOVERS,
+    FIVE,
+    SURVIVORS,
+    STALE_AGENTS,
+    RESTORES,
+    VOLATILE,
+    CONFIRMATIONS,
+    COUNTS,
+    REPLACEMENTS,
+    PAIR,
+    RECOVERY,
+    FORCED_RECOVERY,
+    MIXED,
+    Scenario { name: "mixed-go-on", when_alone: WhenAlone::GoOn, ..MIXED },
+    Scenario { name: "mixed-volatile", is_volatile: true, ..MIXED },
+    Scenario { name: "mixed-adopted", adopts: true, ..MIXED },
+    Scenario {
+        name: "changing-survivors",
+        sizes: &[(5, 2), (3, 1), (3, 2), (4, 1)],
+        faults: &[IsolatePrimary, Reconfigure, Replace, RestartBoth, Restore],
+        ..FAILOVERS
+    },
+];

@@ -1,0 +1,232 @@
+//! The hosts and the replicated state, which is changed in the same way as by `state/apply/promotion.rs`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use muster_core::id::{Generation, NodeId, SessionId};
+use muster_core::promotion::{Change, Context, Host, MemberId, ReplicaSet};
+use muster_core::spec::Replication;
+use muster_core::time::Timestamp;
+
+use crate::agent::Message;
+use crate::checks::Ledger;
+use crate::database::{Disk, Flaw, Record};
+use crate::mutants::Variant;
+use crate::random::Random;
+use crate::runner::Task;
+use crate::scenarios::Scenario;
+use crate::simulation::Pace;
+
+const NODES: usize = 8;
+pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+pub struct Placement {
+    pub member: MemberId,
+    /// The revision at which it was made.
+    pub generation: usize,
+    pub is_stopping: bool,
+}
+
+#[derive(Default)]
+pub struct Node {
+    pub disk: Disk,
+    pub task: Option<Task>,
+    pub placement: Option<Placement>,
+    pub session: u64,
+    pub lost_since: Option<Timestamp>,
+    pub is_removed: bool,
+    pub is_leaving: bool,
+    pub weight: i64,
+    /// The revision that its agent has applied.
+    pub view: usize,
+    pub pace: Pace,
+}
+
+pub struct World {
+    pub scenario: Scenario,
+    pub variant: Variant,
+    pub random: Random,
+    pub now: Timestamp,
+    pub policy: Replication,
+    pub is_wanted: bool,
+    pub set: Rc<ReplicaSet>,
+    /// The set at each revision.
+    pub history: Vec<Rc<ReplicaSet>>,
+    /// The revision at which the cluster was recovered from a backup.
+    pub recovered: Option<usize>,
+    pub nodes: Vec<Node>,
+    /// Commands that are delayed.
+    pub network: Vec<Message>,
+    pub backups: Vec<Vec<Record>>,
+    /// For each replacement, the first member in its line of predecessors.
+    pub predecessors: BTreeMap<MemberId, MemberId>,
+    pub ledger: Ledger,
+    /// The chance in percent that a step fails, and that a command is delayed or duplicated.
+    pub noise: u64,
+    pub trace: Option<Vec<String>>,
+    serial: u64,
+}
+
+pub fn node_id(node: usize) -> NodeId {
+    NodeId(node as u64)
+}
+
+/// The node of a member.
+pub fn node_of(set: &ReplicaSet, member: MemberId) -> Option<usize> {
+    usize::try_from(set.members.get(&member)?.node?.0).ok()
+}
+
+impl World {
+    pub fn new(scenario: Scenario, variant: Variant, seed: u64) -> Self {
+        let (now, (count, confirmed_by)) = (Timestamp(1_000_000), scenario.sizes[0]);
+        let mut set = ReplicaSet::new("set".to_owned(), now);
+        if scenario.adopts {
+            set.add_member(Some(node_id(0)));
+        }
+        let set = Rc::new(set);
+        let mut world = Self {
+            scenario,
+            variant,
+            random: Random::new(seed),
+            now,
+            policy: Replication { confirmed_by, when_alone: scenario.when_alone, ..Replication::new(count) },
+            is_wanted: true,
+            history: vec![Rc::clone(&set)],
+            set,
+            recovered: None,
+            nodes: (0..NODES).map(|_| Node::default()).collect(),
+            network: Vec::new(),
+            backups: Vec::new(),
+            predecessors: BTreeMap::new(),
+            ledger: Ledger::default(),
+            noise: 0,
+            trace: None,
+            serial: 0,
+        };
+        if scenario.adopts {
+            world.install_database_to_adopt(0);
+        }
+        world.advance();
+        world
+    }
+
+    /// A number that has not been used before.
+    pub fn unique(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub fn has(&self, flaw: Flaw) -> bool {
+        self.variant.flaw == Some(flaw)
+    }
+
+    pub fn revision(&self) -> usize {
+        self.history.len() - 1
+    }
+
+    pub fn primary_node(&self) -> Option<usize> {
+        node_of(&self.set, self.set.primary()?.member)
+    }
+
+    fn is_spare(&self, index: usize) -> bool {
+        let node = &self.nodes[index];
+        node.lost_since.is_none() && node.placement.is_none() && self.set.member_on(node_id(index)).is_none()
+    }
+
+    pub fn context(&self) -> Context {
+        let mut hosts = BTreeMap::new();
+        for id in self.set.members.keys() {
+            let Some(index) = node_of(&self.set, *id) else { continue };
+            let node = &self.nodes[index];
+            let placement = node.placement.filter(|placed| placed.member == *id && node.lost_since.is_none());
+            let host = Host {
+                name: ["n0", "n1", "n2", "n3", "n4", "n5", "n6", "n7"][index].to_owned(),
+                placement: placement
+                    .map(|placed| (Generation(placed.generation as u64), SessionId(node.session))),
+                is_stopping: placement.is_some_and(|placed| placed.is_stopping),
+                lost_since: node.lost_since.filter(|_| !node.is_removed),
+                is_removed: node.is_removed,
+                is_leaving: node.is_leaving,
+                weight: node.weight,
+            };
+            hosts.insert(*id, host);
+        }
+        Context {
+            now: self.now,
+            policy: self.policy,
+            replace_after: REPLACE_AFTER,
+            resync_after_restart: self.scenario.is_volatile && !self.has(Flaw::UndeclaredVolatility),
+            adopt: (self.scenario.adopts && !self.set.is_initialized()).then_some(0),
+            is_wanted: self.is_wanted,
+            has_spare_node: (0..NODES).rev().any(|index| self.is_spare(index)),
+            hosts,
+        }
+    }
+
+    /// Applies a command and advances the set. A command that is refused changes nothing.
+    pub fn edit(
+        &mut self,
+        edit: impl FnOnce(&mut ReplicaSet, &Context) -> Result<Option<Change>, String>,
+    ) -> Result<(), String> {
+        let (context, mut set) = (self.context(), ReplicaSet::clone(&self.set));
+        let mut changes = Vec::from_iter(edit(&mut set, &context)?);
+        changes.extend((self.variant.advance)(&mut set, &context));
+        self.set = Rc::new(set);
+        self.history.push(Rc::clone(&self.set));
+        if self.variant.is_sound {
+            self.check_set(context, &changes);
+        }
+        for change in changes {
+            note!(
+                self,
+                "set: {change:?}; timeline {}, {:?}, next {:?}",
+                self.set.timeline,
+                self.set.quorum,
+                self.set.next_quorum
+            );
+            self.carry_out(&change);
+        }
+        Ok(())
+    }
+
+    pub fn advance(&mut self) {
+        self.edit(|_, _| Ok(None)).unwrap();
+    }
+
+    fn carry_out(&mut self, change: &Change) {
+        match *change {
+            Change::StopPrimary(member) => {
+                let node = node_of(&self.set, member).unwrap();
+                self.nodes[node].placement.as_mut().unwrap().is_stopping = true;
+            }
+            Change::Promoted { member, may_lose_writes, .. } => self.note_election(member, may_lose_writes),
+            Change::Opened(_) => self.note_opening(),
+            Change::PrimaryEnded(..)
+            | Change::QuorumChanged
+            | Change::SwitchoverAbandoned(_)
+            | Change::Replacing(_) => {}
+        }
+    }
+
+    /// The scheduler: binds new members to spare nodes, places members, and revokes placements that are no longer wanted.
+    pub fn schedule(&mut self) {
+        let set = Rc::clone(&self.set);
+        for id in set.members.keys().copied() {
+            let spare = || (0..NODES).find(|index| self.is_spare(*index));
+            let Some(index) = node_of(&set, id).or_else(spare) else { continue };
+            let generation = self.history.len();
+            let node = &mut self.nodes[index];
+            if self.is_wanted && node.placement.is_none() && node.lost_since.is_none() {
+                node.placement = Some(Placement { member: id, generation, is_stopping: false });
+                Rc::make_mut(&mut self.set).members.get_mut(&id).unwrap().node = Some(node_id(index));
+                note!(self, "n{index}: instance {id} is placed");
+                self.advance();
+            }
+        }
+        for placement in self.nodes.iter_mut().filter_map(|node| node.placement.as_mut()) {
+            placement.is_stopping |= !self.is_wanted || !self.set.members.contains_key(&placement.member);
+        }
+    }
+}

@@ -6,6 +6,7 @@
 //! | `lease_sim` | 3,000 seeds of the sound rules | 20,000 |
 //! | `lease_model` | one configuration with a voter that lies | four, and three weakened rules more |
 //! | `fullstack` | 20 seeds | 200 |
+//! | `promotion` | 30 seeds of each scenario | 2,000 |
 //! | `campaign` | 8 faults | 20 |
 //! | `real`, `members::upgrade` | three hosts, 20 writes per stage | five hosts, 500 writes; snapshots between the two versions |
 //! | `real`: voters, pause, backup, recover, drills, fence, watchdog | one round each | several rounds; an outage of 90 s |

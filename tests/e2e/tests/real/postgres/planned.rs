@@ -1,0 +1,79 @@
+//! Maintenance under write load: agent restarts, switchovers, drains and scaling.
+
+use muster_harness::wait::Moment;
+use muster_harness::{Cluster, HarnessError};
+
+use super::scene::{Scene, rounds};
+use super::support::{Keys, ensure};
+use crate::stage::Played;
+
+pub fn maintenance(cluster: &mut Cluster) -> Played {
+    let mut scene = Scene::open_steady(cluster, &Keys::default())?;
+    for _ in 0..rounds() {
+        agent_restarts(&mut scene)?;
+        switchover(&mut scene)?;
+        drain(&mut scene)?;
+    }
+    scale(&mut scene)
+}
+
+/// The primary commits without its agent, and stays the primary.
+fn agent_restarts(scene: &mut Scene) -> Played {
+    let (timeline, primary) = (scene.settle()?.timeline, scene.primary()?);
+    let started = scene.sql(&primary, "SELECT pg_postmaster_start_time()")?;
+    for is_killed in [false, true] {
+        let host = scene.cluster.host(&primary)?;
+        if is_killed { host.kill_agent() } else { host.stop_agent().map(drop) }?;
+        scene.verify()?;
+        scene.start(&primary)?;
+        scene.cluster.whole()?;
+    }
+    let status = scene.settle()?;
+    ensure(status.timeline == timeline, format!("an agent restart caused an election: {}", status.json))?;
+    ensure(
+        scene.sql(&primary, "SELECT pg_postmaster_start_time()")? == started,
+        "an agent restart restarted the server",
+    )
+}
+
+/// The old primary shuts down cleanly, so it follows the new one without a rewind.
+fn switchover(scene: &mut Scene) -> Played {
+    let (target, old) = (scene.settle()?.standbys().swap_remove(1), scene.primary()?);
+    let start = Moment::now();
+    scene.command("switchover", &["--to", &target])?;
+    let new = scene.replaced(&old, "switchover", start)?;
+    ensure(new == target, format!("the switchover to {target} promoted {new}"))?;
+    scene.settle()?;
+    let kept = scene.db.old_data(&old);
+    ensure(kept.is_empty(), format!("a switchover left old data: {kept:?}"))
+}
+
+fn drain(scene: &mut Scene) -> Played {
+    let (old, start) = (scene.primary()?, Moment::now());
+    scene.cluster.musterctl(&["--yes", "node", "drain", &old])?.success()?;
+    scene.replaced(&old, "drain", start)?;
+    ensure(scene.sql(&old, "SELECT 1").is_err(), format!("the server on the drained node {old} still runs"))?;
+    scene.cluster.api().undrain(&old)?;
+    scene.settle().map(drop)
+}
+
+/// With four instances an election needs all three standbys, and with three again both.
+fn scale(scene: &mut Scene) -> Played {
+    for count in [4, 3] {
+        scene.command("scale", &[&count.to_string()])?;
+        scene.db.until(scene.cluster, &format!("{count} instances in sync"), |status| {
+            (status.is_healthy() && status.instances.len() == count).then_some(())
+        })?;
+        scene.verify()?;
+        let (old, start) = (scene.primary()?, Moment::now());
+        scene.crash(&old)?;
+        scene.replaced(&old, &format!("host crashed after scaling to {count}"), start)?;
+        scene.start(&old)?;
+        scene.settle()?;
+    }
+    let status = scene.settle()?;
+    let spare = scene.cluster.others(&[]).into_iter().find(|node| status.on(node).is_none());
+    let spare = spare.ok_or_else(|| HarnessError::broken("every node still has an instance"))?;
+    ensure(scene.sql(&spare, "SELECT 1").is_err(), format!("the removed instance on {spare} still runs"))?;
+    ensure(scene.db.data(&spare).join("PG_VERSION").exists(), "scaling down deleted a data directory")
+}

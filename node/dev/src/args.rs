@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 /// `muster dev`.
 #[derive(Debug, Args)]
@@ -26,6 +26,16 @@ pub struct Dev {
     /// Run each node in its own network namespace so that it can be disconnected (requires root)
     #[arg(long)]
     pub netns: bool,
+    /// Demonstrate a failover of this example, then keep it running (or exit, with --tour)
+    #[arg(long, value_name = "NAME")]
+    pub example: Option<Example>,
+}
+
+/// The examples of `muster dev`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Example {
+    /// A replicated PostgreSQL database with a writing client (requires PostgreSQL 13 or later)
+    Postgres,
 }
 
 /// What `muster dev` does to the cable of a node.

@@ -135,6 +135,17 @@ impl Client {
         .map(|_| ())
     }
 
+    pub(super) async fn create_secret(&self, name: &str, value: &str) -> Result<(), DevError> {
+        let value = value.as_bytes().to_vec().into();
+        let request = v1::PutSecretRequest { request: None, name: name.to_owned(), value, create: true };
+        self.ask("secret create", |mut c| {
+            let request = request.clone();
+            async move { c.put_secret(request).await }
+        })
+        .await
+        .map(|_| ())
+    }
+
     pub(super) async fn transfer_leader(&self, to: &str) -> Result<(), DevError> {
         let request = v1::HandOverRequest { to: to.to_owned() };
         self.ask("transfer-leader", |mut c| {

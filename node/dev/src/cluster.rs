@@ -1,6 +1,7 @@
 //! The processes, files and namespaces of a development cluster.
 
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +28,10 @@ pub(super) struct DevCluster {
     own_dir: bool,
     keep: bool,
     exe: PathBuf,
+    /// The program that the agents run: `exe`, or a copy of it.
+    agent_exe: PathBuf,
+    /// Whether it runs an example. Nodes on loopback then have different addresses, so that their servers can use one port.
+    has_example: bool,
     names: Vec<String>,
     /// Whether an earlier run left its cluster there.
     is_earlier: bool,
@@ -57,14 +62,16 @@ impl DevCluster {
         let network = args.netns.then(|| Network::named(&format!("muster-dev-{}", std::process::id())));
         let lock = lock(&dir)?;
         let left = earlier::nodes(&dir);
-        if left > 0 && args.tour {
+        if left > 0 && (args.tour || args.example.is_some()) {
             return Err(DevError::NotEmpty { dir });
         }
         Ok(Self {
             dir,
             own_dir,
             keep: args.keep,
+            agent_exe: exe.clone(),
             exe,
+            has_example: args.example.is_some(),
             // Of a cluster that is there no node may be missing: perhaps it votes.
             names: (1..=args.nodes.max(left)).map(|number| format!("n{number}")).collect(),
             is_earlier: left > 0,
@@ -84,8 +91,15 @@ impl DevCluster {
             network.create()?;
         }
         for (number, name) in (1..).zip(&self.names) {
-            self.nodes.push(DevNode::create(&self.dir, name, number, self.network.as_ref())?);
+            let loopback = Ipv4Addr::new(127, 0, 0, if self.has_example { number } else { 1 });
+            self.nodes.push(DevNode::create(&self.dir, name, number, self.network.as_ref(), loopback)?);
         }
+        Ok(())
+    }
+
+    /// Runs the agents from a copy of this program in the cluster's directory, where tasks of other users can execute it.
+    pub(super) fn use_copy_of_program(&mut self) -> Result<(), DevError> {
+        self.agent_exe = self.nodes[0].install(&self.exe)?;
         Ok(())
     }
 
@@ -189,12 +203,12 @@ impl DevCluster {
             .enrollment
             .init(&config, "dev")
             .map_err(|e| DevError::Broken(format!("init failed: {e}")))?;
-        self.nodes[0].start(&self.exe)
+        self.nodes[0].start(&self.agent_exe)
     }
 
     /// Starts the agents that belong to the cluster already.
     pub(super) fn start_members(&mut self) -> Result<(), DevError> {
-        self.nodes.iter_mut().filter(|node| node.is_member()).try_for_each(|node| node.start(&self.exe))
+        self.nodes.iter_mut().filter(|node| node.is_member()).try_for_each(|node| node.start(&self.agent_exe))
     }
 
     /// Joins and starts all the other agents.
@@ -209,7 +223,7 @@ impl DevCluster {
                 Some(namespace) => netns::block_on_inside(namespace, joining)?,
             };
             joined.map_err(|e| DevError::Broken(format!("{} could not join: {e}", node.name())))?;
-            node.start(&self.exe)?;
+            node.start(&self.agent_exe)?;
         }
         Ok(())
     }
@@ -221,7 +235,7 @@ impl DevCluster {
 
     /// Starts an agent again, which starts its guard again.
     pub(super) fn start_again(&mut self, name: &str) -> Result<(), DevError> {
-        let exe = self.exe.clone();
+        let exe = self.agent_exe.clone();
         self.node_mut(name)?.start(&exe)
     }
 
@@ -271,7 +285,10 @@ impl DevCluster {
             std::fs::remove_dir_all(&directory)
                 .map_err(DevError::io(format!("removing {}", directory.display())))?;
         }
-        let files = [paths::context(&self.dir), paths::example(&self.dir), paths::lock(&self.dir)];
+        let mut files = vec![paths::context(&self.dir), paths::example(&self.dir), paths::lock(&self.dir)];
+        if self.has_example {
+            files.extend([paths::postgres_example(&self.dir), paths::password_file(&self.dir)]);
+        }
         for file in files.iter().filter(|f| f.exists()) {
             std::fs::remove_file(file).map_err(DevError::io(format!("removing {}", file.display())))?;
         }

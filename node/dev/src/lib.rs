@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 pub mod demo_service;
 mod earlier;
+mod example;
 mod netns;
 mod node;
 mod paths;
@@ -18,9 +19,10 @@ mod tour;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use args::{Cable, CableAct, Dev};
+pub use args::{Cable, CableAct, Dev, Example};
 use client::Client;
 use cluster::DevCluster;
+use example::Installation;
 use futures::future::BoxFuture;
 use muster_config::Config;
 use node::DevNode;
@@ -137,7 +139,7 @@ pub enum DevError {
         dir: PathBuf,
     },
     /// The tour measures by what it finds in the directory.
-    #[error("{} contains the cluster of an earlier run: the tour needs its own directory", dir.display())]
+    #[error("{} contains the cluster of an earlier run: a tour or an example needs its own directory", dir.display())]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
@@ -154,6 +156,9 @@ pub enum DevError {
         /// How it was made.
         in_namespaces: bool,
     },
+    /// A prerequisite of the example is missing.
+    #[error("cannot run the example: {0}")]
+    Example(String),
     /// The promise was broken.
     #[error("{0}")]
     Broken(String),
@@ -173,6 +178,7 @@ impl DevError {
             Self::NotNamespaces { .. }
             | Self::InUse { .. }
             | Self::NotEmpty { .. }
+            | Self::Example(_)
             | Self::OtherNetwork { .. } => 107,
             Self::TimedOut { .. } => 124,
             _ => 1,
@@ -192,10 +198,17 @@ pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), 
     if let Some(act) = &args.act {
         return cable::run(act);
     }
+    if args.example.is_some() && args.nodes < example::MIN_NODES {
+        return Err(DevError::Example(format!(
+            "a failover needs {} nodes: raise --nodes",
+            example::MIN_NODES
+        )));
+    }
+    let postgres = args.example.map(|Example::Postgres| Installation::find()).transpose()?;
     let mut interrupted = signals().map_err(DevError::io("signals"))?;
     let mut cluster = DevCluster::create(args, enrollment)?;
     let outcome = tokio::select! {
-        result = play(&mut cluster, args) => result,
+        result = play(&mut cluster, args, postgres.as_ref()) => result,
         _ = interrupted.recv() => Ok(()),
     };
     let stopped = cluster.stop().await;
@@ -221,28 +234,39 @@ fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
     Ok(told)
 }
 
-async fn play(cluster: &mut DevCluster, args: &Dev) -> Result<(), DevError> {
+async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installation>) -> Result<(), DevError> {
     let dir = cluster.dir().display().to_string();
     if cluster.is_earlier() {
         say(&format!("resuming the cluster of an earlier run in {dir}"));
     } else {
         say(&format!("starting {} agents under {dir}", args.nodes));
     }
-    let client = form(cluster).await?;
+    let client = form(cluster, postgres).await?;
+    let suggestions = match postgres {
+        Some(installation) => example::play(cluster, &client, installation).await?,
+        None if args.tour => return tour::play(cluster, &client).await,
+        None => {
+            let (ctl, file) = (paths::musterctl(cluster.exe()), cluster.write_example()?);
+            vec![format!("{ctl} service apply -f {}", file.display())]
+        }
+    };
     if args.tour {
-        return tour::play(cluster, &client).await;
+        return Ok(());
     }
     let context = match cluster.network() {
         None => client.create_user(DEV_USER).await?,
         Some(_) => through_sockets(&cluster.sockets()),
     };
-    invite(cluster, &context)?;
+    invite(cluster, &context, &suggestions)?;
     std::future::pending().await
 }
 
-async fn form(cluster: &mut DevCluster) -> Result<Client, DevError> {
+async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Result<Client, DevError> {
     let started = muster_base::clock::monotonic();
     cluster.prepare()?;
+    if postgres.is_some_and(|installation| installation.closed_parent(cluster.exe()).is_some()) {
+        cluster.use_copy_of_program()?;
+    }
     let client = Client::new(cluster.sockets());
     if cluster.is_earlier() {
         // One alone has no majority.
@@ -289,9 +313,8 @@ fn through_sockets(sockets: &[PathBuf]) -> String {
     format!("endpoints = {endpoints:?}\n")
 }
 
-fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
+fn invite(cluster: &DevCluster, context: &str, suggestions: &[String]) -> Result<(), DevError> {
     let context = cluster.write_context(context)?;
-    let example = cluster.write_example()?;
     let ctl = paths::musterctl(cluster.exe());
     say(&format!(
         "\nconnect to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}\n\ntry next:",
@@ -299,7 +322,9 @@ fn invite(cluster: &DevCluster, context: &str) -> Result<(), DevError> {
         metrics(&cluster.nodes()[0])
     ));
     say(&format!("  export MUSTER_CONTEXT={}", context.display()));
-    say(&format!("  {ctl} service apply -f {}", example.display()));
+    for line in suggestions {
+        say(&format!("  {line}"));
+    }
     say(&format!("  {ctl} status"));
     say(&format!("  {ctl} events --follow      # in a second terminal"));
     if cluster.network().is_some() {

@@ -1,6 +1,6 @@
 //! One node of a development cluster: its agent, its guard and its files.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -31,12 +31,13 @@ pub(super) struct DevNode {
 
 impl DevNode {
     /// Makes the node's files, and its namespace if there is a network for it. One that an earlier run left goes on with its
-    /// own addresses.
+    /// own addresses. Otherwise, without a network, it listens on `loopback`.
     pub(super) fn create(
         dir: &Path,
         name: &str,
         number: u8,
         network: Option<&Network>,
+        loopback: Ipv4Addr,
     ) -> Result<Self, DevError> {
         earlier::end_processes(&dir.join(name))?;
         let known = earlier::addresses(&dir.join(name));
@@ -54,7 +55,7 @@ impl DevNode {
             }
             (None, None) => {
                 let port = FIRST_PORT + u16::from(number - 1) * 10;
-                (free_address(port)?, free_address(port + 1)?)
+                (free_address(loopback, port)?, free_address(loopback, port + 1)?)
             }
         };
         let (namespace, name) = (network.map(|network| network.of(name)), name.to_owned());
@@ -78,6 +79,17 @@ impl DevNode {
     /// Where its agent listens.
     pub(super) fn address(&self) -> String {
         self.grpc.to_string()
+    }
+
+    pub(super) fn ip(&self) -> IpAddr {
+        self.grpc.ip()
+    }
+
+    /// Copies the program into the node's directory, and returns the path of the copy.
+    pub(super) fn install(&self, exe: &Path) -> Result<PathBuf, DevError> {
+        let copy = self.dir.join("muster");
+        std::fs::copy(exe, &copy).map_err(DevError::io(format!("creating {}", copy.display())))?;
+        Ok(copy)
     }
 
     pub(super) fn http_address(&self) -> SocketAddr {
@@ -193,11 +205,10 @@ impl DevNode {
     }
 }
 
-fn free_address(port: u16) -> Result<SocketAddr, DevError> {
-    let wished = SocketAddr::from(([127, 0, 0, 1], port));
-    let listener = TcpListener::bind(wished).or_else(|_| TcpListener::bind(("127.0.0.1", 0)));
-    let listener = listener.map_err(DevError::io("no free port on 127.0.0.1"))?;
-    listener.local_addr().map_err(DevError::io("binding a port on 127.0.0.1"))
+fn free_address(ip: Ipv4Addr, port: u16) -> Result<SocketAddr, DevError> {
+    let listener = TcpListener::bind((ip, port)).or_else(|_| TcpListener::bind((ip, 0)));
+    let listener = listener.map_err(DevError::io(format!("no free port on {ip}")))?;
+    listener.local_addr().map_err(DevError::io(format!("binding a port on {ip}")))
 }
 
 /// Sends a signal.

@@ -29,6 +29,21 @@ pub(super) fn example(dir: &Path) -> PathBuf {
     dir.join("hello.toml")
 }
 
+/// The service file of the PostgreSQL example.
+pub(super) fn postgres_example(dir: &Path) -> PathBuf {
+    dir.join("postgres.toml")
+}
+
+/// The libpq password file of the PostgreSQL example.
+pub(super) fn password_file(dir: &Path) -> PathBuf {
+    dir.join("postgres.pgpass")
+}
+
+/// The parent of a node's PostgreSQL data directory.
+pub(super) fn postgres_home(dir: &Path, node: &str) -> PathBuf {
+    dir.join(node).join("postgres")
+}
+
 /// Where services stamp the clock.
 pub(super) fn stamps(dir: &Path) -> PathBuf {
     dir.join("stamps")

@@ -1,5 +1,6 @@
 //! `muster dev --netns`: its nodes can be cut off, and nothing of it is left at the end, however it ends.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::{PoisonError, RwLock};
@@ -13,16 +14,27 @@ use muster_harness::{HarnessError, Metronome, processes, wait};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, said, says};
+use crate::postgres;
 use crate::scene::{START_TIMEOUT, failed_over_in_time};
 use crate::stage::{Played, Stage};
 
-/// How long a cluster may take to be up or to end.
+/// How long a cluster may take to end, or to change.
 const LIMIT: Duration = Duration::from_secs(30);
+/// How long a cluster may take to be up, including the failover of an example.
+const UP_LIMIT: Duration = Duration::from_secs(120);
 /// How long a write may wait at an agent that reaches no majority: far below `musterctl`'s own 30 s.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 /// The service that `muster dev` writes as an example.
 const SERVICE: &str = "hello";
+/// Phrases that the PostgreSQL example prints.
+const EXAMPLE_OUTPUT: [&str; 5] = [
+    "client:",
+    "is the new primary",
+    "has rejoined as a standby",
+    ", 0 acknowledged rows lost",
+    "target_session_attrs=read-write",
+];
 
 /// The next `muster dev` removes what a killed one left: whoever kills one writes this lock, and the others read it.
 static KILLED: RwLock<()> = RwLock::new(());
@@ -33,6 +45,10 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.alone("dev::on_loopback_no_cable_can_be_pulled", loopback),
         stage.alone("dev::what_a_killed_one_left_is_removed_by_the_next", killed),
         stage.alone("dev::an_earlier_cluster_is_gone_on_with", earlier),
+        postgres::support::stage(stage)
+            .alone("dev::the_postgres_example_fails_over_and_stays_up", postgres_example),
+        postgres::support::stage(stage)
+            .alone("dev::the_postgres_example_runs_as_an_ordinary_user", unprivileged_example),
     ]
 }
 
@@ -123,6 +139,44 @@ fn earlier() -> Played {
     says(&tool::run(&muster, &["dev", "--dir", &dir, "--tour"])?, 107, &["cluster of an earlier run"])
 }
 
+/// The printed connection string must reach the primary, also after a switchover.
+fn postgres_example() -> Played {
+    let _nobody_kills = KILLED.read().unwrap_or_else(PoisonError::into_inner);
+    let mut dev = Dev::start(&["--example", "postgres", "--netns"])?;
+    let log =
+        std::fs::read_to_string(dev.parent.path().join("log")).map_err(HarnessError::io("the output"))?;
+    said("muster dev --example postgres", 0, &log, 0, &EXAMPLE_OUTPUT)?;
+    let connection = log.lines().map(str::trim).find(|line| line.starts_with("host=")).unwrap_or_default();
+    says(&dev.ctl(&["--yes", "service", "switchover", "db"])?, 0, &[])?;
+    let (clients, psql) = (format!("muster-dev-{}-net", dev.pid), postgres::support::bin().join("psql"));
+    let inserted =
+        tool::run_inside(&clients, &psql, &["-Xw", connection, "-c", "INSERT INTO demo VALUES (0)"])?;
+    says(&inserted, 0, &["INSERT 0 1"])?;
+    dev.end(Signal::SIGINT)?;
+    dev.nothing_is_left()
+}
+
+/// On loopback, with `--tour`.
+fn unprivileged_example() -> Played {
+    let parent = tempfile::Builder::new().prefix("muster-test-dev-").tempdir();
+    let parent = parent.map_err(HarnessError::io("a directory"))?;
+    postgres::support::create_owned(parent.path())?;
+    let dir = parent.path().join("dev");
+    let (muster, path) = (Binaries::find()?.muster.display().to_string(), dir.display().to_string());
+    let run = |args: &[&str]| {
+        let user = ["--reuid", "postgres", "--regid", "postgres", "--clear-groups"];
+        tool::run(
+            "setpriv",
+            &[&user[..], &[&muster, "dev", "--example", "postgres", "--dir", &path], args].concat(),
+        )
+    };
+    says(&run(&["--nodes", "2"])?, 107, &["needs 3 nodes", "--nodes"])?;
+    says(&run(&["--tour"])?, 0, &EXAMPLE_OUTPUT)?;
+    let left: Vec<_> =
+        std::fs::read_dir(&dir).map_err(HarnessError::io("the directory"))?.flatten().collect();
+    postgres::support::ensure(left.is_empty(), format!("left behind: {left:?}"))
+}
+
 /// A `muster dev`.
 struct Dev {
     child: Child,
@@ -138,6 +192,8 @@ impl Dev {
         let binaries = Binaries::find()?;
         let parent = tempfile::Builder::new().prefix("muster-test-dev-").tempdir();
         let parent = parent.map_err(HarnessError::io("a directory"))?;
+        std::fs::set_permissions(parent.path(), std::fs::Permissions::from_mode(0o755))
+            .map_err(HarnessError::io("opening the directory to the users of tasks"))?;
         let (child, pid) = spawn(&binaries, parent.path(), args)?;
         let mut dev = Self { child, pid, binaries, parent };
         dev.until_up()?;
@@ -153,11 +209,12 @@ impl Dev {
     }
 
     fn until_up(&mut self) -> Result<(), HarnessError> {
-        wait::until(LIMIT, "'muster dev' to be up", || {
+        wait::unless_wrong(UP_LIMIT, "'muster dev' to be up", || {
             let log = std::fs::read_to_string(self.parent.path().join("log")).unwrap_or_default();
             match self.child.try_wait() {
-                Ok(None) if log.contains("Press Ctrl-C to stop the cluster") => Ok(()),
-                _ => Err(log),
+                Ok(None) if log.contains("Press Ctrl-C to stop the cluster") => Ok(Ok(())),
+                Ok(None) => Ok(Err(log)),
+                _ => Err(HarnessError::broken(format!("'muster dev' has exited:\n{log}"))),
             }
         })
     }

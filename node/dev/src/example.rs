@@ -1,0 +1,128 @@
+//! `muster dev --example postgres`: a replicated PostgreSQL database that fails over while a client writes.
+
+mod installation;
+mod service;
+mod writer;
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+pub(super) use installation::Installation;
+use muster_base::clock;
+use service::{Database, SERVICE};
+use writer::Writer;
+
+use super::client::Client;
+use super::cluster::DevCluster;
+use super::{DevError, paths, say};
+
+/// A failover needs a majority of the nodes to survive.
+pub(super) const MIN_NODES: u16 = 3;
+/// The limit of each step. `initdb` and the copies are slow on a busy disk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the client is shown writing before and after the failover.
+const WRITE_TIME: Duration = Duration::from_secs(2);
+/// The time between two progress lines on a terminal, where each replaces the last, and elsewhere.
+const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The time between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs the demonstration, and returns the lines that tell the user how to continue with the database.
+pub(super) async fn play(
+    cluster: &mut DevCluster,
+    client: &Client,
+    installation: &Installation,
+) -> Result<Vec<String>, DevError> {
+    say(&format!(
+        "\ncreating the service {SERVICE} with the PostgreSQL in {} ...",
+        installation.bin.display()
+    ));
+    let database = Database::create(cluster, client, installation).await?;
+    let old = until_in_sync(client).await?;
+    say(&format!("  {old} is the primary; a commit waits for one of the two standbys"));
+
+    say("starting a client that inserts one row after another ...");
+    let writer = Writer::start(database.servers.clone()).await?;
+    show(&writer, tokio::time::sleep(WRITE_TIME)).await;
+    let old = show(&writer, writer.next_row(|_| true)).await?;
+
+    say(&format!("killing the agent, the guard and the primary on {old} ..."));
+    let crashed = clock::monotonic();
+    cluster.node_mut(&old)?.crash()?;
+    let new = show(&writer, writer.next_row(|node| node != old)).await?;
+    let outage = writer.longest_gap_since(crashed);
+    say(&format!("  {new} is the new primary; writes resumed after {} ms", outage.as_millis()));
+    show(&writer, tokio::time::sleep(WRITE_TIME)).await;
+
+    say(&format!("starting {old} again ..."));
+    let restarted = clock::monotonic();
+    cluster.start_again(&old)?;
+    show(&writer, until_in_sync(client)).await?;
+    say(&format!(
+        "  {old} has rejoined as a standby after {} ms",
+        (clock::monotonic() - restarted).as_millis()
+    ));
+
+    let (acknowledged, lost) = writer.finish().await?;
+    cluster.check()?;
+    say(&format!("\n  write outage: {} ms", outage.as_millis()));
+    say(&format!("  {acknowledged} rows acknowledged, {lost} acknowledged rows lost"));
+    if lost > 0 {
+        return Err(DevError::Broken(format!("the failover of {SERVICE} lost {lost} acknowledged rows")));
+    }
+    say(&format!("\nconnection string:\n  {}", database.connection_string));
+    Ok(suggestions(cluster, installation, &database))
+}
+
+fn suggestions(cluster: &DevCluster, installation: &Installation, database: &Database) -> Vec<String> {
+    let ctl = paths::musterctl(cluster.exe());
+    let enter = cluster.network().map(|network| format!("ip netns exec {} ", network.middle()));
+    let psql = installation.bin.join("psql");
+    vec![
+        format!("{ctl} service show {SERVICE}"),
+        format!("{}{} \"{}\"", enter.unwrap_or_default(), psql.display(), database.connection_string),
+        format!("{ctl} service switchover {SERVICE}"),
+        format!("cat {}      # the service file", paths::postgres_example(cluster.dir()).display()),
+    ]
+}
+
+/// Waits until the service has a primary and two standbys in sync, and returns the primary's node.
+async fn until_in_sync(client: &Client) -> Result<String, DevError> {
+    let deadline = clock::monotonic() + STEP_TIMEOUT;
+    loop {
+        let state = client.status().await.map_err(|error| error.to_string());
+        let obstacle = match state.and_then(|status| service::primary_if_in_sync(&status)) {
+            Ok(primary) => return Ok(primary),
+            Err(obstacle) => obstacle,
+        };
+        if clock::monotonic() > deadline {
+            let what = format!("a primary and two standbys of {SERVICE} ({obstacle})");
+            return Err(DevError::TimedOut { what, waited_s: STEP_TIMEOUT.as_secs() });
+        }
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+    }
+}
+
+/// Shows the client's progress until `work` has finished.
+async fn show<T>(writer: &Writer, work: impl Future<Output = T>) -> T {
+    let is_terminal = std::io::stdout().is_terminal();
+    let interval = if is_terminal { PROGRESS_INTERVALS.0 } else { PROGRESS_INTERVALS.1 };
+    let mut work = std::pin::pin!(work);
+    let result = loop {
+        match tokio::time::timeout(interval, &mut work).await {
+            Ok(result) => break result,
+            Err(_) if is_terminal => replace_line(&writer.progress()),
+            Err(_) => say(&writer.progress()),
+        }
+    };
+    if is_terminal {
+        replace_line("");
+    }
+    result
+}
+
+fn replace_line(text: &str) {
+    let mut stdout = std::io::stdout();
+    // The demonstration continues without a terminal.
+    write!(stdout, "\r\x1b[K{text}").and_then(|()| stdout.flush()).ok();
+}

@@ -15,7 +15,7 @@ const STAMPS: &str = "address";
 
 pub fn primary_fails(cluster: &mut Cluster) -> Played {
     let rest = format!(
-        "[[service.task]]\nname = \"address\"\nonly = \"primary\"\n[service.task.vip]\naddress = \"{ADDRESS}/24\"\n"
+        "[[service.task]]\nname = \"address\"\nonly = \"primary\"\n[service.task.vip]\naddress = \"{ADDRESS}\"\n"
     );
     let ip = ADDRESS.parse().map_err(|_| HarnessError::broken("the virtual IP is invalid"))?;
     let _stamping = address::stamp(cluster, STAMPS, ip);

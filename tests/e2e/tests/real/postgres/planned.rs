@@ -50,7 +50,7 @@ fn switchover(scene: &mut Scene) -> Played {
 
 fn drain(scene: &mut Scene) -> Played {
     let (old, start) = (scene.primary()?, Moment::now());
-    scene.cluster.musterctl(&["--yes", "node", "drain", &old])?.success()?;
+    scene.cluster.musterctl(&["--yes", "drain", &old])?.success()?;
     scene.replaced(&old, "drain", start)?;
     ensure(scene.sql(&old, "SELECT 1").is_err(), format!("the server on the drained node {old} still runs"))?;
     scene.cluster.api().undrain(&old)?;

@@ -17,9 +17,9 @@ use super::{Database, Login, PORT, Session, TIMEOUT, ensure};
 use crate::stage::Played;
 
 /// The pause between two statements of one client.
-const PERIOD: Duration = Duration::from_millis(10);
+const PERIOD: Duration = Duration::from_millis(20);
 /// The additional pause while the local server is down or a standby.
-const IDLE: Duration = Duration::from_millis(30);
+const IDLE: Duration = Duration::from_millis(50);
 /// The number of rows that [`Writer::progress`] waits for.
 const PROGRESS_ROWS: usize = 10;
 

@@ -1,4 +1,4 @@
-//! Maintenance under write load: agent restarts, switchovers, drains and scaling.
+//! Maintenance under write load: agent restarts, switchovers, drains, scaling, and moving an instance.
 
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError};
@@ -14,7 +14,8 @@ pub fn maintenance(cluster: &mut Cluster) -> Played {
         switchover(&mut scene)?;
         drain(&mut scene)?;
     }
-    scale(&mut scene)
+    scale(&mut scene)?;
+    move_standby(&scene)
 }
 
 /// The primary commits without its agent, and stays the primary.
@@ -71,9 +72,28 @@ fn scale(scene: &mut Scene) -> Played {
         scene.start(&old)?;
         scene.settle()?;
     }
-    let status = scene.settle()?;
-    let spare = scene.cluster.others(&[]).into_iter().find(|node| status.on(node).is_none());
-    let spare = spare.ok_or_else(|| HarnessError::broken("every node still has an instance"))?;
+    let spare = spare(scene)?;
     ensure(scene.sql(&spare, "SELECT 1").is_err(), format!("the removed instance on {spare} still runs"))?;
     ensure(scene.db.data(&spare).join("PG_VERSION").exists(), "scaling down deleted a data directory")
+}
+
+/// The target still has the data of a removed instance, which is on an earlier timeline.
+fn move_standby(scene: &Scene) -> Played {
+    let (status, target) = (scene.settle()?, spare(scene)?);
+    let source = status.standbys().swap_remove(0);
+    let instance =
+        status.on(&source).and_then(|instance| instance.json["instance"].as_str()).unwrap_or_default();
+    scene.cluster.musterctl(&["--yes", "move", instance, "--to", &target])?.success()?;
+    scene.db.until(scene.cluster, &format!("{target} to replace {source}"), |status| {
+        (status.is_healthy() && status.on(&source).is_none() && status.on(&target).is_some()).then_some(())
+    })?;
+    scene.command("switchover", &["--to", &target])?;
+    scene.verify()
+}
+
+/// The node without an instance.
+fn spare(scene: &Scene) -> Result<String, HarnessError> {
+    let status = scene.settle()?;
+    let spare = scene.cluster.others(&[]).into_iter().find(|node| status.on(node).is_none());
+    spare.ok_or_else(|| HarnessError::broken("every node has an instance"))
 }

@@ -59,8 +59,8 @@ pub enum Database {
 /// Writes a line to the task's log.
 pub fn say(line: impl std::fmt::Display) {
     use std::io::Write;
-    // A full or closed log must not end the database.
-    let _unwritten = writeln!(std::io::stderr(), "muster: {line}");
+    // A full or closed log must not end the database. One write keeps the line apart from the server's.
+    let _unwritten = std::io::stderr().write_all(format!("muster: {line}\n").as_bytes());
 }
 
 /// Runs until the task is stopped.

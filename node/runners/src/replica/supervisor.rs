@@ -151,9 +151,9 @@ impl<B: Backend> Supervisor<B> {
             return;
         }
         let Some(directive) = directives.borrow_and_update().clone() else { return };
-        if is_new_role(self.instance.directive(), &directive)
-            || self.instance.directive().settings != directive.settings
-        {
+        if is_new_role(self.instance.directive(), &directive) {
+            (self.retry, self.instance.report.problem, self.instance.report.message) = (None, None, None);
+        } else if self.instance.directive().settings != directive.settings {
             self.retry = None;
         }
         self.instance.direct(directive);

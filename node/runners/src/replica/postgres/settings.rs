@@ -59,8 +59,10 @@ impl State {
     }
 
     fn problem(&self) -> Option<String> {
-        let parameters = self.invalid_parameters.as_ref().map(|(_, reason)| reason);
-        parameters.or(self.invalid_hba.as_ref().map(|(_, reason)| reason)).cloned()
+        let parameters = self.invalid_parameters.iter().map(|(_, reason)| reason.as_str());
+        let all: Vec<_> =
+            parameters.chain(self.invalid_hba.iter().map(|(_, reason)| reason.as_str())).collect();
+        (!all.is_empty()).then(|| all.join("; "))
     }
 
     /// Host names are resolved here: with a name in `pg_hba.conf`, the server would look up every client's address.
@@ -88,6 +90,20 @@ impl State {
         };
         self.peers.values().flat_map(|(addresses, _)| addresses).map(source).collect()
     }
+}
+
+/// PostgreSQL accepts these values in a configuration file, but cannot run a standby with them.
+fn check_replication(parameters: &Parameters) -> Result<(), String> {
+    const FORBIDDEN: [(&str, &str); 2] = [("wal_level", "minimal"), ("max_wal_senders", "0")];
+    let is_set = |(name, value): &(&str, &str)| {
+        parameters
+            .iter()
+            .any(|(key, text)| key.eq_ignore_ascii_case(name) && text.eq_ignore_ascii_case(value))
+    };
+    FORBIDDEN
+        .into_iter()
+        .find(is_set)
+        .map_or(Ok(()), |(name, value)| Err(format!("{name} = {value} prevents replication")))
 }
 
 impl Postgres {
@@ -158,8 +174,8 @@ impl Postgres {
         replace_file(&candidate, &self.server_file(directive, declared))?;
         let result = tools::read_parameter(&self.layout, &candidate, "port").await?;
         super::remove_file(&candidate)?;
-        match result {
-            Ok(_) => {
+        match result.and_then(|_| check_replication(declared)) {
+            Ok(()) => {
                 self.accept(Settings { parameters: declared.clone(), ..self.settings.accepted.clone() })?
             }
             Err(reason) => {

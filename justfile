@@ -15,10 +15,23 @@ test-long:
     just real-long
     cargo test --workspace --all-features --lib --bins
 
-# The long forms of the tests with real processes: upgrades, voter changes, pauses, backups, recovery, drills and fencing.
+# The long forms of the tests with real processes: upgrades, voter changes, pauses, backups, recovery, drills, fencing and databases.
 real-long:
-    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog::; do \
+    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog:: postgres; do \
         MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
+    done
+
+# Runs the PostgreSQL tests with other major versions, from conda-forge; needs root and micromamba.
+real-postgres VERSIONS="13 18":
+    #!/bin/sh
+    set -eu
+    # The user postgres must be able to read the programs.
+    root=$(mktemp -d /var/tmp/muster-postgres.XXXXXX)
+    trap 'rm -rf "$root"' EXIT
+    chmod 755 "$root"
+    for version in {{VERSIONS}}; do
+        micromamba create --quiet --yes --prefix "$root/$version" --channel conda-forge "postgresql=$version"
+        MUSTER_TEST_POSTGRES_BIN="$root/$version/bin" cargo test --workspace --test real postgres
     done
 
 # Formats, and applies clippy's automatic fixes.
@@ -47,9 +60,11 @@ bench-peers *ARGS:
 mutants *ARGS:
     .ci/mutants {{ARGS}}
 
-# The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root.
+# The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root and micromamba.
 soak MINUTES="60" *ARGS:
     just real-long
+    just real-postgres
+    MUSTER_LONG=1 cargo test --workspace --test promotion
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 

@@ -1,5 +1,55 @@
-//! PLACEHOLDER
+//! The features of the `postgres` driver: settings, upgrades, adoption and the WAL archive.
 
-pub fn trials(_: &crate::stage::Stage) -> Vec<libtest_mimic::Trial> {
-    Vec::new()
+mod adoption;
+mod archive;
+mod plain;
+mod settings;
+
+use libtest_mimic::Trial;
+use muster_harness::{Cluster, HarnessError};
+
+use crate::postgres::support::{self, Database, Replication};
+use crate::stage::{Played, Stage};
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let stage = support::stage(stage).needing(&[plain::RUNUSER, settings::OPENSSL]);
+    vec![
+        stage.own("postgres_features::settings_are_reloaded_or_rolled_out", 3, settings::change),
+        stage.own("postgres_features::a_database_is_adopted_in_place", 3, adoption::in_place),
+        stage.own("postgres_features::the_archive_restores_across_a_failover", 3, archive::restore),
+    ]
+}
+
+/// Forms a cluster with a long lease, so that a busy machine causes no failover.
+fn prepare(cluster: &mut Cluster) -> Result<Database, HarnessError> {
+    let db = Database::prepare(cluster)?;
+    cluster.musterctl(&["--yes", "cluster", "set", "timing.profile=cloud"])?.success()?;
+    Ok(db)
+}
+
+fn nodes(cluster: &Cluster) -> Vec<String> {
+    cluster.others(&[])
+}
+
+/// Runs `musterctl service VERB db ARGS`, which must succeed.
+fn command(cluster: &Cluster, db: &Database, verb: &str, args: &[&str]) -> Played {
+    db.command(cluster, verb, args)?.success().map(drop).map_err(|error| db.with_logs(cluster, &error))
+}
+
+/// Waits until a query returns `expected` on every node.
+fn everywhere(cluster: &Cluster, db: &Database, query: &str, expected: &str) -> Played {
+    nodes(cluster).iter().try_for_each(|node| db.until_sql(cluster, node, query, expected))
+}
+
+/// Whether the problem of a node's instance contains `text`.
+fn has_problem(status: &Replication, node: &str, text: &str) -> bool {
+    status
+        .on(node)
+        .and_then(|instance| instance.json["problem"].as_str())
+        .is_some_and(|all| all.contains(text))
+}
+
+fn until_problem(cluster: &Cluster, db: &Database, node: &str, text: &str) -> Played {
+    let what = format!("{node} to report {text:?}");
+    db.until(cluster, &what, |status| has_problem(status, node, text).then_some(()))
 }

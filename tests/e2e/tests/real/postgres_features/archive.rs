@@ -1,0 +1,93 @@
+//! WAL archiving across a failover, a point-in-time restore with PostgreSQL's own programs, and the adoption of its result.
+
+use std::path::Path;
+
+use muster_harness::{Cluster, HarnessError, wait};
+
+use super::plain::Plain;
+use super::{command, everywhere, prepare, until_problem};
+use crate::postgres::support::{Database, Keys, TIMEOUT, create_owned, ensure};
+use crate::stage::Played;
+
+const ROWS: &str = "SELECT string_agg(name, ' ' ORDER BY name) FROM steps";
+
+pub fn restore(cluster: &mut Cluster) -> Played {
+    let db = prepare(cluster)?;
+    let archive = db.root().join("archive");
+    create_owned(&archive)?;
+    db.apply(cluster, &keys(&archive))?;
+    db.healthy(cluster)?;
+    let first = db.primary(cluster)?;
+    db.sql(cluster, &first, "CREATE TABLE steps AS SELECT 'a' AS name")?;
+    let backup = Plain { node: first.clone(), data: db.home(&first).join("backup") };
+    let socket = format!("{}.muster", db.data(&first).display());
+    backup.run(cluster, "pg_basebackup", &["-h", &socket, "-c", "fast", "--no-sync"])?;
+
+    // The first primary fails before it has archived the segment with this row.
+    let outage = archive.join(format!("fails-on-{first}"));
+    std::fs::write(&outage, "").map_err(HarnessError::io("breaking the archive"))?;
+    db.sql(cluster, &first, "INSERT INTO steps VALUES ('b')")?;
+    let unarchived = db.sql(cluster, &first, "SELECT pg_walfile_name(pg_switch_wal())")?;
+    db.sql(cluster, &first, "INSERT INTO steps VALUES ('c')")?;
+    until_problem(cluster, &db, &first, "archive_command fails")?;
+    cluster.host(&first)?.crash()?;
+    let second = db.successor(cluster, &first)?;
+    cluster.host(&first)?.start()?;
+    until_archived(&archive, &unarchived)?;
+
+    db.sql(cluster, &second, "INSERT INTO steps VALUES ('d')")?;
+    let target = db.sql(cluster, &second, "SELECT clock_timestamp()")?;
+    db.sql(cluster, &second, "DELETE FROM steps")?;
+    until_archived(&archive, &db.sql(cluster, &second, "SELECT pg_walfile_name(pg_switch_wal())")?)?;
+    db.healthy(cluster)?;
+    command(cluster, &db, "remove", &[])?;
+    recover(cluster, &db, &backup, &archive, &target)
+}
+
+/// Each node has its own working directory, by which the command can be made to fail on one of them.
+fn keys(archive: &Path) -> Keys {
+    let archive = archive.display();
+    let postgres = format!(
+        "archive_command = 'test ! -e {archive}/fails-on-$(basename $(dirname $PWD)) && cp %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f'\n\
+         restore_command = 'cp {archive}/%f %p'\n"
+    );
+    Keys { postgres, ..Keys::default() }
+}
+
+fn until_archived(archive: &Path, name: &str) -> Played {
+    wait::until(TIMEOUT, &format!("{name} to be archived"), || {
+        archive.join(name).exists().then_some(()).ok_or_else(|| "it is missing".to_owned())
+    })
+}
+
+/// The steps of the manual.
+fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path, target: &str) -> Played {
+    for node in super::nodes(cluster) {
+        wait::until(TIMEOUT, &format!("the server on {node} to stop"), || {
+            if db.data(&node).join("postmaster.pid").exists() { Err("it runs".to_owned()) } else { Ok(()) }
+        })?;
+        std::fs::remove_dir_all(db.data(&node)).map_err(HarnessError::io("removing the data"))?;
+    }
+    let restored = Plain::of(db, &backup.node);
+    std::fs::rename(&backup.data, &restored.data).map_err(HarnessError::io("moving the backup"))?;
+    let recovery = format!(
+        "restore_command = 'cp {}/%f %p'\nrecovery_target_time = '{target}'\nrecovery_target_action = promote",
+        archive.display()
+    );
+    restored.append("postgresql.auto.conf", &recovery)?;
+    restored.append("recovery.signal", "")?;
+    restored.start(cluster)?;
+    db.until_sql(cluster, &restored.node, "SELECT pg_is_in_recovery()", "f")?;
+    let rows = db.sql(cluster, &restored.node, ROWS)?;
+    ensure(rows == "a b c d", format!("the restore has the rows {rows:?}"))?;
+    restored.stop(cluster)?;
+
+    let archive = db.root().join("new-archive");
+    create_owned(&archive)?;
+    let mut keys = keys(&archive);
+    keys.postgres += &format!("adopt = {:?}\n", restored.node);
+    db.apply(cluster, &keys)?;
+    db.healthy(cluster)?;
+    db.sql(cluster, &restored.node, "INSERT INTO steps VALUES ('e')")?;
+    everywhere(cluster, db, ROWS, "a b c d e")
+}

@@ -34,7 +34,7 @@ groups:
         annotations:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
       - alert: MusterHostProblem
-        expr: max by (node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device"}) > 0
+        expr: max by (node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -159,3 +159,72 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "The history of {{ $labels.instance }} misses events"
+  - name: muster-replication
+    rules:
+      - alert: MusterNoPrimary
+        expr: max by (service) (muster_replication_has_primary and on (instance) muster_raft_is_leader == 1) == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} has no primary"
+          description: "'musterctl service explain {{ $labels.service }}' names the missing responses."
+      - alert: MusterCommitsBlocked
+        expr: max by (service) (muster_replication_commits_blocked and on (instance) muster_raft_is_leader == 1) == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "Commits of {{ $labels.service }} wait for a standby"
+          description: "'musterctl service show {{ $labels.service }}' lists the state of each instance."
+      - alert: MusterConfirmationsReduced
+        expr: >-
+          max by (service) (muster_replication_confirmed_by and on (instance) muster_raft_is_leader == 1)
+          < max by (service) (muster_replication_declared_confirmed_by and on (instance) muster_raft_is_leader == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.service }} commits with fewer confirmations than declared"
+          description: "'musterctl service show {{ $labels.service }}' lists the state of each instance."
+      - alert: MusterCannotFailOver
+        expr: >-
+          max by (service) (muster_replication_can_fail_over and on (instance) muster_raft_is_leader == 1) == 0
+          and max by (service) (muster_replication_has_primary and on (instance) muster_raft_is_leader == 1) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.service }} could not fail over if its primary failed"
+          description: "'musterctl service show {{ $labels.service }}' lists the state of each instance."
+      - alert: MusterFailoverPaused
+        expr: max by (service) (muster_replication_failover_paused and on (instance) muster_raft_is_leader == 1) == 1
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "Automatic failover of {{ $labels.service }} is paused"
+          description: "Run 'musterctl service resume-failover {{ $labels.service }}' if the maintenance is over."
+      - alert: MusterReplicaFault
+        expr: max by (service, node) (muster_replica_problem and on (instance) muster_raft_is_leader == 1) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The instance of {{ $labels.service }} on {{ $labels.node }} reports a fault"
+          description: "'musterctl service show {{ $labels.service }}' lists the state of each instance."
+      - alert: MusterReplicaStale
+        expr: max by (service, node) (muster_replica_stale and on (instance) muster_raft_is_leader == 1) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The replication status of {{ $labels.service }} on {{ $labels.node }} is out of date"
+          description: "Check the agent on {{ $labels.node }}."
+      - alert: MusterReplicaLagging
+        expr: max by (service, node) (muster_replica_lag_bytes and on (instance) muster_raft_is_leader == 1) > 256 * 1024 * 1024
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby of {{ $labels.service }} on {{ $labels.node }} is more than 256 MiB behind"
+          description: "'musterctl service show {{ $labels.service }}' lists the state of each instance."
+      - alert: MusterRestartPending
+        expr: max by (service, node) (muster_replica_pending_restart and on (instance) muster_raft_is_leader == 1) == 1
+        for: 1d
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.service }} on {{ $labels.node }} needs a restart to apply a parameter"
+          description: "Run 'musterctl service restart {{ $labels.service }}'."

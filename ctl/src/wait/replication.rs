@@ -126,7 +126,7 @@ fn ended(name: &str, message: String) -> Verdict {
 }
 
 fn is_ready(standby: &pb::ReplicaStatus) -> bool {
-    standby.state == "streaming" && standby.in_sync && !standby.reinit_pending
+    standby.state == "streaming" && standby.in_sync && !standby.reinit_pending && !standby.stale
 }
 
 fn place(replica: &pb::ReplicaStatus) -> String {
@@ -140,6 +140,9 @@ fn place(replica: &pb::ReplicaStatus) -> String {
 fn progress(replica: &pb::ReplicaStatus) -> String {
     if replica.node.is_empty() {
         return format!("a node for {}", replica.instance);
+    }
+    if replica.stale {
+        return format!("the agent of {} to report", place(replica));
     }
     let details = [&replica.state, &replica.problem, &replica.message];
     let details: Vec<&str> =

@@ -45,6 +45,7 @@ pub async fn switch(
     if detach || !reply.changed {
         return Ok(Outcome::new(reply, service, "switchover"));
     }
+    let to = to.or(Some(target.as_str()).filter(|target| !target.is_empty()));
     run.wait_at_most(PROMOTION_TIME);
     let status = wait::until(run, |status, _| replication::switched(status, service, &before, to)).await?;
     Ok(Outcome::awaited(reply, service, &new_primary(&status, service, "switchover", start)?))

@@ -25,6 +25,8 @@ mod logs;
 mod members;
 #[path = "api/pair.rs"]
 mod pair;
+#[path = "api/promotion.rs"]
+mod promotion;
 #[path = "api/renewal.rs"]
 mod renewal;
 #[path = "api/roles.rs"]

@@ -11,6 +11,7 @@ mod errors;
 mod events;
 mod fake;
 mod offline;
+mod promotion;
 mod reads;
 mod rollout;
 mod run;

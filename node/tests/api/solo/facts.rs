@@ -52,7 +52,8 @@ impl Solo {
         self.node_at(name, role, "127.0.0.1:1").await
     }
 
-    pub(super) async fn node_at(&self, name: &str, role: Role, address: &str) -> (NodeId, Credentials) {
+    /// The same with an advertised address.
+    pub async fn node_at(&self, name: &str, role: Role, address: &str) -> (NodeId, Credentials) {
         let hash = *blake3::hash(name.as_bytes()).as_bytes();
         let (id, expires) = (name.to_owned(), muster_core::time::Timestamp(u64::MAX));
         self.write(Command::CreateToken(TokenGrant { id, hash, role, expires, uses: 1 })).await;

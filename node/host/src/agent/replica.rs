@@ -1,5 +1,7 @@
 //! Connects the runners of replicated tasks to the replicated state: sends each its directive, and records its reports.
 
+mod reports;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use muster_base::clock;
 use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, NodeName, SlotId};
-use muster_core::promotion::{Activity, Data, Directive, Order, Report};
+use muster_core::promotion::{Activity, Directive, Order, Report};
 use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_guard::protocol::Request;
@@ -20,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::reports::Reports;
 use super::health::{HealthReport, Verdict};
 use crate::driver::TaskId;
 use crate::driver::calls::ORDER_TIME;
@@ -27,8 +30,8 @@ use crate::guard_link::GuardLink;
 
 /// The pause between attempts to connect doubles from the first to the second of these.
 const CONNECT_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
-/// Positions and other details on which no decision depends are recorded at most this often.
-const DETAIL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a submitted report may take to appear in this node's state before it is submitted again.
+const APPLY_TIME: Duration = Duration::from_secs(2);
 /// The pause after a report or a request to the guard has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A runner reports every second. One that is silent for this long is restarted.
@@ -112,38 +115,43 @@ impl Link {
 
     /// Runs until the connection fails.
     async fn exchange(&mut self, mut connection: Connection) -> io::Result<io::Error> {
-        let (mut report, mut sent) = (None::<Report>, None::<Directive>);
+        let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
-        let mut details_due = clock::monotonic();
         loop {
-            let state = Arc::clone(&self.shared.state.borrow_and_update());
-            let mut wake = self.heard + SILENCE_LIMIT;
-            if let Some((report, directive)) = report.as_ref().zip(self.directive(&state)) {
-                if recording.is_terminated() && self.is_due(&state, report, &directive, details_due) {
-                    recording = self.record(report.clone()).fuse();
-                    details_due = clock::monotonic() + DETAIL_INTERVAL;
+            let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
+            let mut wake = reports.wake(now).unwrap_or(self.heard + SILENCE_LIMIT);
+            if let Some(report) = reports.take_for_host(now) {
+                self.shared.reports.send((self.runner.clone(), report)).await.map_err(io::Error::other)?;
+            }
+            if let Some(directive) = self.directive(&state) {
+                let recorded = self.recorded(&state);
+                if let Some(report) =
+                    recorded.and_then(|old| reports.take_for_state(old, directive.barrier(), now))
+                {
+                    recording = self.record(report).fuse();
                 }
-                let is_new = sent.as_ref().is_none_or(|sent| {
-                    Directive { revision: directive.revision, ..sent.clone() } != directive
-                });
-                if is_new && self.arm(&state, report, &directive, sent.as_ref()).await {
-                    connection.send(&directive).await?;
-                    sent = Some(directive);
-                } else if is_new {
-                    wake = clock::monotonic() + RETRY_PAUSE;
+                let is_new = |_: &&Report| {
+                    sent.as_ref().is_none_or(|sent| {
+                        Directive { revision: directive.revision, ..sent.clone() } != directive
+                    })
+                };
+                if let Some(report) = reports.latest().filter(is_new) {
+                    if self.arm(&state, report, &directive, sent.as_ref()).await {
+                        connection.send(&directive).await?;
+                        sent = Some(directive);
+                    } else {
+                        wake = clock::monotonic() + RETRY_PAUSE;
+                    }
                 }
             }
             tokio::select! {
                 biased;
                 received = connection.receive::<Report>() => {
-                    let received = received?;
+                    reports.receive(received?, clock::monotonic());
                     self.heard = clock::monotonic();
-                    if report.replace(received.clone()).as_ref() != Some(&received) {
-                        self.shared.reports.send((self.runner.clone(), received)).await.map_err(io::Error::other)?;
-                    }
                 }
                 changed = self.shared.state.changed() => changed.map_err(io::Error::other)?,
-                () = &mut recording, if !recording.is_terminated() => {}
+                () = &mut recording, if !recording.is_terminated() => reports.finish_submission(),
                 () = sleep_until(wake) => if clock::monotonic() >= self.heard + SILENCE_LIMIT {
                     return Ok(io::ErrorKind::TimedOut.into());
                 },
@@ -157,20 +165,11 @@ impl Link {
         state.directive(&self.runner.id.slot)
     }
 
-    /// Whether the report differs from the recorded one, and should be recorded now.
-    fn is_due(&self, state: &State, report: &Report, directive: &Directive, details_due: Instant) -> bool {
+    /// The member's report in the state, if the state would accept another one.
+    fn recorded<'a>(&self, state: &'a State) -> Option<&'a Report> {
         let slot = &self.runner.id.slot;
-        let Some(member) = state.replica_sets.get(&slot.service).and_then(|set| set.members.get(&slot.index))
-        else {
-            return false;
-        };
-        let placement = state.slots.get(slot).and_then(|slot| slot.placement(self.runner.generation));
-        let is_accepted = placement.is_some_and(|placement| placement.session.is_some());
-        let is_informative = report.data != Data::Unknown || report.problem.is_some();
-        is_accepted
-            && is_informative
-            && member.report != *report
-            && (report.is_urgent(&member.report, directive.barrier()) || clock::monotonic() >= details_due)
+        state.slots.get(slot)?.placement(self.runner.generation)?.session?;
+        Some(&state.replica_sets.get(&slot.service)?.members.get(&slot.index)?.report)
     }
 
     /// Submits a report, and waits until this node's state shows the result.
@@ -189,7 +188,7 @@ impl Link {
                 Ok(reply) => {
                     let applied =
                         async { state.wait_for(|state| state.revision >= reply.revision).await.is_ok() };
-                    let _is_applied = tokio::time::timeout(DETAIL_INTERVAL, applied).await;
+                    let _is_applied = tokio::time::timeout(APPLY_TIME, applied).await;
                 }
                 Err(error) => {
                     tracing::debug!("the report of a replica was not recorded: {error}");

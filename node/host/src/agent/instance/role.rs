@@ -3,7 +3,7 @@
 use muster_core::command::Command;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::lifecycle::{Report as Seen, TaskState};
-use muster_core::promotion::{Activity, Report};
+use muster_core::promotion::{Activity, Data, Report};
 use muster_core::spec::TaskSpec;
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::slot::InstanceState;
@@ -91,6 +91,11 @@ impl Instance {
             Some(Activity::Primary | Activity::Streaming) => return seen,
             // A restarted agent reconnects within milliseconds, and restarts a runner that stays silent.
             None if self.runner().is_some_and(|runner| runner.start == 0) => return seen,
+            Some(Activity::Starting)
+                if report.is_some_and(|report| !matches!(report.data, Data::Unknown | Data::Present)) =>
+            {
+                "waiting for a primary to copy from"
+            }
             None | Some(Activity::Starting) => "the database is starting",
             Some(Activity::Detached) => "waiting for the election of a primary",
             Some(Activity::Copying) => "preparing the data",

@@ -278,13 +278,20 @@ impl ReplicaSet {
             let problem = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             return format!("waiting for {} to {verb} the data{problem}", context.name(seed));
         }
-        if let Some(host) =
-            context.hosts.iter().find(|(id, _)| data(id) == Some(Data::Foreign)).map(|(_, host)| host)
-        {
-            return format!(
-                "the data directory on {0} is not empty; add adopt = \"{0}\" to start from that data, or move it away",
-                host.name
-            );
+        let foreign = context.hosts.iter().filter(|(id, _)| data(id) == Some(Data::Foreign));
+        match foreign.map(|(_, host)| host.name.as_str()).collect::<Vec<_>>().as_slice() {
+            [] => {}
+            [host] => {
+                return format!(
+                    "the data directory on {host} is not empty; add adopt = \"{host}\" to start from that data, or move it away"
+                );
+            }
+            hosts => {
+                return format!(
+                    "the data directories on {} are not empty; set adopt to the node that was the last primary, or move them away",
+                    hosts.join(", ")
+                );
+            }
         }
         match context.hosts.keys().find(|id| data(id) != Some(Data::Empty)) {
             Some(id) => {

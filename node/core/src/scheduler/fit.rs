@@ -126,9 +126,14 @@ impl<'a> Fit<'a> {
         let preferences = [
             (site.node.maintenance, Refused::Maintenance),
             (site.node.drain.is_some(), Refused::Draining),
-            (site.node.cordoned, Refused::Cordoned),
+            (site.node.cordoned && !self.has_data_on(site.node.id), Refused::Cordoned),
         ];
         preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
+    }
+
+    /// A database that returns to its data brings nothing new to a cordoned node, and can run nowhere else.
+    fn has_data_on(&self, node: NodeId) -> bool {
+        self.state.replica_sets.get(&self.spec().name).is_some_and(|set| set.member_on(node).is_some())
     }
 
     /// Whether a node is as the declaration requires.

@@ -100,9 +100,15 @@ impl<'a> PlacementQuery<'a> {
 
     /// The nodes that come into question at all.
     pub(super) fn sites(&self) -> impl Iterator<Item = Site<'_>> {
-        let is_bound = self.spec().mode == Mode::Everywhere;
-        let own = || self.context.place_of(NodeId(self.slot.index));
-        self.context.sites(if is_bound { own() } else { self.context.everywhere() })
+        let own = (self.spec().mode == Mode::Everywhere)
+            .then_some(NodeId(self.slot.index))
+            .or(self.node_with_data());
+        self.context.sites(own.map_or_else(|| self.context.everywhere(), |node| self.context.place_of(node)))
+    }
+
+    /// The node to which an instance of a promotable service is bound.
+    fn node_with_data(&self) -> Option<NodeId> {
+        self.context.state.replica_sets.get(&self.slot.service)?.members.get(&self.slot.index)?.node
     }
 
     /// The best node, if any is eligible.
@@ -125,6 +131,8 @@ impl<'a> PlacementQuery<'a> {
             "an operator asked for it".to_owned()
         } else if self.purpose == Purpose::Stay(node.id) {
             "in place".to_owned()
+        } else if self.node_with_data().is_some() {
+            "its data is on this node".to_owned()
         } else if eligible == 1 {
             "the only eligible node".to_owned()
         } else {

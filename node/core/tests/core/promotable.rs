@@ -10,7 +10,8 @@ use muster_core::plan::ActionKind;
 use muster_core::promotion::{Activity, Data, Order, Position, ReplicaSet, Report};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler;
-use muster_core::spec::{Mode, Replication, RoleSpec, ServiceSpec};
+use muster_core::spec::driver::postgres::Programs;
+use muster_core::spec::{Driver, Mode, PostgresSpec, Replication, RoleSpec, ServiceSpec};
 use muster_core::state::replica_sets::PromotionCommand;
 
 use crate::world::{GUARD, World, name, slot, spec};
@@ -128,6 +129,7 @@ fn a_lost_primary_is_succeeded_and_returns_to_its_data_as_a_standby() {
         world.state.failovers.finished.iter().map(|record| (record.slot.index, record.to.clone())).collect();
     assert_eq!(records, [(0, world.state.node_name(node(&world, 1)))]);
 
+    world.must(Command::ChangeNode { node: lost, change: NodeChange::Cordon(true) });
     world.open(lost, Vec::new());
     assert_eq!(settle(&mut world).0, []);
     assert_eq!(world.state.slots[&slot("db", 0)].current().unwrap().node, lost);
@@ -259,4 +261,47 @@ fn the_adopted_node_gets_the_first_primary_even_if_it_is_named_later() {
         assert_eq!(promoted.iter().map(|member| node(&world, *member)).collect::<Vec<_>>(), [source]);
         assert_eq!((set(&world).quorum.members.len(), set(&world).quorum.confirmed_by), (3, 1));
     }
+}
+
+#[test]
+fn a_change_that_cannot_be_rolled_out_needs_a_stopped_service() {
+    let postgres = |version, port| {
+        let mut spec = spec("db", Mode::Promotable(Replication::new(3)));
+        spec.tasks[0].driver = Driver::Postgres(Box::new(PostgresSpec {
+            programs: Programs::new(Some(version), String::new()),
+            data: "/var/lib/db".to_owned(),
+            port,
+            user: None,
+            password: crate::secrets::password(),
+            superuser_password: None,
+            adopt: None,
+            settings: Default::default(),
+            tls: None,
+            archive: None,
+            keep_old_data: None,
+        }));
+        spec
+    };
+    let mut world = crate::secrets::world();
+    crate::secrets::create_password(&mut world);
+    world.put(postgres(15, 5432)).reply.unwrap();
+    world.wait(Duration::from_secs(6));
+    settle(&mut world);
+    for (spec, key) in [(postgres(16, 5432), "version: "), (postgres(15, 5433), "port: ")] {
+        let refusal = world.put(spec).reply.unwrap_err().to_string();
+        assert!(refusal.contains(key), "{refusal}");
+    }
+    world.must(Command::SetServiceWanted { service: name("db"), wanted: false });
+    world.come_to_rest();
+    world.put(postgres(15, 5433)).reply.unwrap();
+}
+
+#[test]
+fn the_exit_of_a_primary_on_a_drilled_host_is_recorded_as_that_drill() {
+    let mut world = running(3);
+    let (node, timeline) = (node(&world, 0), set(&world).timeline);
+    let drill = muster_core::state::failover::DrillCommand::Node(world.state.nodes[&node].session.unwrap());
+    let revision = world.must(Command::Drill(drill)).reply.unwrap().revision;
+    world.must(promotion(PromotionCommand::PrimaryExited { node, timeline, guard_boot: GUARD }));
+    assert_eq!(world.state.failovers.open[&slot("db", 0)].drill, Some(revision));
 }

@@ -10,7 +10,7 @@ use super::world::{World, name, slot, spec};
 const FIRST: SecretKeyId = SecretKeyId([1; 16]);
 const SECOND: SecretKeyId = SecretKeyId([2; 16]);
 
-fn password() -> SecretName {
+pub fn password() -> SecretName {
     SecretName::new("db-password").unwrap()
 }
 
@@ -35,7 +35,7 @@ fn user_of_it(service: &str) -> ServiceSpec {
 }
 
 /// Three voters that all hold the first key.
-fn world() -> World {
+pub fn world() -> World {
     let mut world = World::new(3, 3);
     world.must(Command::OfferSecretKey { key: FIRST });
     let nodes: Vec<u64> = world.state.nodes.keys().map(|id| id.0).collect();
@@ -43,6 +43,10 @@ fn world() -> World {
         world.must(hold(node, FIRST));
     }
     world
+}
+
+pub fn create_password(world: &mut World) {
+    world.must(put(FIRST, SecretWrite::Create));
 }
 
 fn refusal(world: &mut World, command: Command) -> Refusal {

@@ -153,8 +153,12 @@ impl State {
         let missed = record.rto.filter(|_| record.missed_rto());
         let missed = missed.map(|rto| format!(", which exceeds its rto of {} ms", rto.as_millis()));
         let (slot, name) = (&record.slot, self.name_of(node));
-        let message =
-            format!("instance {slot} recovered on {name} in {took_ms} ms{}", missed.unwrap_or_default());
+        let subject = if self.replica_sets.contains_key(&slot.service) {
+            format!("the primary of service {}", slot.service)
+        } else {
+            format!("instance {slot}")
+        };
+        let message = format!("{subject} recovered on {name} in {took_ms} ms{}", missed.unwrap_or_default());
         self.instance_event(EventKind::InstanceRecovered, slot, node, message)
             .with("cause", record.cause.as_str())
             .with("from", &record.from)

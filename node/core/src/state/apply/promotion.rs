@@ -10,7 +10,7 @@ use crate::plan::Target;
 use crate::promotion::rules::Sound;
 use crate::promotion::{Change, Context, ElectionCause, MemberId, ReplicaSet};
 use crate::refusal::Refusal;
-use crate::spec::ServiceSpec;
+use crate::spec::{PostgresSpec, ServiceSpec};
 use crate::state::State;
 use crate::state::failover::FailoverCause;
 use crate::state::replica_sets::{MAX_REPLICA_SETS, PromotionCommand};
@@ -35,6 +35,28 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Refuses changes after which a restarted standby could not replicate from the primary, so that the update would stall.
+    pub(super) fn check_replication_change(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        fn postgres(spec: &ServiceSpec) -> Option<&PostgresSpec> {
+            spec.replicated_task()?.driver.as_postgres()
+        }
+        let has_primary = self.replica_sets.get(&spec.name).is_some_and(|set| set.primary().is_some());
+        let old =
+            self.services.get(&spec.name).filter(|_| has_primary).and_then(|service| postgres(&service.spec));
+        let Some((old, new)) = old.zip(postgres(spec)) else { return Ok(()) };
+        let restart = "stop the service, apply the change, and start it";
+        let why = if old.programs.version.zip(new.programs.version).is_some_and(|(old, new)| old != new) {
+            "version: a major upgrade needs pg_upgrade; see the manual of the postgres driver".to_owned()
+        } else if old.port != new.port {
+            format!("port: cannot change while there is a primary; {restart}")
+        } else if old.tls.is_some() != new.tls.is_some() {
+            format!("tls: cannot be added or removed while there is a primary; {restart}")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::InvalidService { service: spec.name.clone(), why })
     }
 
     /// Creates or removes the set of a service whose spec is about to change.
@@ -261,18 +283,21 @@ impl State {
                 let text = "is no longer the primary";
                 events.push(event(self, EventKind::PrimaryLost, member, text).with("cause", cause.as_str()));
                 if let Some(node) = node_of(member).filter(|_| cause == ElectionCause::Failover) {
-                    let outage =
-                        Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
+                    // The agent of a drilled host reports the exit before the session is closed.
+                    let session = self.session_of(node).map(|session| session.id);
+                    let drill = self
+                        .failovers
+                        .drilled
+                        .filter(|(id, _)| Some(*id) == session)
+                        .map(|(_, revision)| revision);
+                    let cause = drill.map_or(FailoverCause::InstanceFailed, |_| FailoverCause::Drill);
+                    let outage = Outage { cause, drill, last_heartbeat: None };
                     self.open_primary_failover(&slot(member), node, outage);
                 }
             }
             Change::Promoted { member, position, cause, may_lose_writes } => {
                 let risk = if may_lose_writes { "; acknowledged writes may be lost" } else { "" };
-                let text = format!(
-                    "is promoted to timeline {} at position {position} ({}){risk}",
-                    set.timeline,
-                    cause.as_str()
-                );
+                let text = format!("is promoted to timeline {} ({}){risk}", set.timeline, cause.as_str());
                 let promoted =
                     event(self, EventKind::PrimaryPromoted, member, &text).with("timeline", set.timeline);
                 events.push(

@@ -76,7 +76,7 @@ impl State {
         if changes && self.slots_of(&spec.name).any(|(_, slot)| !slot.placements.is_empty()) {
             return Err(Refusal::ModeOfPlaced(spec.name.clone()));
         }
-        Ok(())
+        self.check_replication_change(spec)
     }
 
     fn put_service(&mut self, spec: &ServiceSpec, events: &mut Vec<Event>) -> Declared {

@@ -67,7 +67,7 @@ put 644 "$here/prometheus/muster.rules.yml" /usr/share/doc/muster/muster.rules.y
 (cd "$root" && ls ./*.md LICENSE && find ./docs -name '*.md' -o -name '*.svg') | while read -r page; do
     put 644 "$root/$page" "/usr/share/doc/muster/${page#./}"
 done
-for example in "$here"/examples/*.toml; do
+for example in "$here"/examples/*; do
     put 644 "$example" "/usr/share/doc/muster/examples/$(basename "$example")"
 done
 

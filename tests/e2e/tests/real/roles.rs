@@ -1,5 +1,144 @@
-//! PLACEHOLDER
+//! The shipped role commands and their example files, with real servers under write load.
+//!
+//! `MUSTER_TEST_REDIS_SERVER` selects another server program for the Redis cases, such as `valkey-server`.
 
-pub fn trials(_: &crate::stage::Stage) -> Vec<libtest_mimic::Trial> {
-    Vec::new()
+mod engine;
+mod load;
+mod service;
+
+use libtest_mimic::Trial;
+use muster_harness::{Cluster, HarnessError, Host};
+use muster_test_support::length;
+
+use crate::postgres::support::ensure;
+use crate::stage::{Played, Stage};
+use engine::Engine;
+use load::Load;
+use service::Service;
+
+/// Rows that the load does not reach.
+const UNUSED_ROWS: std::ops::Range<u64> = 1 << 40..(1 << 40) + 1;
+
+pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let (redis, maria) =
+        (stage.needing(&[&engine::redis_server()]), stage.needing(&[engine::MARIADB_SERVER]));
+    let mut trials = vec![
+        maria.own("roles::mariadb_keeps_acknowledged_commits", 3, |c| failovers(c, Engine::MariaDb)),
+        redis.own("roles::redis_keeps_writes_confirmed_by_wait", 3, |c| failovers(c, Engine::Redis)),
+    ];
+    if length::is_long() {
+        trials.extend([
+            maria.own("roles::outages_of_mariadb", 3, |c| outages(c, Engine::MariaDb)),
+            redis.own("roles::outages_of_redis", 3, |c| outages(c, Engine::Redis)),
+            maria.own("roles::adoption_of_mariadb", 3, |c| adoption(c, Engine::MariaDb)),
+            redis.own("roles::adoption_of_redis", 3, |c| adoption(c, Engine::Redis)),
+        ]);
+    }
+    trials
+}
+
+/// Creates a new database and starts the load.
+fn start(cluster: &mut Cluster, engine: Engine) -> Result<(Service, Load), HarnessError> {
+    let service = Service::prepare(cluster, engine)?;
+    service.apply(cluster, 1, "")?;
+    let primary = service.healthy(cluster)?;
+    engine.create_schema(cluster, &service.data(&primary))?;
+    let load = Load::start(cluster, engine);
+    load.progress(&primary)?;
+    Ok((service, load))
+}
+
+fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
+    let (service, load) = start(cluster, engine)?;
+    for _ in 0..length::number("MUSTER_ROLE_ROUNDS", 1, 3) {
+        crash(cluster, &service, &load)?;
+        switchover(cluster, &service, &load)?;
+    }
+    // No restarted standby counts in the election, so the last primary must resume with every write.
+    let before = service.healthy(cluster)?;
+    service.command(cluster, "stop", &[])?;
+    service.command(cluster, "start", &[])?;
+    let after = service.verify(cluster, &load)?;
+    ensure(before == after, format!("{after} was promoted after a restart, not the last primary {before}"))?;
+    service.verify_all(cluster, load)
+}
+
+fn outages(cluster: &mut Cluster, engine: Engine) -> Played {
+    let (service, load) = start(cluster, engine)?;
+    partition(cluster, &service, &load)?;
+    service.command(cluster, "restart", &[])?;
+    service.verify(cluster, &load)?;
+    crash_all(cluster, &service, &load)?;
+    service.verify_all(cluster, load)
+}
+
+/// One standby is cut off from the primary first, so that only the other one has the latest writes.
+fn crash(cluster: &mut Cluster, service: &Service, load: &Load) -> Played {
+    let old = service.healthy(cluster)?;
+    let behind = cluster.others(&[&old]).swap_remove(0);
+    service.block_replication(cluster, &behind)?;
+    load.progress(&old)?;
+    cluster.host(&old)?.crash()?;
+    let new = service.successor(cluster, &old).and_then(|new| {
+        ensure(new != behind, format!("{behind} was promoted although it lacks writes"))?;
+        Ok(new)
+    })?;
+    cluster.network().heal(&behind)?;
+    load.progress(&new)?;
+    cluster.host(&old)?.start()?;
+    service.verify(cluster, load).map(drop)
+}
+
+fn switchover(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+    let target = cluster.others(&[&service.healthy(cluster)?]).swap_remove(0);
+    service.command(cluster, "switchover", &["--to", &target])?;
+    let new = service.verify(cluster, load)?;
+    ensure(new == target, format!("the switchover to {target} promoted {new}"))
+}
+
+/// Clients still reach the primary, which has lost its standbys and the other agents.
+fn partition(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+    let old = service.healthy(cluster)?;
+    cluster.others(&[&old]).iter().try_for_each(|other| cluster.network().separate(&old, other))?;
+    load.progress(&service.successor(cluster, &old)?)?;
+    cluster.hosts().iter().try_for_each(|host| cluster.network().heal(host.name()))?;
+    service.verify(cluster, load)?;
+    ensure(service.old_directories(&old) > 0, format!("the diverged data of {old} was not kept"))
+}
+
+fn crash_all(cluster: &mut Cluster, service: &Service, load: &Load) -> Played {
+    cluster.hosts_mut().iter_mut().try_for_each(Host::crash)?;
+    cluster.hosts_mut().iter_mut().try_for_each(Host::start)?;
+    cluster.whole()?;
+    service.verify(cluster, load).map(drop)
+}
+
+/// The quorum begins with the primary alone, so this also runs `promote` and `follow` again with a new quorum.
+fn adoption(cluster: &mut Cluster, engine: Engine) -> Played {
+    let service = Service::prepare(cluster, engine)?;
+    let source = cluster.hosts()[1].name().to_owned();
+    engine.create_existing_data(cluster, &service.data(&source))?;
+    let adopt = format!("adopt = {source:?}");
+    service.apply(cluster, 1, &adopt)?;
+    let primary = service.healthy(cluster)?;
+    ensure(primary == source, format!("{primary} is the first primary, not {source}"))?;
+    engine.create_schema(cluster, &service.data(&primary))?;
+    let load = Load::start(cluster, engine);
+    load.expect(engine::EXISTING_ROW);
+    service.verify(cluster, &load)?;
+    if engine == Engine::MariaDb {
+        service.apply(cluster, 2, &adopt)?;
+        service.primary_when(cluster, "the refusal of two confirmations", |status| {
+            status.json.to_string().contains("read-only until confirmed_by is 0 or 1")
+        })?;
+        let written =
+            engine.write(&cluster.network().switch(), &cluster.network().address(&source)?, UNUSED_ROWS);
+        ensure(written.is_empty(), "MariaDB acknowledged a commit with confirmed_by = 2")?;
+        service.apply(cluster, 1, &adopt)?;
+        service.verify(cluster, &load)?;
+    }
+    cluster.host(&source)?.crash()?;
+    let new = service.successor(cluster, &source)?;
+    load.progress(&new)?;
+    load.check(cluster, &new)
 }

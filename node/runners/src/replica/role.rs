@@ -293,3 +293,6 @@ impl Backend for RoleCommands {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! The contract of the role commands, with shell commands in place of a database.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::replica::Database;
+
+/// Each command runs the file of its name in the data directory.
+fn backend() -> (TempDir, RoleCommands) {
+    let data = tempfile::tempdir().unwrap();
+    let shell = |text: &str| vec!["/bin/sh".to_owned(), "-c".to_owned(), text.to_owned()];
+    let command = |name: &str| shell(&format!("cd \"$MUSTER_DATA\" && . ./{name}"));
+    let role = RoleSpec {
+        status: command("status"),
+        position: command("position"),
+        promote: command("promote"),
+        follow: command("follow"),
+        ..RoleSpec::default()
+    };
+    let config = Config {
+        socket: String::new(),
+        agent_user: 0,
+        data: data.path().to_owned(),
+        stop_timeout: Duration::from_secs(5),
+        database: Database::Role { role: Box::default(), command: Vec::new(), stop_signal: 0 },
+    };
+    let backend = RoleCommands::new(&config, &role, &shell("exec sleep 60"), Signal::SIGTERM as i32).unwrap();
+    (data, backend)
+}
+
+fn script(data: &TempDir, name: &str, text: &str) {
+    fs::write(data.path().join(name), text).unwrap();
+}
+
+fn directive(order: Order) -> Directive {
+    Directive {
+        member: 1,
+        timeline: 3,
+        order,
+        quorum: Quorum { members: [0, 1].into(), confirmed_by: 1 },
+        peers: [(0, "db0".to_owned()), (1, "db1".to_owned())].into(),
+        ..Directive::default()
+    }
+}
+
+fn following() -> Directive {
+    directive(Order::Follow { primary: 0, forks: Vec::new(), is_source: true, barrier: None })
+}
+
+#[tokio::test]
+async fn only_a_successful_status_is_a_response() {
+    let (data, mut backend) = backend();
+    let directive = directive(Order::Respond);
+    script(&data, "status", "echo 2 7; echo replaying >&2; exit 75");
+    assert_eq!(backend.detach(&directive).await, Err(Error::Pending("replaying".to_owned())));
+    for failing in ["echo 2 7; exit 1", "echo 2 7; exit 76", "echo OK; echo 2 7", "yes 2 7 | head -n 100000"]
+    {
+        script(&data, "status", failing);
+        assert!(matches!(backend.detach(&directive).await, Err(Error::Failed(_))), "{failing}");
+    }
+    script(&data, "status", "echo 2 7");
+    assert_eq!(backend.detach(&directive).await, Ok(Position { timeline: 2, offset: 7 }));
+}
+
+#[tokio::test]
+async fn a_standby_that_lost_records_does_not_respond() {
+    let (data, mut backend) = backend();
+    script(&data, "position", "echo 3 9; echo streaming");
+    assert!(backend.observe(&following(), Activity::Connecting).await.unwrap().sample.is_streaming);
+    script(&data, "status", "echo 3 8");
+    let error = backend.detach(&directive(Order::Respond)).await.unwrap_err();
+    assert!(error.to_string().contains("lost records"), "{error}");
+}
+
+#[tokio::test]
+async fn promote_runs_again_for_a_new_quorum_and_must_write_the_timeline() {
+    let (data, mut backend) = backend();
+    let mut directive = directive(Order::Lead { barrier: 1, is_switching: false, is_first: false });
+    script(&data, "promote", "echo \"$MUSTER_TIMELINE/$MUSTER_QUORUM/$MUSTER_CONFIRMED_BY\" >> calls");
+    script(&data, "position", "echo 3 5");
+    backend.promote(&directive).await.unwrap();
+    backend.barrier(&directive).await.unwrap();
+    directive.quorum.confirmed_by = 0;
+    assert_eq!(backend.barrier(&directive).await, Ok(Position { timeline: 3, offset: 5 }));
+    assert_eq!(fs::read_to_string(data.path().join("calls")).unwrap(), "3/0 1/1\n3/0 1/0\n");
+    script(&data, "position", "echo 2 5");
+    assert!(matches!(backend.barrier(&directive).await, Err(Error::Failed(_))));
+}
+
+#[tokio::test]
+async fn follow_runs_again_for_a_new_quorum_and_can_ask_for_a_copy() {
+    let (data, mut backend) = backend();
+    let mut directive = following();
+    script(&data, "follow", "test \"$MUSTER_PRIMARY_ADDRESS $MUSTER_PEERS\" = 'db0 0=db0 1=db1'");
+    script(&data, "position", "echo 3 5; echo streaming");
+    backend.follow(&directive).await.unwrap();
+    script(&data, "follow", "exit 76");
+    let before = backend.observe(&directive, Activity::Streaming).await;
+    directive.quorum.members.insert(2);
+    let after = backend.observe(&directive, Activity::Streaming).await;
+    backend.stop().await;
+    assert_eq!([before, after].map(|observed| observed.unwrap().sample.needs_copy), [false, true]);
+}

@@ -44,7 +44,7 @@ pub struct PromoteArgs {
     /// Node of the instance to promote
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
     pub node: String,
-    /// Promote it even if it may lack acknowledged writes, and give those up
+    /// Promote it even if it may lack acknowledged writes, and give those up (asks for confirmation)
     #[arg(long)]
     pub accept_loss: bool,
     /// Do not wait until the new primary accepts writes

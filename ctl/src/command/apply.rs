@@ -187,7 +187,10 @@ async fn declare(
         return Ok(Exit::Done);
     }
     let min_healthy = services.iter().map(|declared| declared.spec.update.min_healthy).max();
-    run.wait_at_most(super::TIMEOUT + min_healthy.unwrap_or_default());
+    let has_database = services.iter().any(|declared| declared.spec.mode.is_promotable());
+    // A database is created, elects a primary and copies its standbys one step after the other.
+    let limit = if has_database { 2 * super::TIMEOUT } else { super::TIMEOUT };
+    run.wait_at_most(limit + min_healthy.unwrap_or_default());
     let mut running = Running::new(names).or_stopped().declared(applied.revision);
     let result = wait::until(run, |status, now| {
         for service in &mut applied.services {

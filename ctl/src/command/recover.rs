@@ -49,10 +49,31 @@ async fn finish(run: &mut Run, confirm_off: &[String], detach: bool) -> Result<(
     // The wait can fail, and the warnings must be shown in that case too.
     outcome.warnings.iter().for_each(|warning| run.out.warn(warning));
     run.out.note("the hold is lifted; waiting for the services");
-    let services = run.client.get_status(false).await?.services;
-    let mut running = Running::new(services.into_iter().map(|service| service.name).collect()).or_stopped();
+    let before = run.client.get_status(false).await?;
+    let awaited = before.services.iter().filter(|service| absent_hosts(&before, service).is_empty());
+    let names: Vec<String> = awaited.map(|service| service.name.clone()).collect();
+    let mut running = Running::new(names.clone()).or_stopped();
     let status = until(run, |status, now| running.evaluate(status, now)).await?;
-    let count = status.services.iter().filter(|service| service.state != "stopped").count();
+    let started = status.services.iter().filter(|service| service.state != "stopped");
+    let count = started.clone().filter(|service| names.contains(&service.name)).count();
+    for service in started.filter(|service| !names.contains(&service.name)) {
+        let warning = format!(
+            "service {0} was not awaited, because it has data on hosts that have not returned ({1}); an election needs \
+             all of them, or 'musterctl service promote {0} --node NODE --accept-loss'",
+            service.name,
+            absent_hosts(&before, service).join(", ")
+        );
+        run.out.warn(&warning);
+        outcome.warnings.push(warning);
+    }
     outcome.message = format!("{}; services running: {count}", outcome.message);
     run.out.show_outcome(&outcome)
+}
+
+/// The hosts without a session to which instances of a promotable service are bound.
+fn absent_hosts<'a>(status: &pb::ClusterStatus, service: &'a pb::ServiceStatus) -> Vec<&'a str> {
+    let is_present = |name: &str| status.nodes.iter().any(|node| node.name == name && node.session.is_some());
+    let hosts =
+        service.replication.iter().flat_map(|all| &all.instances).map(|replica| replica.node.as_str());
+    hosts.filter(|host| !host.is_empty() && !is_present(host)).collect()
 }

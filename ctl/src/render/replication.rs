@@ -5,6 +5,7 @@ use muster_view::replication::{Replica, Replication};
 use crate::output::plain::one_line;
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table};
+use crate::time_format;
 
 /// Adds the summary to the head of `service show`.
 pub fn add_summary(head: &mut Table, replication: &Replication) {
@@ -39,7 +40,7 @@ pub fn add_summary(head: &mut Table, replication: &Replication) {
         (true, _) => Cell::painted("paused", Paint::Warn),
         (false, true) => "ready".into(),
         (false, false) if replication.state == "serving" => {
-            Cell::painted("not possible: too few standbys are in sync", Paint::Warn)
+            Cell::painted("not possible: too few standbys or voters are up and in sync", Paint::Warn)
         }
         (false, false) => return,
     };
@@ -78,7 +79,7 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
                 .into(),
             if replica.in_sync { "yes" } else { "no" }.into(),
         ]);
-        for remark in remarks_of(replica) {
+        for remark in remarks_of(replica, screen.now_ms) {
             remarks.row([replica.instance.as_str().into(), remark]);
         }
     }
@@ -106,16 +107,28 @@ fn paint(replica: &Replica) -> Paint {
     }
 }
 
-fn remarks_of(replica: &Replica) -> impl Iterator<Item = Cell> {
+fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
     let warn = |text: String| Cell::painted(text, Paint::Warn);
-    let pending = &replica.pending_restart;
+    let (pending, is_down) = (&replica.pending_restart, replica.state == "down");
+    let reported = replica
+        .reported
+        .as_deref()
+        .and_then(time_format::parse_iso)
+        .filter(|_| is_down && replica.position.is_some());
+    let reinit = if is_down { "will be copied again when it returns" } else { "reinit in progress" };
     [
+        reported.map(|at| {
+            warn(format!(
+                "last reported {}; its data may be newer than this position",
+                time_format::relative(at, now_ms)
+            ))
+        }),
         replica
             .stale
             .then(|| warn("its agent is not responding, so this report may be out of date".to_owned())),
         replica.problem.as_ref().map(|problem| Cell::painted(format!("problem: {problem}"), Paint::Bad)),
         replica.retiring.then(|| "being removed".into()),
-        replica.reinit_pending.then(|| "reinit in progress".into()),
+        replica.reinit_pending.then(|| reinit.into()),
         (!pending.is_empty()).then(|| warn(format!("pending restart: {}", pending.join(", ")))),
         replica.message.clone().map(Cell::from),
     ]

@@ -8,10 +8,10 @@ use crate::run::find_service;
 
 /// The conditions that a running promotable service does not meet yet.
 pub fn missing(name: &str, replication: &pb::ReplicationStatus) -> Vec<String> {
-    let mut missing = Vec::new();
     if replication.state != "serving" {
-        missing.push(format!("a primary of {name}: {}", replication.obstacle));
+        return vec![format!("a primary of {name}: {}", replication.obstacle)];
     }
+    let mut missing = Vec::new();
     for replica in replication.instances.iter().filter(|replica| replica.role != "primary") {
         if replica.retiring {
             missing.push(format!("{} to be removed", place(replica)));

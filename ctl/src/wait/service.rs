@@ -145,8 +145,13 @@ impl Running {
             } else if has_ended(instance) && !self.patient {
                 ended += 1;
             } else if instance.state != "running" {
-                let why = after_colon(&instance.message);
-                missing.push(format!("{place}, which is {}{why}", instance.state));
+                // The replication status describes these states of a database more exactly.
+                if service.replication.is_none()
+                    || !["starting", "unhealthy"].contains(&instance.state.as_str())
+                {
+                    let why = after_colon(&instance.message);
+                    missing.push(format!("{place}, which is {}{why}", instance.state));
+                }
             } else if instance.settling {
                 missing.push(format!("{place} to stay up"));
             }

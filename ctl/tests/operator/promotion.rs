@@ -106,6 +106,14 @@ connection string:
 }
 
 #[test]
+fn the_position_of_an_instance_that_is_down_is_marked_as_old() {
+    let fake = cluster();
+    change(&fake, |db| (db.instances[2].state, db.instances[2].reported_ms) = ("down".into(), 1_000_000));
+    let shown = fake.ctl(&["service", "show", "db"]).expect(0).stdout;
+    assert!(shown.contains("db/2  last reported ") && shown.contains("its data may be newer"), "{shown}");
+}
+
+#[test]
 fn a_switchover_reports_how_it_ended() {
     let to_n2 = ["service", "switchover", "db", "--to", "n2"];
     for command in [&to_n2[..], &to_n2[..3], &["failover", "db"], &["failover", "db/0"]] {
@@ -137,13 +145,21 @@ fn a_repeated_switchover_waits_for_the_one_in_progress() {
 #[test]
 fn a_promotion_waits_until_clients_may_connect() {
     let fake = cluster();
+    let forced = ["service", "promote", "db", "--node", "n3", "--accept-loss", "--yes"];
+    let unconfirmed = fake.ctl(&forced[..6]);
+    assert!(unconfirmed.code != 0 && fake.scene().acts.is_empty());
+    assert!(
+        unconfirmed.stderr.contains("(all after LSN 0/3000148 on timeline 2); confirmation is required"),
+        "{}",
+        unconfirmed.stderr
+    );
     script(&fake, |look, db| {
         (db.primary, db.state) = ("n3".into(), if look < 3 { "opening" } else { "serving" }.into())
     });
-    fake.ctl(&["service", "promote", "db", "--node", "n3", "--accept-loss"]).expect(0);
+    fake.ctl(&forced).expect(0);
     let act = Act::Promote(pb::PromoteAct { node: "n3".into(), accept_loss: true });
     assert_eq!(fake.scene().acts, [("db".to_owned(), act)]);
-    assert_eq!(fake.scene().looks, 3);
+    assert_eq!(fake.scene().looks, 4);
     assert!(
         fake.ctl(&["service", "promote", "db", "--node", "n2"])
             .expect(1)
@@ -245,4 +261,14 @@ fn the_postgres_template_is_a_valid_promotable_service() {
     std::fs::write(&path, crate::run::ctl(&["service", "init", "postgres", "db"]).expect(0).stdout).unwrap();
     fake.ctl(&["service", "apply", "-f", path.to_str().unwrap(), "--detach"]).expect(0);
     assert!(matches!(fake.scene().specs[0].mode, Some(pb::service_spec::Mode::Promotable(_))));
+}
+
+#[test]
+fn a_recovery_does_not_wait_for_a_database_on_absent_hosts() {
+    let fake = cluster();
+    fake.scene().status.nodes[2].session = None;
+    change(&fake, |db| db.state = "electing".into());
+    let ended = fake.ctl(&["recover", "finish"]).expect(0);
+    assert!(ended.stderr.contains("hosts that have not returned (n3)"), "{}", ended.stderr);
+    assert!(ended.stdout.contains("services running: 2"), "{}", ended.stdout);
 }

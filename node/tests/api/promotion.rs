@@ -117,6 +117,14 @@ async fn every_loss_of_redundancy_is_a_problem() {
 }
 
 #[tokio::test]
+async fn a_failover_needs_a_quorum_of_voters() {
+    let db = Database::serving(3).await;
+    db.lose("n1").await;
+    assert_eq!(db.problems().await, ["cannot_fail_over"]);
+    db.solo.stop().await;
+}
+
+#[tokio::test]
 async fn a_forced_promotion_names_the_writes_that_it_gives_up() {
     let db = Database::serving(3).await;
     assert_refused(db.act(promote("n3", true)).await, "instance 0 on n2 is the primary");

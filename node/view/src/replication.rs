@@ -22,7 +22,7 @@ pub struct Replication {
     pub commits_blocked: bool,
     /// Whether automatic failover is paused.
     pub failover_paused: bool,
-    /// Whether enough standbys are in sync to elect a new primary if the primary failed now.
+    /// Whether enough standbys and voters would be left to elect a new primary if the primary's host failed now.
     pub can_fail_over: bool,
     /// The target node of a switchover in progress.
     pub switchover_to: Option<String>,

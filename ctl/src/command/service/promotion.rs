@@ -53,7 +53,11 @@ pub async fn switch(
 
 /// `service promote`.
 pub async fn promote(run: &mut Run, args: &PromoteArgs) -> Result<Exit, Failure> {
-    let (PromoteArgs { service, node, accept_loss, detach }, start) = (args, Instant::now());
+    let PromoteArgs { service, node, accept_loss, detach } = args;
+    if *accept_loss {
+        confirm_loss(run, service, node).await?;
+    }
+    let start = Instant::now();
     let act = Act::Promote(pb::PromoteAct { node: node.clone(), accept_loss: *accept_loss });
     let mut reply = submit(run, service, act).await?;
     if *detach {
@@ -66,6 +70,29 @@ pub async fn promote(run: &mut Run, args: &PromoteArgs) -> Result<Exit, Failure>
     let status = wait::until(run, |status, _| replication::promoted(status, service, node)).await?;
     let outcome = Outcome::awaited(reply, service, &new_primary(&status, service, "promotion", start)?);
     run.out.show_outcome(&Outcome { warnings, ..outcome }).map(|()| Exit::Done)
+}
+
+/// Asks before writes are given up. No answer is needed to repeat a promotion that has already happened.
+async fn confirm_loss(run: &mut Run, service: &str, node: &str) -> Result<(), Failure> {
+    let status = run.client.get_status(false).await?;
+    let replication = find_service(&status, service)?.replication.clone().unwrap_or_default();
+    if replication.primary == node {
+        return Ok(());
+    }
+    let position =
+        replication.instances.into_iter().find(|replica| replica.node == node).and_then(|it| it.position);
+    let after = position.map(|at| {
+        let offset =
+            if at.lsn.is_empty() { format!("position {}", at.offset) } else { format!("LSN {}", at.lsn) };
+        format!(" (all after {offset} on timeline {})", at.timeline)
+    });
+    run.confirm(format!(
+        "service {service} will lose the acknowledged writes that {node} does not have{}",
+        after.unwrap_or_default()
+    ))?;
+    // The time at the prompt does not count.
+    run.client.set_limit(run.client.limit());
+    Ok(())
 }
 
 /// `service reinit`.

@@ -83,7 +83,7 @@ impl Cluster for Service {
     }
 
     async fn finish_restore(&self, _: Request<pb::FinishRestoreRequest>) -> Reply<pb::ActReply> {
-        Err(Status::unimplemented(""))
+        super::changed(self.scene()?.status.revision + 1)
     }
 
     async fn list_recoveries(&self, _: Request<pb::ListRecoveriesRequest>) -> Reply<pb::ListRecoveriesReply> {

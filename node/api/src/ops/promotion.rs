@@ -159,7 +159,7 @@ fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<V
     let reported = set.members.values().filter_map(|member| member.report.position);
     let newest = match reported.chain(election.last_position).max().filter(|newest| *newest > position) {
         Some(newest) => format!("another instance had reached at least {}", text(newest)),
-        None => "no instance has reported a later position, but reports lag behind commits".to_owned(),
+        None => "the extent of the loss is unknown".to_owned(),
     };
     Some(vec![
         format!(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::promotion::rules::{Rules, Sound};
 use crate::promotion::{Context, MemberId, Quorum, ReplicaSet, Report};
+use crate::scheduler::keeps_quorum;
 use crate::spec::WhenAlone;
 use crate::state::State;
 use crate::state::slot::InstanceState;
@@ -20,6 +21,8 @@ pub struct Assessment<'a> {
     ended: BTreeSet<MemberId>,
     /// The members whose agents pass on no reports.
     stale: BTreeSet<MemberId>,
+    /// Whether the cluster would keep its quorum without the primary's host. An election needs it.
+    pub has_voter_margin: bool,
 }
 
 impl<'a> Assessment<'a> {
@@ -35,7 +38,11 @@ impl<'a> Assessment<'a> {
         };
         let ended = set.members.keys().copied().filter(has_ended).collect();
         let is_gone = |node| state.session_of(node).is_some_and(|session| session.agent_gone.is_some());
-        Some(Self { set, context, ended, stale: BTreeSet::new() }.with_silent_nodes(is_gone))
+        let host = set.primary().and_then(|primary| set.members.get(&primary.member)?.node);
+        let has_voter_margin = keeps_quorum(state, host.as_slice());
+        Some(
+            Self { set, context, ended, stale: BTreeSet::new(), has_voter_margin }.with_silent_nodes(is_gone),
+        )
     }
 
     /// Marks the reports from these nodes as possibly out of date.
@@ -89,10 +96,11 @@ impl<'a> Assessment<'a> {
         self.open_primary().is_some() && self.confirming() < self.set.active_quorum().confirmed_by
     }
 
-    /// Whether a standby would be promoted if the primary failed now, disregarding a pause of automatic failover.
+    /// Whether a standby would be promoted if the primary's host failed now, disregarding a pause of automatic failover.
     #[must_use]
     pub fn can_fail_over(&self) -> bool {
-        self.open_primary().is_some_and(|primary| self.can_elect_without(&[primary].into()))
+        self.has_voter_margin
+            && self.open_primary().is_some_and(|primary| self.can_elect_without(&[primary].into()))
     }
 
     /// Why clients cannot be sent to a primary; `None` if they can.

@@ -52,7 +52,7 @@ fn describe() {
     );
     describe_gauge!(
         "muster_replication_can_fail_over",
-        "1 if enough standbys are in sync to elect a new primary."
+        "1 if enough standbys and voters are up to elect a new primary."
     );
     describe_gauge!("muster_replication_failover_paused", "1 if automatic failover is paused.");
     describe_gauge!("muster_replica_is_primary", "1 if the instance is the primary.");

@@ -28,12 +28,12 @@ impl<'a> View<'a> {
     /// The problems of the promotable services that should run.
     pub(super) fn replication_problems(&self) -> impl Iterator<Item = v1::Problem> + '_ {
         let services = self.state.replica_sets.keys().filter_map(|name| self.state.services.get(name));
-        services.filter(|service| service.wanted).flat_map(|service| {
-            let replication = self.replication(service);
-            replication
-                .map(|status| problems::problems(service.spec.name.as_str(), &status))
-                .unwrap_or_default()
-        })
+        let of_service = |service: &Service| {
+            let (status, has_voter_margin) =
+                (self.replication(service)?, self.assess(service)?.has_voter_margin);
+            Some(problems::problems(service.spec.name.as_str(), &status, has_voter_margin))
+        };
+        services.filter(|service| service.wanted).filter_map(move |service| of_service(service)).flatten()
     }
 
     /// Why the primary does not run although the log says so.

@@ -4,8 +4,12 @@ use muster_core::problem::kind;
 use muster_proto::v1;
 
 /// The problems of a service that should run.
-pub(in crate::ops::view) fn problems(name: &str, replication: &v1::ReplicationStatus) -> Vec<v1::Problem> {
-    let mut found = of_service(name, replication);
+pub(in crate::ops::view) fn problems(
+    name: &str,
+    replication: &v1::ReplicationStatus,
+    has_voter_margin: bool,
+) -> Vec<v1::Problem> {
+    let mut found = of_service(name, replication, has_voter_margin);
     found.extend(replication.instances.iter().flat_map(|replica| of_replica(name, replica)));
     found
 }
@@ -14,7 +18,7 @@ fn problem(kind: &str, service: &str, message: String) -> v1::Problem {
     v1::Problem { kind: kind.to_owned(), service: service.to_owned(), message, ..v1::Problem::default() }
 }
 
-fn of_service(name: &str, replication: &v1::ReplicationStatus) -> Vec<v1::Problem> {
+fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin: bool) -> Vec<v1::Problem> {
     let v1::ReplicationStatus { confirmed_by, declared_confirmed_by: declared, obstacle, .. } = replication;
     let (is_serving, see) = (replication.state == "serving", format!("see 'musterctl service show {name}'"));
     let mut found = Vec::new();
@@ -37,6 +41,8 @@ fn of_service(name: &str, replication: &v1::ReplicationStatus) -> Vec<v1::Proble
         let is_single = replication.instances.len() == 1;
         let cause = if is_single {
             "it has no standby; add one with 'musterctl service scale'".to_owned()
+        } else if !has_voter_margin {
+            "the cluster would lose its quorum with that host; restore or add voters".to_owned()
         } else {
             format!("too few standbys are running and in sync; {see}")
         };

@@ -9,6 +9,7 @@
 //! | `promotion` | 30 seeds of each scenario | 2,000 |
 //! | `campaign` | 8 faults | 20 |
 //! | `real`, `members::upgrade` | three hosts, 20 writes per stage | five hosts, 500 writes; snapshots between the two versions |
+//! | `real`, `postgres` | one round of each fault | five rounds, and a database of 2 GB |
 //! | `real`: voters, pause, backup, recover, drills, fence, watchdog | one round each | several rounds; an outage of 90 s |
 //!
 //! `just soak` goes on for as long as one likes.

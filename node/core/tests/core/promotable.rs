@@ -303,5 +303,6 @@ fn the_exit_of_a_primary_on_a_drilled_host_is_recorded_as_that_drill() {
     let drill = muster_core::state::failover::DrillCommand::Node(world.state.nodes[&node].session.unwrap());
     let revision = world.must(Command::Drill(drill)).reply.unwrap().revision;
     world.must(promotion(PromotionCommand::PrimaryExited { node, timeline, guard_boot: GUARD }));
+    lose(&mut world, 0);
     assert_eq!(world.state.failovers.open[&slot("db", 0)].drill, Some(revision));
 }

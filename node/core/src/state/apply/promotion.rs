@@ -118,6 +118,9 @@ impl State {
                 }
                 PromotionCommand::PrimaryExited { node, timeline, guard_boot } => {
                     let session = set.primary().and_then(|primary| state.sessions.get(&primary.session));
+                    // A drill imitates a failed host, which reports nothing: the close of its session ends the primary.
+                    let session = session
+                        .filter(|session| state.failovers.drilled.is_none_or(|(id, _)| id != session.id));
                     let is_own_guard = session
                         .is_some_and(|session| (session.node, session.guard_boot) == (node, guard_boot));
                     return Ok(is_own_guard.then(|| set.end_primary(context, timeline)).flatten());
@@ -283,15 +286,8 @@ impl State {
                 let text = "is no longer the primary";
                 events.push(event(self, EventKind::PrimaryLost, member, text).with("cause", cause.as_str()));
                 if let Some(node) = node_of(member).filter(|_| cause == ElectionCause::Failover) {
-                    // The agent of a drilled host reports the exit before the session is closed.
-                    let session = self.session_of(node).map(|session| session.id);
-                    let drill = self
-                        .failovers
-                        .drilled
-                        .filter(|(id, _)| Some(*id) == session)
-                        .map(|(_, revision)| revision);
-                    let cause = drill.map_or(FailoverCause::InstanceFailed, |_| FailoverCause::Drill);
-                    let outage = Outage { cause, drill, last_heartbeat: None };
+                    let outage =
+                        Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
                     self.open_primary_failover(&slot(member), node, outage);
                 }
             }

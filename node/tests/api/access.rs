@@ -51,12 +51,19 @@ pub fn code<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
 
 /// The code of the refusal. The connection is cut, and one call may run into that; whatever an agent says is the answer.
 async fn shut_out(channel: &Channel) -> String {
-    let first = status(channel.clone()).await;
+    refusal_of(|| status(channel.clone())).await
+}
+
+/// The same for any call.
+async fn refusal_of<T: std::fmt::Debug, F: Future<Output = Result<T, tonic::Status>>>(
+    call: impl Fn() -> F,
+) -> String {
+    let first = call().await;
     let is_cut = first.as_ref().is_err_and(|status| {
-        matches!(status.code(), Code::Cancelled | Code::Unavailable)
+        matches!(status.code(), Code::Cancelled | Code::Unavailable | Code::Unknown)
             && !status.metadata().contains_key("muster-code")
     });
-    code(if is_cut { status(channel.clone()).await } else { first })
+    code(if is_cut { call().await } else { first })
 }
 
 #[tokio::test]
@@ -241,7 +248,7 @@ async fn a_role_that_only_the_certificate_claims_counts_nothing() {
     let name = UserName::new("bob").unwrap();
     // Signed by the CA, but never issued: what a stolen CA key could make.
     let forged = solo.credentials(Subject::User { name, role: UserRole::Admin }, id);
-    assert_eq!(code(create_token(solo.with(forged)).await), "MU2031");
+    assert_eq!(refusal_of(|| create_token(solo.with(forged.clone()))).await, "MU2031");
     let future = Subject::User { name: UserName::new("carol").unwrap(), role: UserRole::Admin };
     let early = status(solo.with(solo.credentials(future, 1_000_000))).await.unwrap_err();
     assert_eq!((early.code(), meta(&early, "muster-exit")), (Code::Unavailable, "75".into()));

@@ -1,7 +1,9 @@
 //! Shared code of the PostgreSQL cases: a promotable service on the hosts of the harness.
 //!
 //! ```text
-//! let db = Database::start(cluster, &Keys::default())?;
+//! let db = Database::prepare(cluster)?;
+//! db.apply(cluster, &Keys::default())?;
+//! db.healthy(cluster)?;
 //! let writer = Writer::start(cluster, &db)?;
 //! cluster.host(&db.primary(cluster)?)?.crash()?;
 //! writer.progress()?;
@@ -84,14 +86,6 @@ pub struct Database {
 }
 
 impl Database {
-    /// Forms the cluster, applies the service, and waits until all its standbys are in sync.
-    pub fn start(cluster: &mut Cluster, keys: &Keys) -> Result<Self, HarnessError> {
-        let db = Self::prepare(cluster)?;
-        db.apply(cluster, keys)?;
-        db.healthy(cluster)?;
-        Ok(db)
-    }
-
     /// Forms the cluster and creates the secret and the parents of the data directories, but no service.
     pub fn prepare(cluster: &mut Cluster) -> Result<Self, HarnessError> {
         let db = Self { root: cluster.dir().join("postgres") };
@@ -188,13 +182,6 @@ impl Database {
     pub fn successor(&self, cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
         self.until(cluster, &format!("a primary other than {old}"), |status| {
             status.serving().filter(|node| *node != old).map(str::to_owned)
-        })
-    }
-
-    /// Waits until the service is serving with exactly `standbys` standbys in sync.
-    pub fn in_sync(&self, cluster: &Cluster, standbys: usize) -> Result<Replication, HarnessError> {
-        self.until(cluster, &format!("a primary and {standbys} standbys in sync"), |status| {
-            (status.serving().is_some() && status.standbys().len() == standbys).then(|| status.clone())
         })
     }
 

@@ -248,7 +248,8 @@ async fn a_role_that_only_the_certificate_claims_counts_nothing() {
     let name = UserName::new("bob").unwrap();
     // Signed by the CA, but never issued: what a stolen CA key could make.
     let forged = solo.credentials(Subject::User { name, role: UserRole::Admin }, id);
-    assert_eq!(refusal_of(|| create_token(solo.with(forged.clone()))).await, "MU2031");
+    let forged = solo.with(forged);
+    assert_eq!(refusal_of(|| create_token(forged.clone())).await, "MU2031");
     let future = Subject::User { name: UserName::new("carol").unwrap(), role: UserRole::Admin };
     let early = status(solo.with(solo.credentials(future, 1_000_000))).await.unwrap_err();
     assert_eq!((early.code(), meta(&early, "muster-exit")), (Code::Unavailable, "75".into()));

@@ -82,7 +82,7 @@ pub(super) struct DataDir {
     keep: Option<u32>,
     record: Record,
     data: Data,
-    /// This run has made the partial data, and has already kept whatever preceded it.
+    /// The data is an unfinished copy or rewind. The data that preceded it has already been kept.
     is_disposable: bool,
 }
 
@@ -126,7 +126,7 @@ impl DataDir {
         };
         if stored.anchor.is_some() && stored.anchor == this.read_anchor() {
             this.data = if stored.is_partial { Data::Partial } else { Data::Present };
-            this.record = stored;
+            (this.is_disposable, this.record) = (stored.is_partial, stored);
         } else {
             say(format_args!(
                 "{} was restored or moved; it does not count in elections until it has caught up",
@@ -207,13 +207,13 @@ impl DataDir {
 
     /// Sets the present data aside, and moves the new data into its place. It must be claimed next.
     pub async fn install(&mut self) -> Result<(), Error> {
-        if self.is_disposable {
+        if self.is_disposable && self.record.anchor == self.read_anchor() {
             remove(&self.path).await?;
         } else if !is_empty(&self.path).map_err(Error::io("read", &self.path))? {
             // Files that have appeared since the directory was found empty are not this service's.
             let is_own = matches!(self.data, Data::Present | Data::Partial)
                 && self.record.anchor == self.read_anchor();
-            let old = self.old_name(if is_own { "old" } else { "foreign" });
+            let old = self.old_name(if is_own { "old" } else { "foreign" })?;
             rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
             say(format_args!("the previous data is kept in {}", old.display()));
         }
@@ -222,8 +222,16 @@ impl DataDir {
             .map_err(Error::io("create", &self.path))
     }
 
-    fn old_name(&self, kind: &str) -> PathBuf {
-        sibling(&self.path, &format!("{kind}-{}", clock::wall_now().0))
+    /// Chooses a name for data that is set aside, and records that this set has created it.
+    fn old_name(&self, kind: &str) -> Result<PathBuf, Error> {
+        let path = sibling(&self.path, &format!("{kind}-{}", clock::wall_now().0));
+        write_durably(&self.marker(&path), self.record.set.as_bytes())?;
+        Ok(path)
+    }
+
+    /// The file that names the set which created a directory with old data.
+    fn marker(&self, old: &Path) -> PathBuf {
+        state_dir(&self.path).join(old.extension().unwrap_or_default())
     }
 
     /// Keeps a copy of the data before it is rewound in place.
@@ -250,7 +258,7 @@ impl DataDir {
         }
         let mut sync = process::command("sync");
         process::run(sync.arg("--file-system").arg(&incoming), COPY_TIME).await?.success("sync")?;
-        let old = self.old_name("old");
+        let old = self.old_name("old")?;
         rename_durably(&incoming, &old).map_err(Error::io("create", &old))?;
         say(format_args!("the diverged data is kept in {}", old.display()));
         Ok(())
@@ -269,7 +277,8 @@ impl DataDir {
                 .filter(|time| time.len() >= 13)?
                 .parse::<u64>()
                 .ok()?;
-            Some((time, entry.path()))
+            let set = fs::read_to_string(self.marker(&entry.path())).ok()?;
+            (set == self.record.set).then(|| (time, entry.path()))
         });
         std::collections::BTreeMap::from_iter(dated).into_values().collect()
     }
@@ -281,6 +290,7 @@ impl DataDir {
         for path in old.iter().take((old.len() + coming).saturating_sub(keep as usize)) {
             say(format_args!("removing {} (keep_old_data = {keep})", path.display()));
             remove(path).await?;
+            fs::remove_file(self.marker(path)).map_err(Error::io("remove", &self.marker(path)))?;
         }
         Ok(())
     }
@@ -347,8 +357,11 @@ mod tests {
         let mut dir = open(&path, "a", Some(0));
         fill(&mut dir, "one").await;
         fill(&mut dir, "one").await;
+        let operators = root.path().join("db.old-20261226120000");
+        fs::create_dir(&operators).unwrap();
         assert_eq!(dir.old_directories().len(), 1);
         dir.prune(0).await.unwrap();
+        assert!(operators.exists());
         assert_eq!(dir.old_directories().len(), 0);
         let kept = fs::read_dir(root.path())
             .unwrap()

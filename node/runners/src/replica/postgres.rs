@@ -16,7 +16,6 @@ mod sql;
 mod standby;
 mod tools;
 
-use std::ffi::OsString;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -47,13 +46,18 @@ struct Layout {
     socket_dir: PathBuf,
     /// The operating system user, who is also the superuser.
     user: String,
-    password: OsString,
-    superuser_password: Option<OsString>,
+    password: String,
+    superuser_password: Option<String>,
 }
 
 impl Layout {
     fn wal(&self) -> PathBuf {
         self.data.join("pg_wal")
+    }
+
+    /// The file from which the WAL receiver reads the password.
+    fn password_file(&self) -> PathBuf {
+        self.state.join("pgpass")
     }
 
     fn socket_in(&self, directory: &Path) -> PathBuf {
@@ -86,12 +90,17 @@ impl Postgres {
     /// Reads the passwords from the environment. It changes no files.
     ///
     /// # Errors
-    /// [`Error::Fatal`] if the replication password is empty, or the user has no name.
+    /// [`Error::Fatal`] if the replication password is not one line of text, or the user has no name.
     pub fn new(config: &Config, spec: &PostgresSpec) -> Result<Self, Error> {
-        let secret = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let password = secret(PASSWORD_VARIABLE).ok_or_else(|| {
+        // A secret that was read from a file usually ends with a line break.
+        let secret = |name| {
+            let value = std::env::var(name).ok()?;
+            Some(value.trim_end_matches(['\r', '\n']).to_owned()).filter(|value| !value.is_empty())
+        };
+        let password = secret(PASSWORD_VARIABLE).filter(|value| !value.contains(['\r', '\n']));
+        let password = password.ok_or_else(|| {
             Error::Fatal(format!(
-                "the secret {} is empty; store the replication password in it",
+                "the secret {} is not a password; store one line of text in it",
                 spec.password
             ))
         })?;
@@ -152,6 +161,7 @@ impl Backend for Postgres {
     }
 
     async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error> {
+        adopt::check_autostart(&self.layout.data)?;
         lock_file::release(&self.layout.data).await?;
         let source = tools::inspect_primary(&self.layout, upstream(directive)?).await?;
         if source.timeline != Some(directive.timeline) {

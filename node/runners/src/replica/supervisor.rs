@@ -231,7 +231,10 @@ impl<B: Backend> Supervisor<B> {
                 }
                 (report.message, report.problem) = (None, Some(problem));
                 let before = self.retry.filter(|(failed, ..)| *failed == step).map(|(.., pause)| pause);
-                let pause = (2 * before.unwrap_or_default()).clamp(RETRY_PAUSES.0, RETRY_PAUSES.1);
+                // Clients may be waiting for these steps.
+                let longest =
+                    if matches!(step, Step::Detach | Step::Adopt) { IDLE_INTERVAL } else { RETRY_PAUSES.1 };
+                let pause = (2 * before.unwrap_or_default()).clamp(RETRY_PAUSES.0, longest);
                 self.retry = Some((step, now + pause, pause));
             }
             Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! The features of the `postgres` driver: settings, upgrades, adoption and the WAL archive.
+//! The features of the `postgres` driver: settings, upgrades, adoption, TLS and the WAL archive.
 
 mod adoption;
 mod archive;
@@ -12,7 +12,7 @@ use crate::postgres::support::{self, Database, Replication};
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    let stage = support::stage(stage).needing(&[plain::RUNUSER, settings::OPENSSL]);
+    let stage = support::stage(stage).needing(&[plain::RUNUSER, archive::OPENSSL]);
     vec![
         stage.own("postgres_features::settings_are_reloaded_or_rolled_out", 3, settings::change),
         stage.own("postgres_features::a_database_is_adopted_in_place", 3, adoption::in_place),

@@ -24,11 +24,7 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     let refuse = |reason: String| Error::Failed(format!("cannot adopt {}: {reason}", data.display()));
     let version = tools::check_version(layout).await?;
     let debian = find_debian_cluster(Path::new(DEBIAN_CLUSTERS), version, data);
-    if let Some(reason) =
-        debian.as_ref().and_then(|cluster| autostart(cluster, version, Path::new(SYSTEMD_UNITS)))
-    {
-        return Err(refuse(reason));
-    }
+    check_autostart(data)?;
     lock_file::release(data).await?;
     if let Some(reason) = unsupported(data, &ControlData::read(layout).await?) {
         return Err(refuse(reason));
@@ -59,6 +55,16 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     }
     say("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
     Ok(())
+}
+
+/// Refuses a data directory on which the system would start another server at boot. It would be a second primary.
+pub(super) fn check_autostart(data: &Path) -> Result<(), Error> {
+    let root = Path::new(DEBIAN_CLUSTERS);
+    let reason = fs::read_dir(root).into_iter().flatten().flatten().find_map(|entry| {
+        let version: u32 = entry.file_name().to_str()?.parse().ok()?;
+        autostart(&find_debian_cluster(root, version, data)?, version, Path::new(SYSTEMD_UNITS))
+    });
+    reason.map_or(Ok(()), |reason| Err(Error::Failed(format!("cannot use {}: {reason}", data.display()))))
 }
 
 async fn archives(layout: &Layout, source: &Path) -> Result<bool, Error> {
@@ -92,7 +98,7 @@ fn unsupported(data: &Path, control: &ControlData) -> Option<String> {
 }
 
 /// The value of a line of a configuration file.
-fn value(line: &str) -> &str {
+pub(super) fn value(line: &str) -> &str {
     let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_.".contains(c));
     let rest = rest.trim_start_matches([' ', '\t', '=']);
     let mut parts = rest
@@ -103,17 +109,17 @@ fn value(line: &str) -> &str {
 
 /// The configuration directory of the Debian cluster that uses `data`.
 fn find_debian_cluster(root: &Path, version: u32, data: &Path) -> Option<PathBuf> {
-    let data = fs::canonicalize(data).ok()?;
+    let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let uses_data = |cluster: &PathBuf| {
         let text = fs::read(cluster.join("postgresql.conf")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let line = text.lines().rfind(|line| config::parameter_name(line) == "data_directory");
-        line.is_some_and(|line| fs::canonicalize(value(line)).is_ok_and(|path| path == data))
+        line.is_some_and(|line| resolve(Path::new(value(line))) == resolve(data))
     };
     fs::read_dir(root.join(version.to_string())).ok()?.flatten().map(|entry| entry.path()).find(uses_data)
 }
 
-/// The remedy, if the system would start a Debian cluster at boot. It would be a second primary.
+/// The remedy, if the system would start a Debian cluster at boot.
 fn autostart(cluster: &Path, version: u32, units: &Path) -> Option<String> {
     let name = cluster.file_name()?.to_string_lossy();
     let (unit, start) = (format!("postgresql@{version}-{name}.service"), cluster.join("start.conf"));

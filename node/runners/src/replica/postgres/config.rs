@@ -27,7 +27,10 @@ const MAX_SOCKET_DIR_BYTES: usize = 107 - "/.s.PGSQL.65535".len();
 const SYSTEM_SOCKET_DIR: &str = "/run/postgresql";
 const SOCKET_DIRS: &str = "unix_socket_directories";
 /// Declared parameters override these.
-const DEFAULTS: [(&str, &str); 6] = [
+const DEFAULTS: [(&str, &str); 9] = [
+    ("fsync", "on"),
+    ("full_page_writes", "on"),
+    ("synchronous_commit", "on"),
     ("listen_addresses", "*"),
     ("password_encryption", "scram-sha-256"),
     ("wal_keep_size", "1GB"),
@@ -125,7 +128,9 @@ pub(super) fn connection_string(layout: &Layout, host: &str, application: &str) 
 fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)> {
     let (primary, retry) = match inputs.role {
         Role::Following(host) => {
-            (connection_string(layout, host, &format!("{STANDBY_PREFIX}{}", inputs.member)), FOLLOWING_RETRY)
+            let connection = connection_string(layout, host, &format!("{STANDBY_PREFIX}{}", inputs.member));
+            let file = quote(&layout.password_file().to_string_lossy());
+            (format!("{connection} passfile={file}"), FOLLOWING_RETRY)
         }
         Role::Detached | Role::Primary => (String::new(), IDLE_RETRY),
     };

@@ -17,6 +17,8 @@ const LOW_SPACE_BYTES: u64 = 1 << 30;
 const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE pending_restart) AS pending, \
     (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity')) AS unarchived, \
     EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS has_logical_slots, \
+    EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) entry \
+    WHERE entry ~* '^synchronous_commit=(?!(on|true|yes|1|remote_apply)$)') AS has_weak_commits, \
     EXISTS (SELECT FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%') AS has_tablespaces";
 
 #[derive(Default)]
@@ -68,11 +70,31 @@ impl Postgres {
         let tablespaces = (is_primary && row.is_true("has_tablespaces")).then(|| {
             "standbys cannot be copied again while a tablespace exists; move its objects to pg_default and drop it".to_owned()
         });
-        self.health.problem = low_space(&self.layout.data).or(archiver).or(tablespaces);
+        self.health.problem = low_space(&self.layout.data)
+            .or(archiver)
+            .or_else(|| weak_override(&self.layout.data))
+            .or(tablespaces);
         self.health.message = (is_primary && row.is_true("has_logical_slots"))
             .then(|| "logical replication slots are lost in a failover or switchover".to_owned());
+        if is_primary && row.is_true("has_weak_commits") {
+            let message = "a role or database lowers synchronous_commit, so a failover can lose its commits";
+            self.health.message = Some(message.to_owned());
+        }
         Ok(())
     }
+}
+
+/// Reports an `ALTER SYSTEM` setting with which acknowledged commits can be lost.
+fn weak_override(data: &Path) -> Option<String> {
+    let text = std::fs::read(data.join("postgresql.auto.conf")).ok()?;
+    String::from_utf8_lossy(&text).lines().find_map(|line| {
+        let (name, value) = (super::config::parameter_name(line), super::adopt::value(line).to_ascii_lowercase());
+        let is_weak = ["synchronous_commit", "fsync", "full_page_writes"].contains(&name.as_str())
+            && !["on", "true", "yes", "1", "remote_apply"].contains(&value.as_str());
+        is_weak.then(|| {
+            format!("ALTER SYSTEM has set {name} = {value}, so acknowledged commits can be lost; run ALTER SYSTEM RESET {name} and reload")
+        })
+    })
 }
 
 fn low_space(data: &Path) -> Option<String> {

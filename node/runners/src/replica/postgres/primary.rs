@@ -1,8 +1,6 @@
 //! A primary: promotion (P2), changes of the quorum (P10), and the preparation for copies and rewinds.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use muster_base::clock;
@@ -243,7 +241,7 @@ async fn create_roles(layout: &Layout, is_first: bool) -> Result<(), Error> {
          rolpassword IS NOT NULL AS has_password FROM pg_authid WHERE rolname = session_user"
     );
     let row = session.row(&query).await?;
-    let verifier = |password: &OsStr| escape_literal(&scram_sha_256(password.as_bytes()));
+    let verifier = |password: &str| escape_literal(&scram_sha_256(password.as_bytes()));
     let mut statements = Vec::new();
     if is_first || !row.is_true("has_role") {
         let verb = if row.is_true("has_role") { "ALTER" } else { "CREATE" };

@@ -1,7 +1,8 @@
 //! Starts and stops the postmaster.
 
 use std::fs;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::time::Duration;
 
 use muster_core::promotion::Directive;
@@ -9,13 +10,15 @@ use nix::sys::signal::Signal;
 
 use super::config::{self, Role};
 use super::tools::{self, ControlData};
-use super::{Layout, Postgres, archive, history, lock_file};
+use super::{Layout, Postgres, adopt, archive, history, lock_file};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::say;
 
 /// The time limit of an immediate shutdown.
 const ABORT_TIME: Duration = Duration::from_secs(10);
+/// A server that accepts no connections after this time is reported as a problem.
+const SLOW_START: Duration = Duration::from_secs(60);
 /// The parameters that must not be lower on a standby than on its primary, with their labels in `pg_controldata`.
 const CAPACITIES: [(&str, &str); 5] = [
     ("max_connections", "max_connections setting"),
@@ -37,6 +40,7 @@ pub(super) struct Running {
     /// The values of [`CAPACITIES`] in effect.
     capacities: [u64; 5],
     is_ready: bool,
+    started: Option<tokio::time::Instant>,
     /// The configured `synchronous_standby_names`.
     standby_names: String,
     /// Whether every WAL sender is known to use that value.
@@ -46,6 +50,18 @@ pub(super) struct Running {
 }
 
 impl Running {
+    /// A standby never accepts connections if its WAL ends inside a transaction with many subtransactions.
+    pub fn check_start_time(&self) -> Result<(), Error> {
+        if self.is_ready || self.started.is_none_or(|at| muster_base::clock::monotonic() < at + SLOW_START) {
+            return Ok(());
+        }
+        Err(Error::Failed(format!(
+            "PostgreSQL accepts no connections {} s after its start. If its log shows that it waits for WAL, it cannot \
+             finish alone: run 'musterctl service reinit' for this node once another instance is the primary",
+            SLOW_START.as_secs()
+        )))
+    }
+
     /// Records the value of `synchronous_standby_names` that is about to be loaded.
     pub fn note_standby_names(&mut self, names: String) {
         self.senders_are_current &= names == self.standby_names;
@@ -61,6 +77,7 @@ impl Postgres {
             return Ok(());
         }
         let layout = self.layout.clone();
+        adopt::check_autostart(&layout.data)?;
         lock_file::release(&layout.data).await?;
         let (version, control) = tokio::join!(tools::check_version(&layout), ControlData::read(&layout));
         let (version, control) = (version?, control?);
@@ -68,12 +85,14 @@ impl Postgres {
         self.running = Running {
             version,
             segment_bytes: control.number("Bytes per WAL segment")?.max(1),
+            started: Some(muster_base::clock::monotonic()),
             senders_are_current: true,
             commits_wait: !standby_names.is_empty(),
             standby_names,
             ..Running::default()
         };
         create_socket_dir(&layout)?;
+        write_password_file(&layout)?;
         archive::close_gate(&layout)?;
         history::repair(&layout.wal())?;
         self.configure_offline(directive).await?;
@@ -81,7 +100,7 @@ impl Postgres {
             lock_file::release_socket(&layout.socket_in(&directory)).await;
         }
         let mut command = tools::postgres(&layout, &self.config_path());
-        command.args(self.choose_capacities(&control).await?).env("PGPASSWORD", &layout.password);
+        command.args(self.choose_capacities(&control).await?);
         let signal = layout.data.join("standby.signal");
         if self.role != Role::Primary && !signal.exists() {
             write_durably(&signal, b"")?;
@@ -148,6 +167,14 @@ impl Postgres {
             self.server.stop(Signal::SIGKILL, ABORT_TIME).await;
         }
     }
+}
+
+/// A password in the server's environment would reach `archive_command`, `COPY PROGRAM` and foreign data wrappers.
+fn write_password_file(layout: &Layout) -> Result<(), Error> {
+    let (path, password) = (layout.password_file(), layout.password.replace('\\', r"\\").replace(':', r"\:"));
+    super::remove_file(&path)?;
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+    file.and_then(|mut file| writeln!(file, "*:*:*:*:{password}")).map_err(Error::io("write", &path))
 }
 
 /// The directory may be in `/tmp`, where another user could have created it.

@@ -86,7 +86,11 @@ impl Postgres {
     pub(super) async fn stop_receiving(&mut self, directive: &Directive) -> Result<Position, Error> {
         (self.role, self.standby) = (Role::Detached, State::default());
         archive::close_gate(&self.layout)?;
-        self.require_ready(directive).await?;
+        let ready = self.require_ready(directive).await;
+        if matches!(ready, Err(Error::Pending(_))) {
+            self.running.check_start_time()?;
+        }
+        ready?;
         self.urgent_until = clock::monotonic() + URGENT_TIME;
         self.configure(directive).await?;
         // From here on, the startup process reloads its configuration before it can start another receiver.

@@ -211,7 +211,7 @@ pub(super) async fn inspect_primary(layout: &Layout, host: &str) -> Result<Sourc
     let output = process::run(command.args(["-XAtqw", "-c", QUERY]), QUICK_TIME).await?;
     let text = output.success("psql").map_err(|error| {
         Error::Failed(format!(
-            "cannot query the primary at {host}: {error}; check the network, hba and the password"
+            "cannot query the primary at {host}: {error}; check the network and hba; after a change of the secret, run \\password muster_replication in psql on the primary"
         ))
     })?;
     let mut fields = text.trim().split('|');

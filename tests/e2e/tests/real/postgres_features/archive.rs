@@ -1,23 +1,28 @@
 //! WAL archiving across a failover, a point-in-time restore with PostgreSQL's own programs, and the adoption of its result.
+//! Replication uses TLS throughout.
 
 use std::path::Path;
 
-use muster_harness::{Cluster, HarnessError, wait};
+use muster_harness::{Cluster, HarnessError, tool, wait};
 
-use super::plain::Plain;
+use super::plain::{Plain, RUNUSER};
 use super::{command, everywhere, prepare, until_problem};
 use crate::postgres::support::{Database, Keys, TIMEOUT, create_owned, ensure};
 use crate::stage::Played;
 
+pub const OPENSSL: &str = "/usr/bin/openssl";
 const ROWS: &str = "SELECT string_agg(name, ' ' ORDER BY name) FROM steps";
 
 pub fn restore(cluster: &mut Cluster) -> Played {
     let db = prepare(cluster)?;
     let archive = db.root().join("archive");
     create_owned(&archive)?;
-    db.apply(cluster, &keys(&archive))?;
+    create_certificate(&db)?;
+    db.apply(cluster, &keys(&db, &archive))?;
     db.healthy(cluster)?;
     let first = db.primary(cluster)?;
+    let encrypted = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl";
+    db.until_sql(cluster, &first, encrypted, "2")?;
     db.sql(cluster, &first, "CREATE TABLE steps AS SELECT 'a' AS name")?;
     let backup = Plain { node: first.clone(), data: db.home(&first).join("backup") };
     let socket = format!("{}.muster", db.data(&first).display());
@@ -44,12 +49,21 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     recover(cluster, &db, &backup, &archive, &target)
 }
 
+fn create_certificate(db: &Database) -> Played {
+    let root = db.root().display().to_string();
+    let request = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -subj /CN=db -days 1 -out tls.crt -keyout tls.key";
+    let mut line = vec!["-u", "postgres", "--", "env", "-C", &root, OPENSSL];
+    line.extend(request.split(' '));
+    tool::run(RUNUSER, &line)?.success().map(drop)
+}
+
 /// Each node has its own working directory, by which the command can be made to fail on one of them.
-fn keys(archive: &Path) -> Keys {
-    let archive = archive.display();
+fn keys(db: &Database, archive: &Path) -> Keys {
+    let (root, archive) = (db.root().display(), archive.display());
     let postgres = format!(
         "archive_command = 'test ! -e {archive}/fails-on-$(basename $(dirname $PWD)) && cp %p {archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f'\n\
-         restore_command = 'cp {archive}/%f %p'\n"
+         restore_command = 'cp {archive}/%f %p'\n\
+         tls = {{ certificate = '{root}/tls.crt', key = '{root}/tls.key', ca = '{root}/tls.crt' }}\n"
     );
     Keys { postgres, ..Keys::default() }
 }
@@ -84,7 +98,7 @@ fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path,
 
     let archive = db.root().join("new-archive");
     create_owned(&archive)?;
-    let mut keys = keys(&archive);
+    let mut keys = keys(db, &archive);
     keys.postgres += &format!("adopt = {:?}\n", restored.node);
     db.apply(cluster, &keys)?;
     db.healthy(cluster)?;

@@ -4,14 +4,12 @@ use muster_harness::{Cluster, HarnessError, tool};
 use muster_test_support::length;
 use serde_json::json;
 
-use super::plain::RUNUSER;
 use super::{command, everywhere, has_problem, nodes, prepare, until_problem};
 use crate::postgres::support::{
     Database, Keys, Login, PASSWORD, SECRET, Session, TRUST, Writer, bin, ensure,
 };
 use crate::stage::Played;
 
-pub const OPENSSL: &str = "/usr/bin/openssl";
 /// Requires a password for the database `template1`, which no other client of the tests uses.
 const WITH_PASSWORD: &str = "host template1 all 10.77.0.0/24 scram-sha-256";
 
@@ -125,32 +123,17 @@ fn resize(cluster: &Cluster, db: &Database, (connections, locks): (u32, u32)) ->
     everywhere(cluster, db, &compare(">="), "t")
 }
 
-/// Changes `bin`, and adds TLS and a superuser password, in one rolling update.
+/// Changes `bin` and adds a superuser password, in one rolling update.
 fn upgrade(cluster: &Cluster, db: &Database) -> Played {
-    let [link, certificate, key] =
-        ["bin", "tls.crt", "tls.key"].map(|name| db.root().join(name).display().to_string());
+    let link = db.root().join("bin").display().to_string();
     std::os::unix::fs::symlink(bin(), &link).map_err(HarnessError::io("linking the programs"))?;
-    let request = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -subj /CN=db -days 1";
-    let mut line = vec!["-u", "postgres", "--", OPENSSL];
-    line.extend(request.split(' ').chain(["-out", &certificate, "-keyout", &key]));
-    tool::run(RUNUSER, &line)?.success()?;
-
-    // The primary must offer TLS before a standby requires it.
-    let parameters = format!("ssl = true\nssl_cert_file = {certificate:?}\nssl_key_file = {key:?}");
-    db.apply(cluster, &keys(&parameters, &[WITH_PASSWORD]))?;
-    everywhere(cluster, db, "SHOW ssl", "on")?;
-    let mut keys = keys(&parameters, &[WITH_PASSWORD]);
-    keys.postgres += &format!(
-        "bin = {link:?}\nsuperuser_password = {{ secret = {SECRET:?} }}\n\
-         tls = {{ certificate = {certificate:?}, key = {key:?}, ca = {certificate:?} }}\n"
-    );
+    let mut keys = keys("", &[WITH_PASSWORD]);
+    keys.postgres += &format!("bin = {link:?}\nsuperuser_password = {{ secret = {SECRET:?} }}\n");
     db.apply(cluster, &keys)?;
     let command_line = "SELECT encode(pg_read_binary_file('/proc/' || split_part(pg_read_file('postmaster.pid'), E'\\n', 1) || '/cmdline', 0, 4096), 'escape')";
     everywhere(cluster, db, &format!("SELECT starts_with(({command_line}), '{link}/postgres')"), "t")?;
     let status = db.healthy(cluster)?;
     let primary = status.serving().unwrap_or_default();
-    let encrypted = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl";
-    db.until_sql(cluster, primary, encrypted, "2")?;
     everywhere(
         cluster,
         db,
@@ -159,6 +142,6 @@ fn upgrade(cluster: &Cluster, db: &Database) -> Played {
     )?;
     ensure(can_log_in(cluster, primary, Some(PASSWORD)), "the superuser's password is refused")?;
     ensure(!can_log_in(cluster, primary, Some("wrong")), "a wrong password is accepted")?;
-    let found = tool::run("grep", &["-rlF", PASSWORD, &db.root().display().to_string()])?;
+    let found = tool::run("grep", &["-rlF", "--exclude=pgpass", PASSWORD, &db.root().display().to_string()])?;
     ensure(found.stdout.is_empty(), format!("the password is stored in {}", found.stdout))
 }

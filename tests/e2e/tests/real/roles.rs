@@ -65,7 +65,7 @@ fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
 
 fn outages(cluster: &mut Cluster, engine: Engine) -> Played {
     let (service, load) = start(cluster, engine)?;
-    partition(cluster, &service, &load)?;
+    partition(cluster, &service, &load, engine)?;
     service.command(cluster, "restart", &[])?;
     service.verify(cluster, &load)?;
     crash_all(cluster, &service, &load)?;
@@ -97,11 +97,17 @@ fn switchover(cluster: &Cluster, service: &Service, load: &Load) -> Played {
 }
 
 /// Clients still reach the primary, which has lost its standbys and the other agents.
-fn partition(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
     let old = service.healthy(cluster)?;
+    // Replication is cut first, so that the primary is sure to have a write that no standby has.
+    cluster.others(&[&old]).iter().try_for_each(|other| service.block_replication(cluster, other))?;
+    let written = engine.write(&cluster.network().switch(), &cluster.network().address(&old)?, UNUSED_ROWS);
+    ensure(written.is_empty(), format!("{old} confirmed a write that no standby has received"))?;
     cluster.others(&[&old]).iter().try_for_each(|other| cluster.network().separate(&old, other))?;
-    load.progress(&service.successor(cluster, &old)?)?;
-    cluster.hosts().iter().try_for_each(|host| cluster.network().heal(host.name()))?;
+    let new = service.successor(cluster, &old)?;
+    cluster.others(&[&old]).iter().try_for_each(|other| cluster.network().heal(other))?;
+    load.progress(&new)?;
+    cluster.network().heal(&old)?;
     service.verify(cluster, load)?;
     ensure(service.old_directories(&old) > 0, format!("the diverged data of {old} was not kept"))
 }

@@ -6,10 +6,12 @@ mod output;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_base::clock;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Activity, Directive, Order, Position, Quorum};
 use muster_core::spec::RoleSpec;
 use nix::sys::signal::Signal;
+use tokio::time::Instant;
 
 use super::backend::{Backend, Error, Observation, Progress};
 use super::data_dir::write_durably;
@@ -22,6 +24,10 @@ use output::Reading;
 const COMMAND_TIME: Duration = Duration::from_secs(10);
 /// The time limit of a `follow` that fills an empty server. It is cancelled when the primary changes.
 const FILL_TIME: Duration = Duration::from_secs(24 * 3600);
+/// How long a fault of a standby is only a message. Faults are normal while the primary changes, and a problem stops a rollout.
+const FAULT_GRACE: Duration = Duration::from_secs(10);
+/// The pause after a failed `follow` within that time.
+const FAULT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The inputs of `promote` and `follow`. The command is run again when they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +63,8 @@ pub struct RoleCommands {
     copy_request: Option<String>,
     /// The highest position that the running server has reported as a streaming standby.
     highest: Option<Position>,
+    /// The timeline and the time at which the standby's present fault began.
+    fault: Option<(u64, Instant)>,
 }
 
 impl RoleCommands {
@@ -82,6 +90,7 @@ impl RoleCommands {
             is_unfilled: false,
             copy_request: None,
             highest: None,
+            fault: None,
         })
     }
 
@@ -125,6 +134,14 @@ impl RoleCommands {
         Ok(())
     }
 
+    /// Records a fault of the standby, and returns whether it has lasted long enough to be a problem.
+    fn note_fault(&mut self, directive: &Directive) -> bool {
+        let (now, known) =
+            (clock::monotonic(), self.fault.filter(|(timeline, _)| *timeline == directive.timeline));
+        let (_, since) = *self.fault.insert(known.unwrap_or((directive.timeline, now)));
+        now >= since + FAULT_GRACE
+    }
+
     fn request_copy(&mut self, reason: String) {
         say(format_args!("a full copy is needed: {reason}"));
         self.copy_request = Some(reason);
@@ -148,7 +165,11 @@ impl RoleCommands {
                     let position = Some(reading.position).filter(|_| reading.is_streaming);
                     self.highest = self.highest.max(position);
                     let sample = Sample { position, is_streaming: reading.is_streaming, ..Sample::default() };
-                    return Ok(Observation { sample, message: None, problem: problem.or(reading.problem) });
+                    let fault = problem.or(reading.problem);
+                    self.fault = self.fault.filter(|_| fault.is_some());
+                    let is_lasting = fault.is_some() && self.note_fault(directive);
+                    let (message, problem) = if is_lasting { (None, fault) } else { (fault, None) };
+                    return Ok(Observation { sample, message, problem });
                 }
                 Outcome::NeedsCopy(reason) => self.request_copy(reason),
             }
@@ -238,6 +259,10 @@ impl Backend for RoleCommands {
             // The message stays in the report during the next attempt, which may be the long one.
             Err(Error::Pending(_)) if self.is_unfilled => {
                 Err(Error::Pending("loading the primary's data".to_owned()))
+            }
+            Err(Error::Failed(fault)) if !self.note_fault(directive) => {
+                tokio::time::sleep(FAULT_PAUSE).await;
+                Err(Error::Pending(fault))
             }
             result => result,
         }

@@ -17,7 +17,7 @@ test-long:
 
 # The long forms of the tests with real processes: upgrades, voter changes, pauses, backups, recovery, drills, fencing and databases.
 real-long:
-    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog:: postgres; do \
+    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog:: postgres roles::; do \
         MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
     done
 
@@ -55,6 +55,11 @@ bench *ARGS:
 # What other cluster managers do on this machine when a host crashes or is cut off: rows of docs/reference/benchmarks.md. Needs root.
 bench-peers *ARGS:
     tests/peers/bench.py {{ARGS}}
+
+# PostgreSQL failovers beside Patroni; needs root and the prerequisites in tests/peers/README.md.
+bench-postgres *ARGS:
+    cargo build --profile dist -p muster -p musterctl
+    /var/tmp/patroni/bin/python tests/peers/postgres.py target/dist {{ARGS}}
 
 # Mutation testing of all areas, which takes hours, or of those named (docs/internals/soak.md); needs root.
 mutants *ARGS:

@@ -93,8 +93,6 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         node = %options.node_name, id = %options.node, cluster = %options.cluster,
         incarnation = %options.incarnation, "the agent is adopting this host's instances"
     );
-    let stop = CancellationToken::new();
-    let run_dir = options.guard.run_dir().map(PathBuf::from);
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
     let driver = driver(&options, guard.clone());
     let tidying = task_logs::removed::tidy(options.data_dir.clone(), state.clone());
@@ -116,16 +114,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let cleaning = unclean::watch(state.clone(), guard.clone(), unclean_sender);
     let paths = HostPaths::new(guard.clone());
     let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
-    let (replica_sender, replica_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
-    let links = replica::Links::new(replica::Shared {
-        node: options.node,
-        node_name: options.node_name.clone(),
-        state: state.clone(),
-        guard: guard.clone(),
-        submit: Arc::clone(&submit),
-        reports: replica_sender,
-        health: health_sender.clone(),
-    });
+    let (links, replica_reports) = replica::Links::new(&keeper, &options.node_name, &health_sender);
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -147,7 +136,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         links,
         replica_reports,
     };
-    let parts = TaskTracker::new();
+    let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(Box::pin(reconciler.run()));
     run(Box::pin(cleaning));
@@ -166,7 +155,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         unknown,
         watchdog,
         data_dir: options.data_dir,
-        run_dir,
+        run_dir: options.guard.run_dir().map(PathBuf::from),
         stop,
         parts,
     }

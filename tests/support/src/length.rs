@@ -10,6 +10,7 @@
 //! | `campaign` | 8 faults | 20 |
 //! | `real`, `members::upgrade` | three hosts, 20 writes per stage | five hosts, 500 writes; snapshots between the two versions |
 //! | `real`, `postgres` | one round of each fault | five rounds, and a database of 2 GB |
+//! | `real`, `roles` | one crash, switchover and restart | three rounds; a partition, a crash of all hosts, adoption |
 //! | `real`: voters, pause, backup, recover, drills, fence, watchdog | one round each | several rounds; an outage of 90 s |
 //!
 //! `just soak` goes on for as long as one likes.

@@ -11,6 +11,7 @@ use crate::world::{World, node_of};
 const MAX_DELAYED: usize = 12;
 
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "nearly all messages are reports")]
 pub enum Message {
     Report { member: MemberId, generation: Generation, report: Report },
     PrimaryExited { timeline: u64 },

@@ -202,17 +202,8 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
             failback,
         )| {
             let task = |(name, (exec, health, needs, (restart, on_failure))): (String, (_, _, _, (_, _)))| {
-                TaskSpec {
-                    name: TaskName::new(&name).expect("legal"),
-                    driver: Driver::Exec(exec),
-                    health,
-                    needs,
-                    mounts: Vec::new(),
-                    restart,
-                    on_failure,
-                    only_primary: false,
-                    role: None,
-                }
+                let plain = TaskSpec::new(TaskName::new(&name).expect("legal"), Driver::Exec(exec));
+                TaskSpec { health, needs, restart, on_failure, ..plain }
             };
             let exclusive = mode.is_exclusive();
             let shares = matches!(mode, Mode::Replicated { .. });

@@ -24,6 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::reports::Reports;
 use super::health::{HealthReport, Verdict};
+use super::reconcile::HEALTH_REPORTS_MAX;
+use super::session::SessionKeeper;
 use crate::driver::TaskId;
 use crate::driver::calls::ORDER_TIME;
 use crate::guard_link::GuardLink;
@@ -49,14 +51,14 @@ pub(super) struct Runner {
 
 /// The handles that every link uses.
 #[derive(Clone)]
-pub(super) struct Shared {
-    pub node: NodeId,
-    pub node_name: NodeName,
-    pub state: watch::Receiver<Arc<State>>,
-    pub guard: GuardLink,
-    pub submit: Arc<dyn Submit>,
-    pub reports: mpsc::Sender<(Runner, Report)>,
-    pub health: mpsc::Sender<HealthReport>,
+struct Shared {
+    node: NodeId,
+    node_name: NodeName,
+    state: watch::Receiver<Arc<State>>,
+    guard: GuardLink,
+    submit: Arc<dyn Submit>,
+    reports: mpsc::Sender<(Runner, Report)>,
+    health: mpsc::Sender<HealthReport>,
 }
 
 /// The links to all runners of this host.
@@ -66,8 +68,23 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub fn new(shared: Shared) -> Self {
-        Self { shared, links: BTreeMap::new() }
+    /// Uses the same handles as `keeper`. Returns the receiver of the runners' reports too.
+    pub fn new(
+        keeper: &SessionKeeper,
+        node_name: &NodeName,
+        health: &mpsc::Sender<HealthReport>,
+    ) -> (Self, mpsc::Receiver<(Runner, Report)>) {
+        let (reports, receiver) = mpsc::channel(HEALTH_REPORTS_MAX);
+        let shared = Shared {
+            node: keeper.node,
+            node_name: node_name.clone(),
+            state: keeper.state.clone(),
+            guard: keeper.guard.clone(),
+            submit: Arc::clone(&keeper.submit),
+            reports,
+            health: health.clone(),
+        };
+        (Self { shared, links: BTreeMap::new() }, receiver)
     }
 
     /// Keeps a link to a slot's runner, or to none.

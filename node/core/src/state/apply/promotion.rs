@@ -8,7 +8,7 @@ use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::promotion::rules::Sound;
-use crate::promotion::{Change, Context, ElectionCause, MemberId, ReplicaSet};
+use crate::promotion::{Change, Context, ElectionCause, MemberId, Quorum, ReplicaSet};
 use crate::refusal::Refusal;
 use crate::spec::{PostgresSpec, ServiceSpec};
 use crate::state::State;
@@ -263,6 +263,16 @@ impl State {
         }
     }
 
+    fn quorum_event(&self, name: &ServiceName, quorum: &Quorum) -> Event {
+        let members = quorum.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let count = quorum.confirmed_by;
+        let message = format!(
+            "service {name}: each write now waits for {count} of the standbys among instances {members}"
+        );
+        let event = self.service_event(EventKind::ReplicationChanged, name, message);
+        event.with("confirmed_by", count).with("members", members)
+    }
+
     fn carry_out(
         &mut self,
         name: &ServiceName,
@@ -311,16 +321,7 @@ impl State {
                 );
                 node_of(member).into_iter().for_each(|node| self.finish_primary_failover(name, node, events));
             }
-            Change::QuorumChanged => {
-                let members =
-                    set.quorum.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                let count = set.quorum.confirmed_by;
-                let message = format!(
-                    "service {name}: each write now waits for {count} of the standbys among instances {members}"
-                );
-                let changed = self.service_event(EventKind::ReplicationChanged, name, message);
-                events.push(changed.with("confirmed_by", count).with("members", members));
-            }
+            Change::QuorumChanged => events.push(self.quorum_event(name, &set.quorum)),
             Change::StopPrimary(member) => {
                 let (Some(primary), Some(node)) = (set.primary(), node_of(member)) else { return };
                 let target = Some(Target { node, session: Some(primary.session) });
@@ -334,12 +335,8 @@ impl State {
                 debug_assert!(revoked.is_ok(), "a primary has a placement");
             }
             Change::SwitchoverAbandoned(member) => {
-                events.push(event(
-                    self,
-                    EventKind::SwitchoverAbandoned,
-                    member,
-                    "did not catch up; the primary is unchanged",
-                ));
+                let text = "did not catch up; the primary is unchanged";
+                events.push(event(self, EventKind::SwitchoverAbandoned, member, text));
             }
             Change::Replacing(member) => {
                 events.push(event(

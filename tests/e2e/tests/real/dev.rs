@@ -164,11 +164,11 @@ fn unprivileged_example() -> Played {
     let dir = parent.path().join("dev");
     let (muster, path) = (Binaries::find()?.muster.display().to_string(), dir.display().to_string());
     let run = |args: &[&str]| {
-        let user = ["--reuid", "postgres", "--regid", "postgres", "--clear-groups"];
-        tool::run(
-            "setpriv",
-            &[&user[..], &[&muster, "dev", "--example", "postgres", "--dir", &path], args].concat(),
-        )
+        // Other cases start clusters on the host's loopback interface at the same moment, and choose the same ports.
+        let own_network = ["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];
+        let user = ["setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups"];
+        let dev = [muster.as_str(), "dev", "--example", "postgres", "--dir", &path];
+        tool::run("unshare", &[&own_network[..], &user, &dev, args].concat())
     };
     says(&run(&["--nodes", "2"])?, 107, &["needs 3 nodes", "--nodes"])?;
     says(&run(&["--tour"])?, 0, &EXAMPLE_OUTPUT)?;

@@ -214,3 +214,15 @@ fn a_container_that_can_not_be_run_is_named() {
         assert!(error.contains(message), "{to}: {error}");
     }
 }
+
+#[test]
+fn every_example_is_valid() {
+    let examples = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples")).unwrap();
+    let files =
+        examples.map(|entry| entry.unwrap().path()).filter(|path| path.extension() == Some("toml".as_ref()));
+    let checked = files.map(|path| {
+        let specs = read(&std::fs::read_to_string(&path).unwrap());
+        assert!(specs.is_ok(), "{}: {specs:?}", path.display());
+    });
+    assert!(checked.count() >= 8);
+}

@@ -1,4 +1,4 @@
-//! What a host runs on: namespaces of network, processes, mounts and System V IPC that end with the test, however that ends.
+//! The network, PID, mount and IPC namespaces of a test host. They are removed when the test exits, even if it is killed.
 //!
 //! ```text
 //!   test (a thread that lasts) ── PDEATHSIG ──▶ unshare ── --kill-child ──▶ init ── the kernel ──▶ everything else

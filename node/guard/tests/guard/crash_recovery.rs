@@ -78,7 +78,9 @@ fn a_note_that_can_not_be_read_is_waited_for() -> TestResult {
     })?;
     assert!(std::os::unix::net::UnixStream::connect(host.path("run/guard.sock")).is_err());
     assert_eq!(host.voter.fenced.load(Ordering::Relaxed), 0);
-    std::fs::write(host.path(NOTE), noted)?;
+    // Replaced in one step: the guard would take the empty file of an overwrite for the result of a power cut.
+    std::fs::write(host.path("restored"), noted)?;
+    std::fs::rename(host.path("restored"), host.path(NOTE))?;
     host.connect()?;
     eventually("it sends Fenced", || (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(()))
 }

@@ -14,8 +14,10 @@ use crate::plan::Plan;
 use crate::problem::HostReport;
 use crate::spec::{Enforcement, HostPath, Labels, Resources, ServiceSpec};
 use crate::state::backup::BackupCommand;
+use crate::state::bearer::BearerCommand;
 use crate::state::failover::DrillCommand;
 use crate::state::fence::FenceCommand;
+use crate::state::hook::HookCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
@@ -153,6 +155,20 @@ pub enum Command {
     Fence(FenceCommand),
     /// A report or a request that concerns a promotable service (PROMOTION.md).
     Promotion { service: ServiceName, command: PromotionCommand },
+    /// Creates, redeems or revokes an API token or a login.
+    Bearer(BearerCommand),
+    /// Configures a hook, or records its progress.
+    Hook(HookCommand),
+    /// Applies a command about one service or node only if that has not changed after the revision `since`.
+    IfUnchanged { since: Revision, command: Box<Command> },
+}
+
+impl Command {
+    /// Returns the command without its condition.
+    #[must_use]
+    pub fn unconditional(&self) -> &Self {
+        if let Self::IfUnchanged { command, .. } = self { command } else { self }
+    }
 }
 
 /// See [`Command::DecideRollout`].

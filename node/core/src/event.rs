@@ -190,4 +190,12 @@ event_kinds! {
     SwitchoverAbandoned,
     /// The members, the confirmations or the failover pause of a promotable service have changed.
     ReplicationChanged,
+    /// An API token was created.
+    ApiTokenCreated,
+    /// An API token was revoked.
+    ApiTokenRevoked,
+    /// A hook was added, changed or removed.
+    HookChanged,
+    /// Events were not delivered to a hook, and will not be tried again.
+    HookAbandoned,
 }

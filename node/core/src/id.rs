@@ -69,6 +69,11 @@ pub struct RequestId {
     pub seq: u64,
 }
 
+impl RequestId {
+    /// Set in `seq` if `client` is derived from an idempotency key. The other bits are then a hash of the request.
+    pub const KEYED: u64 = 1 << 63;
+}
+
 /// The cluster's identity: random, made by `muster init`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

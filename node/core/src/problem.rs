@@ -89,6 +89,12 @@ pub mod kind {
     pub const REPLICA_STALE: &str = "replica_stale";
     /// A changed parameter of a database takes effect at the next restart.
     pub const PENDING_RESTART: &str = "pending_restart";
+    /// Deliveries to a hook fail.
+    pub const HOOK_FAILING: &str = "hook_failing";
+    /// An agent cannot serve the dashboard, or cannot use its OIDC provider.
+    pub const DASHBOARD: &str = "dashboard";
+    /// An agent cannot export traces.
+    pub const TRACE_EXPORT: &str = "trace_export";
 }
 
 /// One problem.

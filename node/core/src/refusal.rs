@@ -288,7 +288,27 @@ pub enum Refusal {
         /// The cause and the remedy.
         why: String,
     },
-    /// A backup schedule or a fence device with an invalid value.
+    /// No API token or login has this ID.
+    #[error("there is no API token or login with the ID {0}")]
+    NoSuchBearerToken(String),
+    /// A login code that is unknown, expired or used.
+    #[error("the login link has expired or was already used")]
+    InvalidLoginCode,
+    /// An idempotency key that belongs to another request.
+    #[error("the idempotency key was already used for a different request")]
+    KeyReused,
+    /// No hook has this name.
+    #[error("there is no hook {0}")]
+    NoSuchHook(String),
+    /// The condition of an operation on a service or node failed.
+    #[error("{object} has changed since revision {since}")]
+    ChangedSince {
+        /// The kind and name of the object.
+        object: String,
+        /// The revision in the condition.
+        since: Revision,
+    },
+    /// A backup schedule, fence device, token or hook with an invalid value.
     #[error("invalid {object}: {why}")]
     InvalidSetting {
         /// The kind of setting.
@@ -367,7 +387,7 @@ impl Refusal {
             Self::CloseRefused { .. } => ("MU1018", Conflict),
             Self::StalePlan { .. } => ("MU1019", Conflict),
             Self::StaleReport { .. } => ("MU1020", Conflict),
-            Self::RevisionMismatch { .. } => ("MU1021", Conflict),
+            Self::RevisionMismatch { .. } | Self::ChangedSince { .. } => ("MU1021", Conflict),
             Self::DuplicateService(_) => ("MU1022", Invalid),
             Self::NotReplicated(_) => ("MU1023", Conflict),
             Self::NothingToRollBack(_) | Self::NothingToRevert(_) => ("MU1024", Conflict),
@@ -403,6 +423,10 @@ impl Refusal {
             Self::Drill(_) => ("MU1076", Conflict),
             Self::InvalidSetting { .. } => ("MU1077", Invalid),
             Self::Promotion { .. } => ("MU1078", Conflict),
+            Self::NoSuchBearerToken(_) => ("MU1080", NotFound),
+            Self::InvalidLoginCode => ("MU1081", Denied),
+            Self::NoSuchHook(_) => ("MU1082", NotFound),
+            Self::KeyReused => ("MU1083", Conflict),
         }
     }
 }

@@ -59,6 +59,7 @@ pub use misplaced::{Misplaced, misplaced};
 pub use placement_query::Candidate;
 pub use rebalance::rebalance;
 pub use refused::{Refused, Resource, ago, span};
+pub use simulate::preview::preview;
 pub use simulate::{drain_preview, keeps_quorum, plan_for_services, rebalance_items, reports, simulate};
 pub use survive::{MAX_COMBINATIONS, Survival, survive};
 

@@ -4,10 +4,12 @@
 
 pub mod apply;
 pub mod backup;
+pub mod bearer;
 pub mod client;
 pub mod failover;
 pub mod features;
 pub mod fence;
+pub mod hook;
 pub mod image;
 pub mod labels;
 pub mod modified_revision;
@@ -106,6 +108,10 @@ pub struct State {
     pub fencing: fence::Fencing,
     /// The members and the primary of each promotable service.
     pub replica_sets: OrdMap<ServiceName, Arc<crate::promotion::ReplicaSet>>,
+    /// API tokens and logins, by their public ID.
+    pub bearers: OrdMap<String, Arc<bearer::BearerToken>>,
+    /// Webhooks and commands that receive events, by name.
+    pub hooks: OrdMap<String, hook::Hook>,
 }
 
 /// The cluster's identity and settings.

@@ -30,7 +30,7 @@ use crate::trust::{
     holder_from_proto, holder_to_proto, new_authority_from_proto, new_authority_to_proto,
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
-use crate::{backup, failover, fence, host_report, lease, promotion, restore, secret, voting};
+use crate::{backup, bearer, failover, fence, hook, host_report, lease, promotion, restore, secret, voting};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
@@ -117,7 +117,22 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::Promotion { service, command } => {
             Wire::Promotion(promotion::command_to_proto(service, command))
         }
+        Command::Bearer(command) => Wire::Bearer(bearer::command_to_proto(command)),
+        Command::Hook(command) => Wire::Hook(hook::command_to_proto(command)),
+        Command::IfUnchanged { since, command } => condition_to_proto(*since, command),
     }
+}
+
+fn condition_to_proto(since: Revision, command: &Command) -> Wire {
+    let inner = v1::Proposal { command: Some(command_to_proto(command)), ..Default::default() };
+    Wire::IfUnchanged(Box::new(v1::IfUnchanged { since: since.0, inner: Some(Box::new(inner)) }))
+}
+
+fn condition_from_proto(condition: v1::IfUnchanged) -> Result<Command, DecodeError> {
+    let inner = condition.inner.and_then(|inner| inner.command);
+    let inner = inner.filter(|inner| !matches!(inner, Wire::IfUnchanged(_)));
+    let command = Box::new(command_from_proto(inner.ok_or(DecodeError::UnknownCommand)?)?);
+    Ok(Command::IfUnchanged { since: Revision(condition.since), command })
 }
 
 fn fenced_to_proto(session: SessionId, plan: &Plan, last_heartbeat: Option<Timestamp>) -> Wire {
@@ -267,6 +282,9 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::Drill(command) => Command::Drill(failover::command_from_proto(command)?),
         Wire::Fence(command) => Command::Fence(fence::command_from_proto(command)?),
         Wire::Promotion(command) => promotion::command_from_proto(command)?,
+        Wire::Bearer(command) => Command::Bearer(bearer::command_from_proto(command)?),
+        Wire::Hook(command) => Command::Hook(hook::command_from_proto(command)?),
+        Wire::IfUnchanged(condition) => condition_from_proto(*condition)?,
     })
 }
 

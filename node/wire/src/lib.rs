@@ -7,11 +7,13 @@
 
 mod audit;
 mod backup;
+mod bearer;
 mod command;
 mod error;
 mod event;
 mod failover;
 mod fence;
+mod hook;
 mod host_report;
 mod lease;
 mod log_positions;
@@ -37,6 +39,7 @@ pub use backup::{
 pub use error::DecodeError;
 pub use event::event_to_proto;
 pub use fence::{device_config_from_proto, device_config_to_proto, watchdog_to_proto};
+pub use hook::{hook_config_from_proto, hook_config_to_proto};
 pub use lease::{age_from_proto, age_to_proto};
 pub use log_positions::{LogPositions, TAIL_LINES};
 pub use node::{

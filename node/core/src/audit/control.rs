@@ -1,12 +1,14 @@
-//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills, fencing and promotion.
+//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills, fencing, promotion, tokens and hooks.
 
 use super::Act;
 use crate::command::Command;
 use crate::id::{NodeName, ServiceName};
 use crate::state::State;
 use crate::state::backup::BackupCommand;
+use crate::state::bearer::{BearerCommand, BearerKind, bearer_id};
 use crate::state::failover::DrillCommand;
 use crate::state::fence::{FenceCommand, FencePurpose};
+use crate::state::hook::HookCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
@@ -61,9 +63,27 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
             ("node fence", format!("{} {}", state.name_of(*node), purpose.as_str()))
         }
         Command::Promotion { service, command } => describe_promotion(state, service, command)?,
+        Command::Bearer(command) => describe_bearer(state, command),
+        Command::Hook(HookCommand::Put(hook)) => ("hook add", hook.name.clone()),
+        Command::Hook(HookCommand::Remove(name)) => ("hook remove", name.clone()),
         _ => return None,
     };
     Some(Act::new(verb, target))
+}
+
+fn describe_bearer(state: &State, command: &BearerCommand) -> (&'static str, String) {
+    let owned = |id: &str, known: &str| match state.bearers.get(known) {
+        Some(token) => format!("{} id={id}", token.grant.owner.name()),
+        None => format!("id={id}"),
+    };
+    match command {
+        BearerCommand::Create { grant, .. } => (
+            if grant.kind == BearerKind::Api { "user token create" } else { "ui link" },
+            format!("{} role={} id={}", grant.owner.name(), grant.role.as_str(), bearer_id(&grant.hash)),
+        ),
+        BearerCommand::Redeem { code, login } => ("ui login", owned(&bearer_id(login), &bearer_id(code))),
+        BearerCommand::Revoke(id) => ("user token revoke", owned(id, id)),
+    }
 }
 
 fn describe_promotion(

@@ -1,5 +1,6 @@
 //! What would happen: the scheduler's own plans, carried out on a copy of the state by hosts that always obey.
 
+pub(super) mod preview;
 pub(super) mod replicas;
 
 use std::time::Duration;

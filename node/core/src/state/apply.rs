@@ -4,11 +4,14 @@
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
 mod backups;
+mod bearers;
 mod calls;
 mod clock;
+mod conditional;
 mod failovers;
 mod fallback;
 mod fence;
+mod hooks;
 mod host_reports;
 mod images;
 mod leases;
@@ -137,6 +140,11 @@ impl State {
     pub fn apply(&mut self, at: Revision, proposal: &Proposal) -> Outcome {
         let before = std::mem::replace(&mut self.revision, at);
         self.now = self.now.max(proposal.stamp);
+        if self.has_features(super::features::LEVEL_11_CONDITIONS)
+            && self.clients.is_key_reused(proposal.request)
+        {
+            return Outcome { reply: Err(Refusal::KeyReused), events: Vec::new(), audit: Vec::new() };
+        }
         if let Some(reply) = self.clients.answered(proposal.request) {
             return Outcome { reply, events: Vec::new(), audit: Vec::new() };
         }
@@ -197,17 +205,21 @@ impl State {
 
     fn dispatch(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
         let effect = self.run_command(command, events)?;
-        if effect.topology && !matches!(command, Command::Promotion { .. }) {
+        if effect.topology && !matches!(command.unconditional(), Command::Promotion { .. }) {
             self.advance_replica_sets(events);
         }
         Ok(effect)
     }
 
-    fn run_command(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
+    fn check_is_applicable(&self, command: &Command) -> Result<(), Refusal> {
         if self.cluster.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NoCluster);
         }
-        command.required_level().map_or(Ok(()), |level| self.require_features(level))?;
+        command.required_level().map_or(Ok(()), |level| self.require_features(level))
+    }
+
+    fn run_command(&mut self, command: &Command, events: &mut Vec<Event>) -> Applied {
+        self.check_is_applicable(command)?;
         match command {
             Command::Bootstrap(bootstrap) => self.bootstrap(bootstrap, events),
             Command::AddNode(add) => self.add_node(add, events),
@@ -269,6 +281,9 @@ impl State {
             Command::Drill(command) => self.start_drill(command, events),
             Command::Fence(command) => self.change_fencing(command, events),
             Command::Promotion { service, command } => self.change_promotion(service, command, events),
+            Command::Bearer(command) => self.change_bearers(command, events),
+            Command::Hook(command) => self.change_hooks(command, events),
+            Command::IfUnchanged { since, command } => self.run_if_unchanged(*since, command, events),
         }
     }
 

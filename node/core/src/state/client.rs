@@ -39,6 +39,13 @@ impl ClientTable {
         }
     }
 
+    /// Whether an idempotency key was used before for a different request.
+    #[must_use]
+    pub fn is_key_reused(&self, request: RequestId) -> bool {
+        let is_keyed = request.client != 0 && request.seq >= RequestId::KEYED;
+        is_keyed && self.last.get(&request.client).is_some_and(|record| record.seq != request.seq)
+    }
+
     /// Remembers an answer.
     pub fn remember(&mut self, request: RequestId, at: Revision, reply: &Result<Reply, Refusal>) {
         if request.client == 0 {

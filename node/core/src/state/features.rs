@@ -16,6 +16,7 @@
 //! | 8 | [`LEVEL_8_VIP_CHECKS`], [`LEVEL_8_SAFE_ROLLOUTS`], [`LEVEL_8_NODE_PROBLEMS`], [`LEVEL_8_CLOCK_CORRECTION`], [`LEVEL_8_KEEP_SERVICES`] |
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
 //! | 10 | [`LEVEL_10_PROMOTABLE`] |
+//! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
 
 use super::State;
 use crate::command::Command;
@@ -24,7 +25,7 @@ use crate::refusal::Refusal;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 10;
+pub const HIGHEST: u32 = 11;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -64,6 +65,12 @@ pub const LEVEL_9_FENCING: u32 = 9;
 pub const LEVEL_9_LINK_REPORTS: u32 = 9;
 /// Promotable services, with the `postgres` driver and `role` commands (PROMOTION.md).
 pub const LEVEL_10_PROMOTABLE: u32 = 10;
+/// API tokens, and logins of the dashboard.
+pub const LEVEL_11_BEARER_TOKENS: u32 = 11;
+/// Webhooks and commands that receive events.
+pub const LEVEL_11_HOOKS: u32 = 11;
+/// Operations on services and nodes can be dry runs, or depend on a revision.
+pub const LEVEL_11_CONDITIONS: u32 = 11;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -78,6 +85,9 @@ impl Command {
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),
             Self::Fence(_) => Some(LEVEL_9_FENCING),
             Self::Promotion { .. } => Some(LEVEL_10_PROMOTABLE),
+            Self::Bearer(_) => Some(LEVEL_11_BEARER_TOKENS),
+            Self::Hook(_) => Some(LEVEL_11_HOOKS),
+            Self::IfUnchanged { .. } => Some(LEVEL_11_CONDITIONS),
             _ => None,
         }
     }

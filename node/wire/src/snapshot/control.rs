@@ -1,14 +1,15 @@
-//! The snapshot records of feature levels 9 and 10. Empty tables are omitted, so the snapshots of lower levels keep their encoding.
+//! The snapshot records of feature levels 9 to 11. Empty tables are omitted, so the snapshots of lower levels keep their encoding.
 
 use std::sync::Arc;
 
 use muster_core::id::{NodeId, Revision, SessionId};
 use muster_core::state::State;
+use muster_core::state::bearer::bearer_id;
 use muster_core::time::Timestamp;
 use muster_proto::v1::{self, state_record::Record};
 
 use crate::error::DecodeError;
-use crate::{backup, failover, fence, lease, promotion, restore, voting};
+use crate::{backup, bearer, failover, fence, hook, lease, promotion, restore, voting};
 
 /// Returns the records in their order.
 pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
@@ -27,6 +28,8 @@ pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
                 .iter()
                 .map(|(name, set)| Record::ReplicaSet(promotion::set_to_proto(name, set))),
         )
+        .chain(state.bearers.values().map(|token| Record::BearerToken(bearer::token_to_proto(token))))
+        .chain(state.hooks.values().map(|it| Record::Hook(hook::hook_to_proto(it))))
 }
 
 fn control(state: &State) -> v1::StoredControl {
@@ -102,4 +105,17 @@ pub(super) fn read_failover(state: &mut State, stored: &v1::StoredFailover) -> R
 pub(super) fn read_replica_set(state: &mut State, stored: v1::StoredReplicaSet) -> Result<bool, DecodeError> {
     let (service, set) = promotion::set_from_proto(stored)?;
     Ok(state.replica_sets.insert(service, Arc::new(set)).is_none())
+}
+
+pub(super) fn read_bearer_token(
+    state: &mut State,
+    stored: v1::StoredBearerToken,
+) -> Result<bool, DecodeError> {
+    let token = bearer::token_from_proto(stored)?;
+    Ok(state.bearers.insert(bearer_id(&token.grant.hash), Arc::new(token)).is_none())
+}
+
+pub(super) fn read_hook(state: &mut State, stored: v1::StoredHook) -> Result<bool, DecodeError> {
+    let hook = hook::hook_from_proto(stored)?;
+    Ok(state.hooks.insert(hook.config.name.clone(), hook).is_none())
 }

@@ -48,6 +48,8 @@ enum Kind {
     Fence,
     Failover,
     ReplicaSet,
+    BearerToken,
+    Hook,
 }
 
 impl Kind {
@@ -71,6 +73,8 @@ impl Kind {
             Record::Fence(_) => Self::Fence,
             Record::Failover(_) => Self::Failover,
             Record::ReplicaSet(_) => Self::ReplicaSet,
+            Record::BearerToken(_) => Self::BearerToken,
+            Record::Hook(_) => Self::Hook,
         }
     }
 
@@ -94,6 +98,8 @@ impl Kind {
             Self::Fence => "fence",
             Self::Failover => "failover",
             Self::ReplicaSet => "replica set",
+            Self::BearerToken => "bearer token",
+            Self::Hook => "hook",
         }
     }
 }
@@ -238,6 +244,8 @@ impl StateReader {
             Record::Fence(record) => control::read_fence(state, record)?,
             Record::Failover(record) => control::read_failover(state, &record)?,
             Record::ReplicaSet(set) => control::read_replica_set(state, set)?,
+            Record::BearerToken(token) => control::read_bearer_token(state, token)?,
+            Record::Hook(hook) => control::read_hook(state, hook)?,
         })
     }
 }

@@ -8,8 +8,10 @@ use crate::id::{CertificateId, ClusterId, Incarnation, MembershipId, NodeId, Nod
 use crate::lease::membership::Membership;
 use crate::refusal::Refusal;
 use crate::state::backup::Backups;
+use crate::state::bearer::BearerKind;
 use crate::state::failover::Failovers;
 use crate::state::fence::{FenceDevice, Fencing};
+use crate::state::hook::Hook;
 use crate::state::node::LostCause;
 use crate::state::restore::{MAX_BASE, OldHost, OldHostStatus, Restore};
 use crate::state::trust::Certificates;
@@ -76,6 +78,7 @@ impl State {
             self.replica_sets.insert(name, Arc::new(set));
         }
         self.void_fence_tests();
+        self.reset_logins_and_hooks();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
         (self.backups.last_scheduled, self.backups.last_failure) = (None, None);
         self.restart_future_timers();
@@ -139,6 +142,15 @@ impl State {
         Ok(())
     }
 
+    /// A logout after the backup must stay in effect, and the events before the recovery are not in the new history.
+    fn reset_logins_and_hooks(&mut self) {
+        let tokens = std::mem::take(&mut self.bearers).into_iter();
+        self.bearers = tokens.filter(|(_, token)| token.grant.kind == BearerKind::Api).collect();
+        let cursor = (self.revision.0, u32::MAX);
+        let hooks = std::mem::take(&mut self.hooks).into_iter();
+        self.hooks = hooks.map(|(name, hook)| (name, Hook { cursor, failure: None, ..hook })).collect();
+    }
+
     /// Another machine may take over a node's name, while the node's plug still controls the old machine.
     fn void_fence_tests(&mut self) {
         for (name, device) in &self.fencing.devices.clone() {
@@ -200,7 +212,7 @@ impl State {
         self.add_authority(authority, &mut Vec::new()).map(drop)
     }
 
-    /// A copy must not touch production: it has no other hosts, running services, fence devices or backup schedule.
+    /// A copy must not touch production: it has no other hosts, running services, fence devices, backup schedule or hooks.
     fn isolate_copy(&mut self, me: NodeId) -> Result<(), Refusal> {
         let nodes = self.nodes.clone();
         self.forget_placements_on(nodes.keys().copied());
@@ -214,6 +226,7 @@ impl State {
         }
         (self.fencing, self.backups) = (Fencing::default(), Backups::default());
         (self.voting, self.failovers) = (Voting::default(), Failovers::default());
+        self.hooks.clear();
         Ok(())
     }
 }

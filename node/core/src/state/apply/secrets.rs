@@ -102,7 +102,9 @@ impl State {
             return Err(Refusal::NoSuchSecret(name.clone()));
         }
         let devices = self.fence_devices_using(name).map(|device| format!("fence device {device}"));
-        let users: Vec<String> = self.users_of_secret(name).map(ToString::to_string).chain(devices).collect();
+        let hooks = self.hooks.values().filter(|hook| hook.config.secret() == Some(name));
+        let others = devices.chain(hooks.map(|hook| format!("hook {}", hook.config.name)));
+        let users: Vec<String> = self.users_of_secret(name).map(ToString::to_string).chain(others).collect();
         if !forced && !users.is_empty() {
             return Err(Refusal::SecretInUse { secret: name.clone(), services: users.join(", ") });
         }

@@ -11,6 +11,7 @@ use crate::time_format::parse_duration;
 pub mod calls;
 pub mod cert;
 pub mod cluster;
+pub mod conditions;
 pub mod drill;
 pub mod fence;
 pub mod monitor;
@@ -127,7 +128,7 @@ pub enum Verb {
     Drain(DrainArgs),
     /// End a drain and make the node schedulable again
     #[command(after_help = "Example:\n  musterctl undrain n1")]
-    Undrain(Nodes),
+    Undrain(conditions::Conditional<Nodes>),
     /// Manage services: apply, inspect, start, stop
     Service {
         /// What to do.

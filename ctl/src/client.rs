@@ -20,17 +20,20 @@ use crate::failure::Failure;
 
 mod apply;
 mod calls;
+mod conditions;
+mod connection;
 mod exec;
 mod rejection;
 mod retry;
 mod snapshot;
 mod stream;
 
+pub use connection::{Connection, Transport};
 use retry::{Again, RetryRound};
 pub use stream::{EventStream, LogStream};
 
 /// The generated client.
-pub type Grpc = ClusterClient<Channel>;
+pub type Grpc = ClusterClient<Transport>;
 
 /// An agent that accepts slowly is left for the next one on the first round through the endpoints; later
 /// rounds give it longer.
@@ -72,6 +75,10 @@ pub struct Client {
     /// Which of `endpoints` is tried next.
     next: usize,
     connected: Option<Grpc>,
+    /// Replaces the network, in an agent that calls itself.
+    in_process: Option<Transport>,
+    /// Wraps every new connection.
+    filter: Option<fn(Transport) -> Transport>,
     /// Records why the current connection ended.
     disconnect: DisconnectWatch,
     /// Whether an agent has ever answered: then losing it means waiting, not giving up.
@@ -81,6 +88,8 @@ pub struct Client {
     limit: Duration,
     deadline: Instant,
     request: RequestId,
+    conditions: Option<muster_proto::v1::Conditions>,
+    plans: Vec<muster_proto::v1::PlanReply>,
     writes: Rc<Cell<WriteState>>,
 }
 
@@ -100,12 +109,16 @@ impl Client {
             live,
             next: 0,
             connected: None,
+            in_process: None,
+            filter: None,
             disconnect: DisconnectWatch::default(),
             answered: false,
             patient: false,
             limit,
             deadline,
             request,
+            conditions: None,
+            plans: Vec::new(),
             writes,
         }
     }
@@ -116,6 +129,8 @@ impl Client {
             endpoints: self.endpoints.clone(),
             live: self.live.clone(),
             connected: self.connected.clone(),
+            in_process: self.in_process.clone(),
+            plans: Vec::new(),
             disconnect: self.disconnect.clone(),
             request: RequestId { client: random_client(), seq: 0 },
             writes: Rc::clone(&self.writes),
@@ -238,6 +253,9 @@ impl Client {
         if let Some(grpc) = &self.connected {
             return Ok(grpc.clone());
         }
+        if let Some(transport) = self.in_process.clone() {
+            return Ok(self.adopt(transport));
+        }
         let limit = if round.number == 0 && self.endpoints.len() > 1 { CONNECT_FIRST } else { CONNECT_LATER };
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.disconnect = DisconnectWatch::default();
@@ -245,12 +263,14 @@ impl Client {
         match timeout(limit.min(left), connecting).await {
             Err(_) => Err("connection timed out".to_owned()),
             Ok(Err(error)) => Err(innermost(&error)),
-            Ok(Ok(channel)) => {
-                let grpc = ClusterClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-                self.connected = Some(grpc.clone());
-                Ok(grpc)
-            }
+            Ok(Ok(channel)) => Ok(self.adopt(Transport::new(channel))),
         }
+    }
+
+    fn adopt(&mut self, transport: Transport) -> Grpc {
+        let transport = self.filter.iter().fold(transport, |transport, filter| filter(transport));
+        let grpc = ClusterClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        self.connected.insert(grpc).clone()
     }
 
     async fn try_once<Req, Rep, F, Fut>(&mut self, grpc: Grpc, request: Req, rpc: &F) -> Result<Rep, Try>
@@ -262,7 +282,14 @@ impl Client {
         // The agent should not go on for a client that has left.
         request.set_timeout(self.deadline.saturating_duration_since(Instant::now()) + PAUSE_LONGEST);
         let is_fair = Instant::now() + FAIR_TRY <= self.deadline;
-        match timeout_at(self.deadline, rpc(grpc, request)).await {
+        let has_conditions = self.conditions.is_some() && self.writes.get() == WriteState::Sent;
+        let attempt = async move {
+            if has_conditions {
+                conditions::check_agent(&mut grpc.clone()).await?;
+            }
+            rpc(grpc, request).await
+        };
+        match timeout_at(self.deadline, attempt).await {
             Err(_) if is_fair => Err(Try::Final(self.no_answer())),
             Err(_) => Err(Try::CutShort),
             Ok(Ok(reply)) => {

@@ -119,13 +119,18 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     let (stale, timeout, yes) = (global.stale, global.timeout, global.yes);
     let mut run = Run { client, out, own, stale, timeout, yes };
     run.note_expiry();
-    let run = &mut run;
-    match cli.verb {
+    with_cluster(&mut run, cli.verb).await
+}
+
+/// Runs a subcommand that needs a cluster.
+pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
+    run.client.set_conditions(verb.conditions());
+    match verb {
         Verb::Status { check } => status::status(run, check).await,
         Verb::Cluster { verb } => cluster::cluster(run, verb).await,
         Verb::Node { verb } => node::node(run, verb).await,
         Verb::Drain(args) => node::drain(run, args).await,
-        Verb::Undrain(args) => node::undrain(run, &args.nodes).await,
+        Verb::Undrain(args) => node::undrain(run, &args.args.nodes).await,
         Verb::Service { verb } => service::service(run, verb).await,
         Verb::Move(args) => placement::move_to(run, args).await,
         Verb::Failover(args) => placement::failover(run, args).await,

@@ -157,7 +157,7 @@ pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
 
 fn read(file: &str) -> std::io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
-        if file == STDIN { Box::new(std::io::stdin().lock()) } else { Box::new(std::fs::File::open(file)?) };
+        if file == STDIN { crate::console::input() } else { Box::new(std::fs::File::open(file)?) };
     let mut bytes = Vec::new();
     let length = source.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
     if u64::try_from(length).is_ok_and(|length| length <= MAX_BYTES) {

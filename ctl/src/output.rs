@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 
-use crate::clock;
 use crate::failure::Failure;
+use crate::{clock, console};
 
 pub mod plain;
 pub mod table;
@@ -140,8 +140,7 @@ impl Printer {
     /// # Errors
     /// When stdout cannot be written to.
     pub fn put(&self, text: &str) -> Result<(), Failure> {
-        let mut out = io::stdout().lock();
-        match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        match console::write(text.as_bytes()) {
             Ok(()) => Ok(()),
             // The reader has seen enough ('| head'): that is no failure.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
@@ -184,7 +183,9 @@ pub fn error_text(message: &str, code: &str, hint: Option<&str>, as_json: bool) 
 
 /// Writes to stderr; when that is closed there is nobody to tell.
 pub fn tell(text: &str) {
-    if let Err(error) = io::stderr().lock().write_all(plain::page(text).as_bytes()) {
+    if !console::is_captured()
+        && let Err(error) = io::stderr().lock().write_all(plain::page(text).as_bytes())
+    {
         drop(error);
     }
 }

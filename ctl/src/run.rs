@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Outcome, Outcomes};
+use muster_view::plan::Plan;
 
 use crate::client::Client;
 use crate::context::nearest_name;
@@ -67,6 +68,11 @@ impl Run {
         }
     }
 
+    /// Whether a command returns without waiting for its effect: on request, or because a dry run has none.
+    pub fn returns_at_once(&self, detach: bool) -> bool {
+        detach || self.client.is_dry_run()
+    }
+
     /// Prints what an act did.
     pub fn acted(&self, reply: pb::ActReply, subject: &str, message: &str) -> Result<(), Failure> {
         self.told(vec![Outcome::new(reply, subject, message)])
@@ -75,6 +81,12 @@ impl Run {
     /// Prints what was done to one thing, or to several: only then it is a list.
     pub fn told(&self, outcomes: Vec<Outcome>) -> Result<(), Failure> {
         outcomes.iter().flat_map(|outcome| &outcome.warnings).for_each(|warning| self.out.warn(warning));
+        if self.client.is_dry_run() {
+            let warnings = outcomes.into_iter().flat_map(|outcome| outcome.warnings).collect();
+            let mut plan = Plan { warnings, ..Plan::default() };
+            self.client.plans().iter().for_each(|more| plan.add(more.clone().into()));
+            return self.out.show(&plan);
+        }
         match <[Outcome; 1]>::try_from(outcomes) {
             Ok([only]) => self.out.show_outcome(&only),
             Err(all) => self.out.show_outcome(&Outcomes(all)),
@@ -83,7 +95,7 @@ impl Run {
 
     /// Goes on only if the operator confirms: by `--yes`, or at the terminal.
     pub fn confirm(&self, act: String) -> Result<(), Failure> {
-        if self.yes {
+        if self.yes || self.client.is_dry_run() {
             return Ok(());
         }
         if !self.out.can_ask() {

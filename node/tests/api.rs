@@ -105,7 +105,12 @@ async fn a_service_is_declared_planned_explained_and_removed() {
     let explained = api.explain(explain).await.unwrap().into_inner();
     assert_eq!(explained.items[0].refusals[0].node, "n1");
 
-    let act = |act| v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act) };
+    let act = |act| v1::ActOnServiceRequest {
+        request: None,
+        service: "db".into(),
+        act: Some(act),
+        conditions: None,
+    };
     assert!(api.act_on_service(act(ServiceAct::Wanted(false))).await.unwrap().into_inner().changed);
     assert!(!api.act_on_service(act(ServiceAct::Wanted(false))).await.unwrap().into_inner().changed);
     api.act_on_service(act(ServiceAct::Remove(true))).await.unwrap();
@@ -197,6 +202,7 @@ async fn hosts_join_with_tokens_and_are_removed_when_gone() {
         node: node.to_owned(),
         act: Some(NodeAct::Remove(really)),
         host_is_off: false,
+        conditions: None,
     };
     // Who only asks changes nothing, and hears what would become of it.
     let asked = api.act_on_node(remove("n2", false)).await.unwrap().into_inner();
@@ -220,6 +226,7 @@ async fn a_watch_tells_the_past_then_the_present_once() {
             node: "n1".into(),
             act: Some(NodeAct::Label(change)),
             host_is_off: false,
+            conditions: None,
         }
     };
     api.act_on_node(label("a")).await.unwrap();
@@ -255,6 +262,7 @@ async fn a_watch_is_told_of_what_it_asks_for_and_from_when() {
         request: None,
         service: "web".into(),
         act: Some(ServiceAct::Wanted(false)),
+        conditions: None,
     };
     api.act_on_service(stop).await.unwrap();
     assert_eq!(live.message().await.unwrap().unwrap().message, "service web is being stopped");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCandidates;
 
+use super::conditions::{ConditionArgs, Conditional};
 use crate::complete;
 use crate::time_format::parse_duration;
 
@@ -30,10 +31,10 @@ pub enum NodeVerb {
     },
     /// Stop scheduling new instances on a node; existing instances keep running
     #[command(after_help = "Example:\n  musterctl node cordon n1 n2")]
-    Cordon(Nodes),
+    Cordon(Conditional<Nodes>),
     /// Allow new instances on a node again
     #[command(after_help = "Example:\n  musterctl node uncordon n1")]
-    Uncordon(Nodes),
+    Uncordon(Conditional<Nodes>),
     /// Turn maintenance mode on or off; in this mode, instances keep running and Muster does not change them
     #[command(after_help = "Examples:
   musterctl node maintenance on n1
@@ -45,6 +46,9 @@ pub enum NodeVerb {
         /// Node names
         #[arg(required = true, value_name = "NODE", add = ArgValueCandidates::new(complete::nodes))]
         nodes: Vec<String>,
+        /// The conditions.
+        #[command(flatten)]
+        conditions: ConditionArgs,
     },
     /// Make a node a voter, in place of another one if the cluster has all its voters
     #[command(after_help = "The node stays pinned as a voter until 'musterctl node unpin'.
@@ -137,4 +141,7 @@ pub struct DrainArgs {
     /// Return early if the remaining instances cannot be moved (no eligible node, or no quorum)
     #[arg(long, conflicts_with = "detach")]
     pub while_moving: bool,
+    /// Refuse if the node or the placement of its instances has changed after this revision
+    #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
+    pub if_revision: Option<u64>,
 }

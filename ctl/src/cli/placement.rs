@@ -24,6 +24,9 @@ pub struct MoveArgs {
     /// Do not wait until the instance runs on the target node
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }
 
 /// `failover …`
@@ -44,6 +47,9 @@ pub struct FailoverArgs {
     /// Do not wait until the instance runs
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }
 
 /// `simulate …`

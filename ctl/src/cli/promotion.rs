@@ -25,6 +25,9 @@ pub struct SwitchoverArgs {
     /// Do not wait until the new primary accepts writes
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }
 
 /// `service promote …`
@@ -50,6 +53,9 @@ pub struct PromoteArgs {
     /// Do not wait until the new primary accepts writes
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }
 
 /// `service reinit …`
@@ -71,6 +77,9 @@ pub struct ReinitArgs {
     /// Do not wait until the standby is in sync
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }
 
 /// `service pause-failover …` and `service resume-failover …`
@@ -79,4 +88,7 @@ pub struct FailoverPauseArgs {
     /// Service names
     #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
     pub services: Vec<String>,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }

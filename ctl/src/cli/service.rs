@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::ArgValueCandidates;
 
+use super::conditions::{ConditionArgs, Conditional};
 use crate::complete;
 
 use super::calls::{ExecArgs, ReloadArgs, SignalArgs};
@@ -112,7 +113,7 @@ Examples:
     Rollback {
         /// Which, and whether to wait.
         #[command(flatten)]
-        which: WaitingArgs,
+        which: Conditional<WaitingArgs>,
         /// Restore the spec created at this revision
         #[arg(long, value_name = "REVISION")]
         to: Option<u64>,
@@ -131,13 +132,13 @@ Examples:
     Remove(RemoveArgs),
     /// Start a stopped service
     #[command(after_help = "Example:\n  musterctl service start orders-db")]
-    Start(WaitingArgs),
+    Start(Conditional<WaitingArgs>),
     /// Stop a service and keep its spec
     #[command(after_help = "Example:\n  musterctl service stop orders-db")]
-    Stop(WaitingArgs),
+    Stop(Conditional<WaitingArgs>),
     /// Restart all instances and clear their recorded failures
     #[command(after_help = "Example:\n  musterctl service restart web")]
-    Restart(WaitingArgs),
+    Restart(Conditional<WaitingArgs>),
     /// Change the number of instances of replicated or promotable services
     #[command(after_help = "Examples:\n  musterctl service scale web 5\n  musterctl service scale web api 3")]
     Scale {
@@ -148,6 +149,9 @@ Examples:
         /// Do not wait for scaling to finish
         #[arg(long)]
         detach: bool,
+        /// The conditions.
+        #[command(flatten)]
+        conditions: ConditionArgs,
     },
     /// Hand the primary role of a promotable service to a standby
     Switchover(SwitchoverArgs),
@@ -245,10 +249,10 @@ pub enum RolloutVerb {
     },
     /// Resume a rollout after you have checked the first instances, or after a failure
     #[command(after_help = "Example:\n  musterctl service rollout resume web")]
-    Resume(WaitingArgs),
+    Resume(Conditional<WaitingArgs>),
     /// Revert to the previous spec; instances that still run it are not affected
     #[command(after_help = "Example:\n  musterctl service rollout revert web")]
-    Revert(WaitingArgs),
+    Revert(Conditional<WaitingArgs>),
 }
 
 /// Files with services.
@@ -282,4 +286,7 @@ pub struct RemoveArgs {
     /// Do not wait until the services are removed
     #[arg(long)]
     pub detach: bool,
+    /// The conditions.
+    #[command(flatten)]
+    pub conditions: super::conditions::ConditionArgs,
 }

@@ -31,7 +31,7 @@ impl Client {
     }
 }
 
-async fn feature_level(grpc: &mut Grpc) -> Result<u32, Status> {
+pub(super) async fn feature_level(grpc: &mut Grpc) -> Result<u32, Status> {
     let level = grpc.get_raft(pb::GetRaftRequest { stale: true }).await?.into_inner().feature_level;
     if level > 0 {
         return Ok(level);

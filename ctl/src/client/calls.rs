@@ -48,6 +48,14 @@ reads! {
     list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
     /// Returns the fence devices, held slots and fences.
     get_fencing(GetFencingRequest) -> FencingView;
+    /// Returns the API tokens and logins.
+    list_bearer_tokens(ListBearerTokensRequest) -> ListBearerTokensReply;
+    /// Returns the identity and role of the caller.
+    get_caller(GetCallerRequest) -> CallerView;
+    /// Returns the hooks.
+    list_hooks(ListHooksRequest) -> ListHooksReply;
+    /// Delivers a test event to a hook.
+    test_hook(TestHookRequest) -> TestHookReply;
     /// What a loss would do.
     simulate(SimulateRequest) -> PlanReply;
 }
@@ -101,6 +109,16 @@ writes! {
     remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;
     /// Begins a fence of a node.
     fence_node(FenceNodeRequest) -> ActReply;
+    /// Creates an API token.
+    create_bearer_token(CreateBearerTokenRequest) -> CreateBearerTokenReply;
+    /// Revokes an API token or a login.
+    revoke_bearer_token(RevokeBearerTokenRequest) -> ActReply;
+    /// Creates a login code for the dashboard.
+    create_login(CreateLoginRequest) -> CreateLoginReply;
+    /// Adds or changes a hook.
+    put_hook(PutHookRequest) -> ActReply;
+    /// Removes a hook.
+    remove_hook(RemoveHookRequest) -> ActReply;
     /// Evens out placements.
     rebalance(RebalanceRequest) -> PlanReply;
 }

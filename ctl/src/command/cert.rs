@@ -139,7 +139,7 @@ fn show(run: &Run, reply: pb::RotateAuthorityReply) -> Result<(), Failure> {
         revision: reply.revision,
         changed: true,
         message: reply.message,
-        warnings: Vec::new(),
+        ..Default::default()
     };
     run.acted(act, "ca", "")
 }

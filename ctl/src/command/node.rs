@@ -44,13 +44,18 @@ pub async fn node(run: &mut Run, verb: NodeVerb) -> Result<Exit, Failure> {
         NodeVerb::Show(args) => show(run, &args.nodes).await?,
         NodeVerb::Label { node, labels } => label(run, &node, &labels).await?,
         NodeVerb::Cordon(args) => {
-            act(run, &args.nodes, &Act::Cordon(true), "is cordoned: no new instances will be placed on it")
-                .await?;
+            act(
+                run,
+                &args.args.nodes,
+                &Act::Cordon(true),
+                "is cordoned: no new instances will be placed on it",
+            )
+            .await?;
         }
         NodeVerb::Uncordon(args) => {
-            act(run, &args.nodes, &Act::Cordon(false), "is schedulable again").await?
+            act(run, &args.args.nodes, &Act::Cordon(false), "is schedulable again").await?
         }
-        NodeVerb::Maintenance { switch, nodes } => maintenance(run, switch, nodes).await?,
+        NodeVerb::Maintenance { switch, nodes, .. } => maintenance(run, switch, nodes).await?,
         NodeVerb::Promote(args) => super::voting::pin(run, args, pb::VotePin::Voter).await?,
         NodeVerb::Demote(args) => super::voting::pin(run, args, pb::VotePin::NonVoter).await?,
         NodeVerb::Unpin(args) => super::voting::pin(run, args, pb::VotePin::None).await?,
@@ -133,8 +138,9 @@ fn quorum_warning(status: &pb::ClusterStatus, nodes: &[String]) -> Option<String
 }
 
 async fn request(run: &mut Run, node: &str, act: Act) -> Result<pb::ActReply, Failure> {
-    let request = pb::ActOnNodeRequest { node: node.to_owned(), act: Some(act), ..Default::default() };
-    run.client.act_on_node(request).await
+    let (node, conditions) = (node.to_owned(), run.client.conditions());
+    let request = pb::ActOnNodeRequest { node, act: Some(act), conditions, ..Default::default() };
+    run.client.act_on_node(request).await.map(|reply| run.client.keep_plan(reply))
 }
 
 async fn label(run: &mut Run, node: &str, labels: &[String]) -> Result<(), Failure> {
@@ -210,6 +216,11 @@ fn left_behind(status: &pb::ClusterStatus, node: &str) -> Vec<String> {
 /// As of any call; when the time is over, with what is still there and why.
 pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     let nodes = each_once(&args.nodes);
+    if args.if_revision.is_some() && nodes.len() > 1 {
+        return Err(Failure::Usage(
+            "--if-revision applies to the drain of one node; specify exactly one".to_owned(),
+        ));
+    }
     check_names(run, &nodes).await?;
     let kept_away = if args.dry_run { Vec::new() } else { keep_away(run, &nodes).await? };
     let mut plan = Plan::default();
@@ -223,6 +234,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
             deadline_ms: args.deadline.map(time_format::as_ms),
             max_parallel: args.max_parallel.unwrap_or(0),
             dry_run: args.dry_run,
+            if_revision: args.if_revision,
             ..Default::default()
         };
         plan.add(Plan::from(run.client.drain(request).await?));

@@ -37,6 +37,7 @@ async fn place_all(
     failover: bool,
     detach: bool,
 ) -> Result<Exit, Failure> {
+    let detach = run.returns_at_once(detach);
     let instances = each_once(instances);
     let instances = instances.iter().map(|text| Instance::parse(text)).collect::<Result<Vec<_>, _>>()?;
     check_names(run, &instances).await?;
@@ -87,9 +88,11 @@ async fn place(
         index: instance.index,
         to: to.unwrap_or_default().to_owned(),
         failover,
+        conditions: run.client.conditions(),
         ..Default::default()
     };
     let reply = run.client.r#move(request).await?;
+    let reply = run.client.keep_plan(reply);
     let target = to.unwrap_or("another node");
     let subject = instance.to_string();
     let is_retiring = |replica: &pb::ReplicaStatus| replica.instance == id && replica.retiring;

@@ -30,10 +30,11 @@ pub async fn rollout(run: &mut Run, verb: RolloutVerb) -> Result<Exit, Failure> 
             Ok(exit)
         }
         RolloutVerb::Resume(args) => {
-            lifecycle::act(run, &args, Act::Rollout(Resume.into()), "has finished its rollout").await
+            lifecycle::act(run, &args.args, Act::Rollout(Resume.into()), "has finished its rollout").await
         }
         RolloutVerb::Revert(args) => {
-            lifecycle::act(run, &args, Act::Rollout(Revert.into()), "is reverted to its previous spec").await
+            lifecycle::act(run, &args.args, Act::Rollout(Revert.into()), "is reverted to its previous spec")
+                .await
         }
     }
 }

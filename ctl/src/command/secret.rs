@@ -108,7 +108,7 @@ fn read_value(run: &Run, file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, Fail
             if std::io::stdin().is_terminal() {
                 run.out.note("type the value, then press Ctrl-D on an empty line; the input is not hidden");
             }
-            Box::new(std::io::stdin().lock())
+            crate::console::input()
         }
     };
     // As large as it gets from the beginning: a vector that grows leaves copies of itself in memory.

@@ -104,17 +104,19 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         }
         ServiceVerb::Plan { files, prune } => apply::plan(run, &files.files, prune).await,
         ServiceVerb::Edit(args) => apply::edit(run, &args).await,
-        ServiceVerb::Rollback { which, to } => lifecycle::rollback(run, &which, to).await,
+        ServiceVerb::Rollback { which, to } => lifecycle::rollback(run, &which.args, to).await,
         ServiceVerb::Rollout { verb } => rollout::rollout(run, verb).await,
-        ServiceVerb::Start(args) => lifecycle::act(run, &args, Act::Wanted(true), "is started").await,
-        ServiceVerb::Restart(args) => lifecycle::act(run, &args, Act::Restart(true), "is restarted").await,
-        ServiceVerb::Scale { names, detach } => lifecycle::scale(run, &names, detach).await,
+        ServiceVerb::Start(args) => lifecycle::act(run, &args.args, Act::Wanted(true), "is started").await,
+        ServiceVerb::Restart(args) => {
+            lifecycle::act(run, &args.args, Act::Restart(true), "is restarted").await
+        }
+        ServiceVerb::Scale { names, detach, .. } => lifecycle::scale(run, &names, detach).await,
         ServiceVerb::Switchover(args) => promotion::switchover(run, &args).await,
         ServiceVerb::Promote(args) => promotion::promote(run, &args).await,
         ServiceVerb::Reinit(args) => promotion::reinit(run, &args).await,
         ServiceVerb::PauseFailover(args) => lifecycle::pause_failover(run, &args.services, true).await,
         ServiceVerb::ResumeFailover(args) => lifecycle::pause_failover(run, &args.services, false).await,
-        ServiceVerb::Stop(args) => lifecycle::stop(run, &args).await,
+        ServiceVerb::Stop(args) => lifecycle::stop(run, &args.args).await,
         ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,
         ServiceVerb::Logs { instances, task, follow, all_hosts, tail, since } => {
             logs::logs(run, logs::Wanted { instances, task, follow, all_hosts, tail, since }).await

@@ -35,6 +35,8 @@ pub struct Handles {
     pub name: Arc<str>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The dashboards that this agent knows, its own first.
+    pub dashboard_urls: Arc<[String]>,
     /// State, events and entries as they are applied.
     pub published: Published,
     /// Whether this node, while it is outside Raft, follows somebody who is in touch with the cluster.

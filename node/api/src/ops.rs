@@ -7,8 +7,10 @@
 
 mod audit;
 pub mod backup;
+mod bearer;
 mod call_summary;
 mod certificates;
+mod conditions;
 mod context;
 mod convert;
 mod drill;
@@ -18,9 +20,11 @@ mod fence;
 mod follow;
 pub(crate) mod forward;
 mod heartbeat_load;
+pub mod hooks;
 pub mod joining;
 mod leases;
 mod link;
+mod login;
 mod logs;
 mod nodes;
 mod planner;

@@ -163,6 +163,7 @@ impl Client {
             deadline_ms: None,
             max_parallel: 0,
             dry_run: false,
+            if_revision: None,
         };
         self.ask("drain", |mut c| {
             let request = request.clone();

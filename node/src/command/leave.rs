@@ -65,7 +65,13 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
 async fn act(cluster: &mut ClusterClient<Channel>, name: &str, remove: bool) -> Result<(), CommandError> {
     let act = Some(v1::act_on_node_request::Act::Remove(remove));
     // Its guard has ended everything: nothing can run on beside what takes its place.
-    let request = v1::ActOnNodeRequest { request: None, node: name.to_owned(), act, host_is_off: true };
+    let request = v1::ActOnNodeRequest {
+        request: None,
+        node: name.to_owned(),
+        act,
+        host_is_off: true,
+        conditions: None,
+    };
     match cluster.act_on_node(request).await {
         Ok(_) => Ok(()),
         Err(status) if remove && is_removed(&status) => Ok(()),

@@ -110,6 +110,7 @@ impl Parts {
             me,
             name: name.into(),
             data_dir: self.directory.path().to_owned(),
+            dashboard_urls: Arc::default(),
             published: self.published.clone(),
             is_in_touch: in_touch,
             followers,

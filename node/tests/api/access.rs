@@ -20,7 +20,7 @@ use crate::solo::{self, CLUSTER, Solo, meta};
 fn label(node: &str) -> v1::ActOnNodeRequest {
     let change = v1::LabelChange { key: "k".into(), value: Some("v".into()) };
     let act = Some(v1::act_on_node_request::Act::Label(change));
-    v1::ActOnNodeRequest { request: None, node: node.to_owned(), act, host_is_off: false }
+    v1::ActOnNodeRequest { request: None, node: node.to_owned(), act, host_is_off: false, conditions: None }
 }
 
 fn unlabel(node: &str) -> v1::ActOnNodeRequest {

@@ -28,7 +28,12 @@ async fn a_key_and_a_decision_that_older_agents_do_not_know_wait_for_the_last_of
         exec.umask = umask;
         v1::ApplyRequest { services: vec![db], ..Default::default() }
     };
-    let act = |act| v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act) };
+    let act = |act| v1::ActOnServiceRequest {
+        request: None,
+        service: "db".into(),
+        act: Some(act),
+        conditions: None,
+    };
     let decide = |decision: v1::RolloutDecision| act(Act::Rollout(decision.into()));
     api.apply(apply(None)).await.unwrap();
     let too_old = api.apply(apply(Some(0o27))).await.unwrap_err();

@@ -187,7 +187,12 @@ async fn a_switchover_and_a_reinit_are_checked_and_can_be_repeated() {
 async fn only_operators_may_act_and_every_attempt_is_audited() {
     let db = Database::serving(3).await;
     db.solo.record_calls();
-    let request = |act| v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act) };
+    let request = |act| v1::ActOnServiceRequest {
+        request: None,
+        service: "db".into(),
+        act: Some(act),
+        conditions: None,
+    };
     let mut viewer = ClusterClient::new(db.solo.with(db.solo.user("vera", UserRole::Viewer).await));
     for act in [switchover(""), promote("n3", true), reinit("n3"), Act::PauseFailover(true)] {
         assert_eq!(

@@ -220,6 +220,7 @@ impl Solo {
         let (fenced, fenced_receiver) = mpsc::channel(1);
         let (healths, healths_receiver) = watch::channel(Healths::default());
         let handles = Handles {
+            dashboard_urls: Arc::default(),
             authorizer: Authorizer::new(id, state.clone(), rejections.clone(), recorder.clone()),
             joins: JoinRate::default(),
             stalled: watch::channel(Default::default()).1,

@@ -120,6 +120,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         deadline_ms: Some(u64::try_from(Duration::from_secs(9).as_millis()).unwrap_or(0)),
         max_parallel: 1,
         dry_run: true,
+        if_revision: None,
     };
     let simulate =
         v1::SimulateRequest { lose_nodes: vec!["n1".to_owned()], survive: 1, ..Default::default() };
@@ -156,6 +157,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         node: "n1".to_owned(),
         act: Some(v1::act_on_node_request::Act::Label(label)),
         host_is_off: false,
+        conditions: None,
     };
     vec![
         seed(0, "apply", &apply),

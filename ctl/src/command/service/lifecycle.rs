@@ -57,10 +57,11 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
         let request = pb::ActOnServiceRequest {
             service: service.clone(),
             act: Some(act.clone()),
+            conditions: run.client.conditions(),
             ..Default::default()
         };
         match run.client.act_on_service(request).await {
-            Ok(reply) => asked.push((service, reply)),
+            Ok(reply) => asked.push((service, run.client.keep_plan(reply))),
             Err(failure) => {
                 if !asked.is_empty() {
                     Asked(asked).begun(run, "was processed before the error")?;
@@ -75,7 +76,7 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Asked, Failur
 /// An act after which services run, unless they are stopped.
 pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> Result<Exit, Failure> {
     let asked = ask(run, &args.services, &act).await?;
-    if args.detach {
+    if run.returns_at_once(args.detach) {
         return asked.begun(run, message);
     }
     let mut running = Running::new(asked.names());
@@ -140,7 +141,7 @@ pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Res
 /// Stops services, which stay declared.
 pub async fn stop(run: &mut Run, args: &WaitingArgs) -> Result<Exit, Failure> {
     let asked = ask(run, &args.services, &Act::Wanted(false)).await?;
-    if args.detach {
+    if run.returns_at_once(args.detach) {
         return asked.begun(run, "is being stopped");
     }
     let names = asked.names();
@@ -171,7 +172,7 @@ pub async fn remove(run: &mut Run, args: &RemoveArgs) -> Result<Exit, Failure> {
     let noun = if names.len() == 1 { "service" } else { "services" };
     run.confirm(format!("{noun} {} will be stopped and removed", listed(&names)))?;
     let asked = ask(run, &names, &Act::Remove(true)).await?;
-    if args.detach {
+    if run.returns_at_once(args.detach) {
         return asked.begun(run, "is being removed");
     }
     until_gone(run, &names).await?;

@@ -35,14 +35,15 @@ pub async fn switch(
     let status = run.client.get_status(false).await?;
     let before = find_service(&status, service)?.replication.clone().unwrap_or_default();
     let (start, target) = (Instant::now(), &before.switchover_to);
-    let reply = if !target.is_empty() && to.is_none_or(|to| to == target) {
+    let reply = if run.client.conditions().is_none() && !target.is_empty() && to.is_none_or(|to| to == target)
+    {
         let message = format!("service {service} is already switching over to {target}");
-        pb::ActReply { revision: status.revision, changed: true, message, warnings: Vec::new() }
+        pb::ActReply { revision: status.revision, changed: true, message, ..Default::default() }
     } else {
         submit(run, service, Act::Switchover(pb::SwitchoverAct { to: to.unwrap_or_default().to_owned() }))
             .await?
     };
-    if detach || !reply.changed {
+    if run.returns_at_once(detach) || !reply.changed {
         return Ok(Outcome::new(reply, service, "switchover"));
     }
     let to = to.or(Some(target.as_str()).filter(|target| !target.is_empty()));
@@ -53,14 +54,14 @@ pub async fn switch(
 
 /// `service promote`.
 pub async fn promote(run: &mut Run, args: &PromoteArgs) -> Result<Exit, Failure> {
-    let PromoteArgs { service, node, accept_loss, detach } = args;
+    let PromoteArgs { service, node, accept_loss, detach, .. } = args;
     if *accept_loss {
         confirm_loss(run, service, node).await?;
     }
     let start = Instant::now();
     let act = Act::Promote(pb::PromoteAct { node: node.clone(), accept_loss: *accept_loss });
     let mut reply = submit(run, service, act).await?;
-    if *detach {
+    if run.returns_at_once(*detach) {
         return run.acted(reply, service, "promotion").map(|()| Exit::Done);
     }
     // The warnings are shown even if the wait fails or is interrupted.
@@ -97,9 +98,9 @@ async fn confirm_loss(run: &mut Run, service: &str, node: &str) -> Result<(), Fa
 
 /// `service reinit`.
 pub async fn reinit(run: &mut Run, args: &ReinitArgs) -> Result<Exit, Failure> {
-    let (ReinitArgs { service, node, detach }, start) = (args, Instant::now());
+    let (ReinitArgs { service, node, detach, .. }, start) = (args, Instant::now());
     let mut reply = submit(run, service, Act::Reinit(pb::ReinitAct { node: node.clone() })).await?;
-    if *detach {
+    if run.returns_at_once(*detach) {
         return run.acted(reply, service, "reinit").map(|()| Exit::Done);
     }
     let warnings = std::mem::take(&mut reply.warnings);
@@ -135,9 +136,9 @@ pub async fn await_replacement(
 }
 
 async fn submit(run: &mut Run, service: &str, act: Act) -> Result<pb::ActReply, Failure> {
-    let request =
-        pb::ActOnServiceRequest { service: service.to_owned(), act: Some(act), ..Default::default() };
-    run.client.act_on_service(request).await
+    let (service, conditions) = (service.to_owned(), run.client.conditions());
+    let request = pb::ActOnServiceRequest { service, act: Some(act), conditions, ..Default::default() };
+    run.client.act_on_service(request).await.map(|reply| run.client.keep_plan(reply))
 }
 
 fn new_primary(

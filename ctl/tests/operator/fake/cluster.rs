@@ -106,6 +106,48 @@ impl Cluster for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn create_bearer_token(
+        &self,
+        _: Request<pb::CreateBearerTokenRequest>,
+    ) -> Reply<pb::CreateBearerTokenReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_bearer_tokens(
+        &self,
+        _: Request<pb::ListBearerTokensRequest>,
+    ) -> Reply<pb::ListBearerTokensReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn revoke_bearer_token(&self, _: Request<pb::RevokeBearerTokenRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn create_login(&self, _: Request<pb::CreateLoginRequest>) -> Reply<pb::CreateLoginReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_caller(&self, _: Request<pb::GetCallerRequest>) -> Reply<pb::CallerView> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_hooks(&self, _: Request<pb::ListHooksRequest>) -> Reply<pb::ListHooksReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn put_hook(&self, _: Request<pb::PutHookRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn remove_hook(&self, _: Request<pb::RemoveHookRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn test_hook(&self, _: Request<pb::TestHookRequest>) -> Reply<pb::TestHookReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn fence_node(&self, _: Request<pb::FenceNodeRequest>) -> Reply<pb::ActReply> {
         Err(Status::unimplemented(""))
     }

@@ -147,6 +147,54 @@ impl Cluster for Adapter {
         respond(self.0.remove_fence_device(&context_of(&request), request.into_inner()).await)
     }
 
+    async fn create_bearer_token(
+        &self,
+        request: Request<v1::CreateBearerTokenRequest>,
+    ) -> GrpcResult<v1::CreateBearerTokenReply> {
+        respond(self.0.create_bearer_token(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_bearer_tokens(
+        &self,
+        request: Request<v1::ListBearerTokensRequest>,
+    ) -> GrpcResult<v1::ListBearerTokensReply> {
+        respond(self.0.list_bearer_tokens(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn revoke_bearer_token(
+        &self,
+        request: Request<v1::RevokeBearerTokenRequest>,
+    ) -> GrpcResult<v1::ActReply> {
+        respond(self.0.revoke_bearer_token(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn create_login(
+        &self,
+        request: Request<v1::CreateLoginRequest>,
+    ) -> GrpcResult<v1::CreateLoginReply> {
+        respond(self.0.create_login(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> GrpcResult<v1::CallerView> {
+        respond(self.0.get_caller(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_hooks(&self, request: Request<v1::ListHooksRequest>) -> GrpcResult<v1::ListHooksReply> {
+        respond(self.0.list_hooks(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn put_hook(&self, request: Request<v1::PutHookRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.put_hook(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn remove_hook(&self, request: Request<v1::RemoveHookRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.remove_hook(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn test_hook(&self, request: Request<v1::TestHookRequest>) -> GrpcResult<v1::TestHookReply> {
+        respond(self.0.test_hook(&context_of(&request), request.into_inner()).await)
+    }
+
     async fn fence_node(&self, request: Request<v1::FenceNodeRequest>) -> GrpcResult<v1::ActReply> {
         respond(self.0.fence_node(&context_of(&request), request.into_inner()).await)
     }

@@ -97,6 +97,7 @@ mod tests {
             timeout: Duration::from_secs(5),
             forwarded: false,
             note: CallNote::default(),
+            conditions: Default::default(),
         };
         let there = context_of(&from_node(forwarded_request(&context, ())));
         assert_eq!((&there.actor, there.forwarded, there.node()), (&actor, true, Ok(NodeId(2))));

@@ -32,6 +32,8 @@ pub(crate) struct CallContext {
     pub forwarded: bool,
     /// The note from which the authorizer makes an audit record.
     pub note: CallNote,
+    /// The dry run and revision condition of an operation on one service or node.
+    pub conditions: muster_proto::v1::Conditions,
 }
 
 impl CallContext {
@@ -41,7 +43,14 @@ impl CallContext {
             let reserve = RESERVE.min(timeout / 4);
             timeout.min(LONGEST_TIMEOUT).saturating_sub(reserve)
         });
-        Self { principal, actor: note.actor.clone(), timeout, forwarded: false, note }
+        Self {
+            principal,
+            actor: note.actor.clone(),
+            timeout,
+            forwarded: false,
+            note,
+            conditions: Default::default(),
+        }
     }
 
     /// Notes what a write requests, so that the audit trail can describe it if it is rejected.

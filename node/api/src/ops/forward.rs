@@ -95,6 +95,13 @@ forwardable! {
     cluster.put_fence_device(PutFenceDeviceRequest) -> ActReply;
     cluster.remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;
     cluster.fence_node(FenceNodeRequest) -> ActReply;
+    cluster.create_bearer_token(CreateBearerTokenRequest) -> CreateBearerTokenReply;
+    cluster.list_bearer_tokens(ListBearerTokensRequest) -> ListBearerTokensReply;
+    cluster.revoke_bearer_token(RevokeBearerTokenRequest) -> ActReply;
+    cluster.list_hooks(ListHooksRequest) -> ListHooksReply;
+    cluster.put_hook(PutHookRequest) -> ActReply;
+    cluster.remove_hook(RemoveHookRequest) -> ActReply;
+    cluster.test_hook(TestHookRequest) -> TestHookReply;
     joining.join(JoinRequest) -> JoinReply;
     link.relay_fenced(RelayFencedRequest) -> RelayFencedReply;
 }

@@ -28,6 +28,11 @@ impl Operations {
         request: v1::ActOnNodeRequest,
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
+        let context = &self.with_conditions(context, request.conditions).await?;
+        if matches!(request.act, Some(Act::Remove(_))) && context.conditions != v1::Conditions::default() {
+            let why = "the removal of a node has several steps, so it takes no dry run or revision";
+            return Err(ApiError::Invalid(why.to_owned()).into());
+        }
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             self.act_on_node_on_leader(context, &state, request).await
         })
@@ -94,6 +99,8 @@ impl Operations {
                 })
                 .await;
         }
+        let conditions = v1::Conditions { dry_run: false, if_revision: request.if_revision };
+        let context = &self.with_conditions(context, Some(conditions)).await?;
         self.on_leader(context, CallKind::Write, request, |state, request| {
             self.drain_on_leader(context, state, request)
         })

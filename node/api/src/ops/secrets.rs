@@ -133,7 +133,7 @@ impl Operations {
             self.state_when(context, "all secrets to be encrypted with the new key", all_done).await?;
         let message = format!("{} secrets are encrypted with key {key}", state.secrets.len());
         let (revision, changed) = (state.revision.0, true);
-        Ok(v1::ActReply { revision, changed, message, warnings: Vec::new() })
+        Ok(v1::ActReply { revision, changed, message, ..Default::default() })
     }
 
     /// Two callers at once get one key: the later one finds it made.

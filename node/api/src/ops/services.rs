@@ -83,6 +83,7 @@ impl Operations {
         request: v1::ActOnServiceRequest,
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
+        let context = &self.with_conditions(context, request.conditions).await?;
         let name = convert::service_name(&request.service)?;
         let service = name.clone();
         let id = request.request;
@@ -168,6 +169,7 @@ impl Operations {
         request: v1::MoveRequest,
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
+        let context = &self.with_conditions(context, request.conditions).await?;
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             self.move_instance_on_leader(context, &state, request).await
         })

@@ -23,6 +23,10 @@ impl Operations {
         request: RequestId,
         command: Command,
     ) -> Result<Reply, ApiError> {
+        if context.conditions.dry_run {
+            return Err(ApiError::Invalid("this operation has no dry run".to_owned()));
+        }
+        let command = super::conditions::conditional(context, command);
         self.wait_for_bootstrap(context).await?;
         command.required_level().map_or(Ok(()), |level| self.state().require_features(level))?;
         let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
@@ -108,6 +112,9 @@ impl Operations {
         done: impl Into<String>,
         nothing: impl Into<String>,
     ) -> Result<v1::ActReply, ApiError> {
+        if context.conditions.dry_run {
+            return Box::pin(self.preview(context, command, nothing.into())).await;
+        }
         let reply = self.submit(context, super::convert::request_id(request), command).await?;
         Ok(act_reply(&reply, if reply.changed { done.into() } else { nothing.into() }))
     }
@@ -115,5 +122,5 @@ impl Operations {
 
 /// The answer to an act.
 pub(super) fn act_reply(reply: &Reply, message: String) -> v1::ActReply {
-    v1::ActReply { revision: reply.revision.0, changed: reply.changed, message, warnings: Vec::new() }
+    v1::ActReply { revision: reply.revision.0, changed: reply.changed, message, ..Default::default() }
 }

@@ -125,6 +125,7 @@ impl<'a> View<'a> {
             problems,
             voting: Some(self.voting()),
             pause: self.pause(),
+            leader_contact_ms: None,
         }
     }
 }

@@ -160,7 +160,8 @@ impl Database {
     }
 
     pub async fn act(&self, act: Act) -> Result<v1::ActReply, tonic::Status> {
-        let request = v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act) };
+        let request =
+            v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act), conditions: None };
         self.solo.cluster().act_on_service(request).await.map(tonic::Response::into_inner)
     }
 

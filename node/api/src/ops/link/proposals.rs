@@ -9,6 +9,7 @@ use muster_core::command::{Command, NewCertificate};
 use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_core::state::fence::FenceCommand;
+use muster_core::state::hook::HookCommand;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::replica_sets::PromotionCommand;
 
@@ -38,6 +39,10 @@ fn origin(command: &Command) -> Origin {
         Command::HoldSecretKey { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
+        Command::Hook(HookCommand::Progress { .. }) => Origin::Leader,
+        // The wrapper must not let a node propose a command that it could not propose alone.
+        Command::IfUnchanged { command, .. } if origin(command) == Origin::Leader => Origin::Leader,
+        Command::IfUnchanged { .. } | Command::Bearer(_) | Command::Hook(_) => Origin::Caller,
         Command::Promotion { command, .. } => match command {
             PromotionCommand::Report { node, .. } | PromotionCommand::PrimaryExited { node, .. } => {
                 Origin::Node(*node)

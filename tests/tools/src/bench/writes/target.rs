@@ -91,7 +91,12 @@ impl Target for Muster {
                 self.count = 3 - self.count;
                 let act = Some(v1::act_on_service_request::Act::Scale(self.count));
                 self.api
-                    .act_on_service(v1::ActOnServiceRequest { request: None, service: name, act })
+                    .act_on_service(v1::ActOnServiceRequest {
+                        request: None,
+                        service: name,
+                        act,
+                        conditions: None,
+                    })
                     .await
                     .map(drop)
             }

@@ -1,0 +1,3 @@
+//! The pages and assets of the web dashboard.
+
+#![forbid(unsafe_code)]

@@ -1,0 +1,50 @@
+//! Dry runs and revision conditions of the writes of one command.
+
+use muster_core::state::features::LEVEL_11_CONDITIONS;
+use muster_proto::codec::agent_too_old;
+use muster_proto::v1 as pb;
+use tonic::Status;
+
+use super::apply::feature_level;
+use super::{Client, Grpc};
+use crate::cli::conditions::ConditionArgs;
+
+impl Client {
+    /// Sets the conditions of this command.
+    pub fn set_conditions(&mut self, ConditionArgs { dry_run, if_revision }: ConditionArgs) {
+        self.conditions =
+            Some(pb::Conditions { dry_run, if_revision }).filter(|it| *it != pb::Conditions::default());
+    }
+
+    /// The conditions for a request.
+    pub fn conditions(&self) -> Option<pb::Conditions> {
+        self.conditions
+    }
+
+    /// Whether writes only return their plans.
+    pub fn is_dry_run(&self) -> bool {
+        self.conditions.is_some_and(|conditions| conditions.dry_run)
+    }
+
+    /// Takes the plan out of the reply to a dry run.
+    pub fn keep_plan(&mut self, mut reply: pb::ActReply) -> pb::ActReply {
+        self.plans.extend(reply.plan.take());
+        reply
+    }
+
+    /// The plans of the dry runs so far.
+    pub fn plans(&self) -> &[pb::PlanReply] {
+        &self.plans
+    }
+}
+
+/// Refuses an agent that would ignore the conditions, and so carry out a dry run.
+pub(super) async fn check_agent(grpc: &mut Grpc) -> Result<(), Status> {
+    let level = feature_level(grpc).await?;
+    if level >= LEVEL_11_CONDITIONS {
+        return Ok(());
+    }
+    Err(agent_too_old(format!(
+        "--dry-run and --if-revision need feature level {LEVEL_11_CONDITIONS}, but the agent has level {level}; nothing was changed"
+    )))
+}

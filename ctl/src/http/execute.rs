@@ -1,0 +1,87 @@
+//! Runs commands for HTTP clients. All of them share one thread, so that no number of clients takes more than one CPU core
+//! from an agent.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use clap::Parser;
+use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
+
+use super::Session;
+use crate::cli::Cli;
+use crate::client::Client;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Format, Printer};
+use crate::run::{Run, TIMEOUT};
+use crate::{command, console};
+
+static THREAD: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(1));
+
+/// A command line and its input.
+#[derive(Clone, Debug, Default)]
+pub struct Invocation {
+    /// The arguments, without the program name. The output format is always JSON.
+    pub arguments: Vec<String>,
+    /// The standard input.
+    pub input: Bytes,
+}
+
+/// The result of a command.
+#[derive(Debug)]
+pub struct Output {
+    /// The standard output, which a failed command may have written too.
+    pub stdout: Vec<u8>,
+    /// The exit status or the error.
+    pub result: Result<Exit, Failure>,
+}
+
+/// Runs a future that is not `Send` on the shared thread. Dropping the handle cancels it.
+pub fn spawn<F>(create: impl FnOnce() -> F + Send + 'static) -> AbortOnDropHandle<F::Output>
+where
+    F: Future + 'static,
+    F::Output: Send + 'static,
+{
+    AbortOnDropHandle::new(THREAD.spawn_pinned(create))
+}
+
+/// Runs a command with the identity of a session, until it ends or the session does.
+pub async fn command(session: &Session, invocation: Invocation) -> Output {
+    let failed = |failure| Output { stdout: Vec::new(), result: Err(failure) };
+    let (own, Invocation { arguments, input }) = (session.clone(), invocation);
+    let running = spawn(move || async move {
+        let (result, stdout) = console::capture(input, Box::pin(run(&own, arguments))).await;
+        Output { stdout, result }
+    });
+    match session.ended.run_until_cancelled(running).await {
+        Some(Ok(output)) => output,
+        Some(Err(error)) => failed(Failure::Io { doing: "running the command", source: error.into() }),
+        None => failed(Failure::Remote {
+            code: "MU9006".to_owned(),
+            message: "the request was interrupted: its credential has ended, or the server is stopping"
+                .to_owned(),
+            hint: Some("a change may have been applied; check the status before you repeat it".to_owned()),
+            exit: Exit::TryAgain,
+        }),
+    }
+}
+
+/// Parses a command line without the program name.
+///
+/// # Errors
+/// [`Failure::Usage`] with the first paragraph of the parser's message.
+pub fn parse(arguments: Vec<String>) -> Result<Cli, Failure> {
+    Cli::try_parse_from(std::iter::once("musterctl".to_owned()).chain(arguments)).map_err(|error| {
+        let text = error.render().to_string();
+        let words = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+        Failure::Usage(words.split_whitespace().collect::<Vec<_>>().join(" "))
+    })
+}
+
+async fn run(session: &Session, arguments: Vec<String>) -> Result<Exit, Failure> {
+    let Cli { global, verb } = parse(arguments)?;
+    let client = Client::with_connection(&session.connection, global.timeout.unwrap_or(TIMEOUT));
+    let (out, stale, timeout, yes) =
+        (Printer::new(Format::Json, true, true), global.stale, global.timeout, global.yes);
+    command::with_cluster(&mut Run { client, out, own: None, stale, timeout, yes }, verb).await
+}

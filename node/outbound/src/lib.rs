@@ -1,0 +1,3 @@
+//! The HTTP client for webhooks, identity providers and trace collectors.
+
+#![forbid(unsafe_code)]

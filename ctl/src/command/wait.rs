@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_view::wait::Reached;
 use serde::Serialize;
 
 use super::{Run, each_once};
@@ -14,15 +15,6 @@ use crate::wait::{node, service, until};
 
 /// Unless told otherwise.
 const WAIT: Duration = Duration::from_secs(60);
-
-/// `wait`: the condition that was met.
-#[derive(Debug, Serialize)]
-struct Reached {
-    /// The object, as given: `service/NAME`, `node/NAME` or `cluster`.
-    what: String,
-    /// The state that was reached.
-    state: &'static str,
-}
 
 impl View for Reached {
     fn table(&self, _screen: &Screen) -> String {

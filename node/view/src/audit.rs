@@ -1,12 +1,13 @@
 //! Audit log records.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{iso, some};
 
 /// `audit`: one record of the audit log.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Record {
     /// Time of the call; for aggregated refusals, the time of the first one.
     pub time: String,

@@ -1,12 +1,13 @@
 //! Backups.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{iso, time};
 
 /// `snapshot status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct BackupStatus {
     /// none (no backup and no schedule), manual (no schedule), pending (the schedule has no result yet), ok, failing, stale, or
     /// held (during a disaster recovery).
@@ -30,7 +31,7 @@ pub struct BackupStatus {
 }
 
 /// When and where the leader writes backups.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct BackupSchedule {
     /// The interval in milliseconds.
     pub every_ms: u64,
@@ -45,7 +46,7 @@ pub struct BackupSchedule {
 }
 
 /// A backup that was stored completely.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SavedBackup {
     /// When its state was read.
     pub time: String,
@@ -64,7 +65,7 @@ pub struct SavedBackup {
 }
 
 /// A scheduled backup that failed.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct FailedBackup {
     /// When it failed.
     pub time: String,
@@ -75,7 +76,7 @@ pub struct FailedBackup {
 }
 
 /// `snapshot save`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SnapshotSaved {
     /// The backup.
     pub backup: SavedBackup,
@@ -84,7 +85,7 @@ pub struct SnapshotSaved {
 }
 
 /// `snapshot inspect`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SnapshotInspected {
     /// The path of the file.
     pub file: String,
@@ -101,7 +102,7 @@ pub struct SnapshotInspected {
 }
 
 /// A summary of the state in a backup.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct BackupContent {
     /// The name of the cluster.
     pub cluster: String,
@@ -133,7 +134,7 @@ pub struct BackupContent {
 }
 
 /// `snapshot keygen`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SnapshotKey {
     /// The file that holds the private key.
     pub file: String,

@@ -1,19 +1,20 @@
 //! Results of signaling or reloading tasks.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::some;
 
 /// The results of a signal or a reload.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Called {
     /// One entry for each task.
     pub tasks: Vec<CalledTask>,
 }
 
 /// The result for one task.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct CalledTask {
     /// SERVICE/INDEX.
     pub instance: String,

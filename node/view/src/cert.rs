@@ -1,12 +1,13 @@
 //! Certificates and CAs.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{some, time};
 
 /// `cert show`, `user list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Certificates {
     /// The trusted CAs, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -19,7 +20,7 @@ pub struct Certificates {
 }
 
 /// A certificate authority (CA).
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Authority {
     /// The revision that created the CA.
     pub id: u64,
@@ -37,7 +38,7 @@ pub struct Authority {
 }
 
 /// A node or user certificate.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Certificate {
     /// node or user.
     pub holder: String,
@@ -94,7 +95,7 @@ impl Certificates {
 }
 
 /// `user create`, `cert renew`: the context that was written.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct NewContext {
     /// User name.
     pub name: String,

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use muster_core::spec::file::ServiceEntry;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
 /// A key whose value differs between two service specs.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Change {
     /// Dotted path within the service; tasks are identified by name.
     pub key: String,

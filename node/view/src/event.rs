@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -13,7 +14,7 @@ use crate::{iso, some, time};
 pub const EVENTS_MISSING: &str = "EventsMissing";
 
 /// `events`, `service history`: one event.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Event {
     /// The log entry that caused the event.
     pub revision: u64,
@@ -73,7 +74,7 @@ impl Event {
 }
 
 /// `service logs`: one log line.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct LogLine {
     /// The node on which the task ran.
     pub node: String,

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{some, time};
 
 /// `fence list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct FenceList {
     /// The fence devices.
     pub devices: Vec<FenceDevice>,
@@ -19,7 +20,7 @@ pub struct FenceList {
 }
 
 /// A fence device.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct FenceDevice {
     /// Device name.
     pub name: String,
@@ -38,7 +39,7 @@ pub struct FenceDevice {
 }
 
 /// A node of a fence device.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct FencePlug {
     /// Node name.
     pub node: String,
@@ -51,7 +52,7 @@ pub struct FencePlug {
 }
 
 /// An instance that waits for the fence of its previous host.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct HeldInstance {
     /// Instance ID.
     pub instance: String,
@@ -69,14 +70,14 @@ pub struct HeldInstance {
 }
 
 /// `fence history`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct FenceHistory {
     /// The latest fences, oldest first, followed by those in progress.
     pub fences: Vec<Fence>,
 }
 
 /// A fence.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Fence {
     /// The revision at which the attempt began.
     pub attempt: u64,

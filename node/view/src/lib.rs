@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 use muster_core::calendar::UtcTime;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 pub mod audit;
@@ -29,6 +30,7 @@ pub mod secret;
 pub mod service;
 pub mod status;
 pub mod token;
+pub mod wait;
 
 /// Converts an empty string, which means "not set" in gRPC, to `None`.
 fn some(text: &str) -> Option<String> {
@@ -46,7 +48,7 @@ fn time(time_ms: u64) -> Option<String> {
 }
 
 /// Reserved or available resources.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub struct Resources {
     /// CPU, in thousandths of a core.
     pub cpu_millis: u32,

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Instance;
 use crate::{Resources, some, time};
 
 /// A node.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Node {
     /// Node name.
     pub name: String,
@@ -75,7 +76,7 @@ pub struct Node {
 }
 
 /// A node's lease.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
 pub struct Lease {
     /// Time to live.
     pub ttl_ms: u32,
@@ -86,7 +87,7 @@ pub struct Lease {
 }
 
 /// The heartbeat path from a node to one address of a voter.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Link {
     /// The voter.
     pub voter: String,
@@ -97,7 +98,7 @@ pub struct Link {
 }
 
 /// A watchdog device.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Watchdog {
     /// The name that its driver reports.
     pub identity: String,
@@ -106,7 +107,7 @@ pub struct Watchdog {
 }
 
 /// A drain in progress.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Drain {
     /// Start time.
     pub since: Option<String>,
@@ -119,7 +120,7 @@ pub struct Drain {
 }
 
 /// An instance that cannot be moved off a draining node.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Blocked {
     /// SERVICE/INDEX.
     pub instance: String,
@@ -202,7 +203,7 @@ impl Node {
 }
 
 /// `node list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct NodeList {
     /// All nodes, sorted by name.
     pub nodes: Vec<Node>,
@@ -212,7 +213,7 @@ pub struct NodeList {
 }
 
 /// `node show`: a node and its instances.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct NodeDetail {
     /// The node.
     #[serde(flatten)]
@@ -222,6 +223,6 @@ pub struct NodeDetail {
 }
 
 /// `node show` with several names.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct NodeDetails(pub Vec<NodeDetail>);

@@ -3,12 +3,13 @@
 use muster_core::id::ServiceName;
 use muster_proto::v1 as pb;
 use muster_proto::v1::declared_service::What;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Service;
 
 /// `move`, `failover`, `node cordon`, `service stop` and other operations on one object.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Outcome {
     /// The revision that the operation created.
     pub revision: u64,
@@ -45,12 +46,12 @@ impl Outcome {
 }
 
 /// `node label`, `service annotate`, and other operations on several objects.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Outcomes(pub Vec<Outcome>);
 
 /// `service apply`, `service edit`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Applied {
     /// The revision that the operation created.
     pub revision: u64,
@@ -61,7 +62,7 @@ pub struct Applied {
 }
 
 /// The result of `apply` for one service.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct AppliedService {
     /// Service name.
     pub name: String,
@@ -107,14 +108,14 @@ impl Applied {
 }
 
 /// `service validate`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Validated {
     /// One entry for each service.
     pub services: Vec<ValidatedService>,
 }
 
 /// A valid service.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ValidatedService {
     /// The file that defines the service.
     pub file: String,

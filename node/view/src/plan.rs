@@ -1,12 +1,13 @@
 //! Plans: the result of plan, simulate, explain, drain, rebalance and check.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::some;
 
 /// `service plan`, `simulate`, `drain`, `rebalance`, `check`.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Plan {
     /// One entry for each affected instance.
     pub items: Vec<Item>,
@@ -23,7 +24,7 @@ pub struct Plan {
 }
 
 /// The planned action for one instance.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Item {
     /// Service name.
     pub service: Option<String>,
@@ -42,7 +43,7 @@ pub struct Item {
 }
 
 /// The scheduler's verdict on one node for one instance.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Refusal {
     /// Node name.
     pub node: String,

@@ -1,12 +1,13 @@
 //! Raft status.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::some;
 
 /// `raft status`: the view of one agent.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Raft {
     /// The responding agent.
     pub node: String,
@@ -33,7 +34,7 @@ pub struct Raft {
 }
 
 /// A Raft member.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Member {
     /// Node name.
     pub name: String,

@@ -1,6 +1,7 @@
 //! Records of failovers, and drills.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{iso, some};
@@ -15,7 +16,7 @@ pub const RETURNED: &str = "returned";
 pub const ABANDONED: &str = "abandoned";
 
 /// `recoveries`: records of failovers.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RecoveryList {
     /// Finished failovers, oldest first, followed by those in progress.
     pub recoveries: Vec<Recovery>,
@@ -35,7 +36,7 @@ impl From<pb::ListRecoveriesReply> for RecoveryList {
 }
 
 /// One failover of one instance.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Recovery {
     /// The log entry that opened the record.
     pub revision: u64,
@@ -78,7 +79,7 @@ pub struct Recovery {
 }
 
 /// The durations of the phases of a failover. A phase that does not apply or has not ended is null.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RecoveryPhases {
     /// From `last_heartbeat` to `detected`.
     pub detect_ms: Option<u64>,
@@ -123,7 +124,7 @@ impl From<pb::Recovery> for Recovery {
 }
 
 /// `drill --dry-run`: the predicted effect of a drill.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct DrillPreview {
     /// The node; null for the drill of an instance.
     pub node: Option<String>,
@@ -132,7 +133,7 @@ pub struct DrillPreview {
 }
 
 /// An instance that a drill would affect.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct DrillTarget {
     /// SERVICE/INDEX.
     pub instance: String,
@@ -159,7 +160,7 @@ impl From<pb::DrillTarget> for DrillTarget {
 }
 
 /// `drill`: the measured result of a drill.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct DrillReport {
     /// The log entry that started the drill.
     pub revision: u64,

@@ -1,12 +1,13 @@
 //! The primary and the standbys of a promotable service.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{some, time};
 
 /// The replication status of a promotable service.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Replication {
     /// serving (clients may be sent to the primary), opening (a promotion is in progress) or electing (no primary).
     pub state: String,
@@ -37,7 +38,7 @@ pub struct Replication {
 }
 
 /// One instance of a promotable service.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Replica {
     /// SERVICE/INDEX. The index of a replaced instance is not reused.
     pub instance: String,
@@ -70,7 +71,7 @@ pub struct Replica {
 }
 
 /// A position in a replication log.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct LogPosition {
     /// The timeline of the last record.
     pub timeline: u64,

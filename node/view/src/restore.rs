@@ -1,12 +1,13 @@
 //! Disaster recovery.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{some, time};
 
 /// `recover status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RestoreStatus {
     /// none (the cluster was never recovered), held, finished, or copy (a rehearsal).
     pub state: &'static str,
@@ -34,7 +35,7 @@ pub struct RestoreStatus {
 }
 
 /// A host of the cluster from before a disaster recovery.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RestoreHost {
     /// Node name.
     pub name: String,

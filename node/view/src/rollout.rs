@@ -1,12 +1,13 @@
 //! Rollout progress.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::{Instance, Rollout, Service};
 
 /// `service rollout status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Progress {
     /// Service name.
     pub name: String,

@@ -1,12 +1,13 @@
 //! Secrets, without their values.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{some, time};
 
 /// `secret create`, `secret set`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SecretPut {
     /// Secret name.
     pub name: String,
@@ -26,7 +27,7 @@ impl SecretPut {
 }
 
 /// `secret list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SecretList {
     /// All secrets, without their values.
     pub secrets: Vec<Secret>,
@@ -37,7 +38,7 @@ pub struct SecretList {
 }
 
 /// A secret.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Secret {
     /// Secret name.
     pub name: String,

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use muster_core::spec::file::ServiceEntry;
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::replication::Replication;
 use crate::{some, time};
 
 /// The status of a service.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Service {
     /// Service name.
     pub name: String,
@@ -42,7 +43,7 @@ pub struct Service {
 }
 
 /// The progress of a rolling update or restart.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Rollout {
     /// done, running, canary, paused or reverted.
     pub state: String,
@@ -55,7 +56,7 @@ pub struct Rollout {
 }
 
 /// An instance of a service.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Instance {
     /// SERVICE/INDEX.
     pub id: String,
@@ -86,7 +87,7 @@ pub struct Instance {
 }
 
 /// The main process of a task.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Process {
     /// The task's name.
     pub task: String,
@@ -177,19 +178,20 @@ impl Service {
 }
 
 /// `service list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ServiceList {
     /// All services, sorted by name.
     pub services: Vec<Service>,
 }
 
 /// `service show`: a service's status and spec.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ServiceDetail {
     /// The current status.
     #[serde(flatten)]
     pub service: Service,
     /// The service spec; null if this version of `musterctl` cannot read it.
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub spec: Option<ServiceEntry>,
     /// The service spec as TOML.
     #[serde(skip)]

@@ -1,6 +1,7 @@
 //! Cluster status.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::node::Node;
@@ -8,7 +9,7 @@ use crate::service::Service;
 use crate::{iso, some};
 
 /// `status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Status {
     /// Cluster-wide status.
     pub cluster: Cluster,
@@ -19,7 +20,7 @@ pub struct Status {
 }
 
 /// Cluster-wide status.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Cluster {
     /// Cluster ID.
     pub id: String,
@@ -50,7 +51,7 @@ pub struct Cluster {
 }
 
 /// The configured number of voters, and the losses that the voters survive.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Voting {
     /// The setting: auto, 1, 3, 5 or 7.
     pub setting: String,
@@ -75,7 +76,7 @@ impl From<pb::VotingStatus> for Voting {
 }
 
 /// A pause in effect.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Pause {
     /// Start time.
     pub since: String,
@@ -99,7 +100,7 @@ impl From<pb::PauseStatus> for Pause {
 }
 
 /// Something on a host that needs attention.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Problem {
     /// Its kind, such as `disk_hung` or `second_copy`.
     pub kind: String,
@@ -121,7 +122,7 @@ impl From<pb::Problem> for Problem {
 }
 
 /// The control plane's voters.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
 pub struct Quorum {
     /// Number of voters.
     pub voters: u32,
@@ -132,7 +133,7 @@ pub struct Quorum {
 }
 
 /// The cluster's timing settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Timing {
     /// fastest, fast, lan, cloud, wan or custom.
     pub profile: &'static str,
@@ -201,7 +202,7 @@ impl Status {
 }
 
 /// `cluster show`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ClusterDetail {
     /// The cluster.
     pub cluster: Cluster,

@@ -1,6 +1,7 @@
 //! Join tokens.
 
 use muster_proto::v1 as pb;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::time;
@@ -15,7 +16,7 @@ pub fn role_name(role: pb::Role) -> &'static str {
 }
 
 /// `token create`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct NewToken {
     /// The join token; it is shown only once.
     pub token: String,
@@ -47,14 +48,14 @@ impl From<pb::CreateTokenReply> for NewToken {
 }
 
 /// `token list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct TokenList {
     /// All join tokens.
     pub tokens: Vec<Token>,
 }
 
 /// A join token.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Token {
     /// Token ID, for `token revoke`.
     pub id: String,

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from support import (
+    REPOSITORY,
     TIMEOUT,
     arguments_of,
     background,
@@ -20,6 +21,7 @@ from support import (
     free_port,
     kill_all,
     process_tree,
+    require_tool,
     send_signal,
     wait_for,
 )
@@ -44,7 +46,7 @@ def run(*command: str | Path, input: str = "", check: bool = True) -> subprocess
 class Node:
     """One host: an agent, its guard and its tasks. Its label `zone` is its name."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: "Cluster", name: str, ip: str) -> None:
         self.cluster = cluster
         self.name = name
         self.dir = cluster.dir / name
@@ -52,7 +54,7 @@ class Node:
         self.log = self.dir / "agent.log"
         self.data_dir = self.dir / "data"
         self.socket = self.dir / "run/api.sock"
-        self.address = f"127.0.0.1:{free_port()}"
+        self.address = f"{ip}:{free_port()}"
         self.http_address = f"127.0.0.1:{free_port()}"
         # Not configured by default: for listeners that a test adds, such as `ui.listen`.
         self.spare_address = f"127.0.0.1:{free_port()}"
@@ -146,7 +148,8 @@ class Cluster:
     """The nodes n1, n2, ... on free ports. It is a context manager: on exit, no process or file remains.
 
     `config` is appended to each `agent.toml`; it may be a function of the node. With `dev`, the agents are children of
-    `muster dev`, and the administrator is the user `dev` instead of `admin`.
+    `muster dev`, and the administrator is the user `dev` instead of `admin`. With `distinct_ips`, node nN has the
+    address 127.0.0.N, so that the instances of a promotable service can use the same port.
     """
 
     running: ClassVar[list["Cluster"]] = []
@@ -158,6 +161,7 @@ class Cluster:
         profile: str = "cloud",
         name: str = "test",
         config: str | Callable[[Node], str] = "",
+        distinct_ips: bool = False,
         dev: bool = False,
         dev_arguments: tuple[str, ...] = (),
     ) -> None:
@@ -166,7 +170,7 @@ class Cluster:
         self.context = self.dir / "context.toml"
         self.profile = profile
         self.name = "dev" if dev else name
-        self.nodes = [Node(self, f"n{number}") for number in range(1, nodes + 1)]
+        self.nodes = [Node(self, f"n{n}", f"127.0.0.{n if distinct_ips else 1}") for n in range(1, nodes + 1)]
         self.dev_process: subprocess.Popen[bytes] | None = None
         self._dev_arguments = dev_arguments if dev else None
         self._config = config
@@ -288,7 +292,8 @@ class Cluster:
             status = self.ctl("status")
             up = [node for node in status["nodes"] if (node["state"], node["agent"]) == ("alive", "up")]
             quorum, target = status["cluster"]["quorum"], status["cluster"]["voting"]["target"]
-            return len(up) == len(self.nodes) and quorum["alive"] == quorum["voters"] == target
+            voters = target if len(self.nodes) >= target else 1
+            return len(up) == len(self.nodes) and quorum["alive"] == quorum["voters"] == voters
 
         wait_for(is_healthy, "all nodes to be alive")
 
@@ -307,4 +312,19 @@ def service_file(name: str, *, mode: str = "exclusive", script: str = "exec slee
     return (
         f'[[service]]\nname = "{name}"\nmode = "{mode}"\n{extra}\n\n'
         f'[[service.task]]\nname = "main"\n\n[service.task.exec]\ncommand = {command}\n\n'
+    )
+
+
+def redis_service_file(cluster: Cluster, name: str) -> str:
+    """Returns a promotable Redis service with an instance on each node. The cluster needs `distinct_ips`."""
+    require_tool("redis-server")
+    role = REPOSITORY / "deploy/roles/redis"
+    server = f'ip=127.0.0.${{MUSTER_NODE#n}}; exec "$0" server --port {free_port()} --bind $ip --bind-source-addr $ip'
+    commands = "".join(f'{verb} = ["{role}", "{verb}"]\n' for verb in ("status", "position", "promote", "follow"))
+    return (
+        f'[[service]]\nname = "{name}"\nmode = "promotable"\ncount = {len(cluster.nodes)}\nconfirmed_by = 1\n\n'
+        f'[[service.task]]\nname = "server"\n\n[service.task.exec]\n'
+        f'command = {json.dumps(["/bin/sh", "-c", server, str(role)])}\nenv = {{ REDIS_PASSWORD = "test" }}\n\n'
+        f'[service.task.role]\ndata = "{cluster.dir}/${{MUSTER_NODE}}/{name}"\n'
+        f"{commands}resync_after_restart = true\n\n"
     )

@@ -8,6 +8,8 @@ pub mod log_filter;
 mod origin;
 pub mod own;
 mod parse;
+mod traces;
+pub mod ui;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,6 +27,8 @@ pub use guard::GuardSection;
 use origin::Origin;
 use own::OwnAddresses;
 pub use parse::{load, read};
+pub use traces::Traces;
+use ui::UiSection;
 
 /// Where the configuration is looked for.
 pub const DEFAULT_PATH: &str = "/etc/muster/agent.toml";
@@ -43,12 +47,16 @@ pub struct Config {
     pub admin: AdminSection,
     /// Metrics and health.
     pub http: HttpSection,
+    /// The dashboard.
+    pub ui: UiSection,
     /// Used by `init` only; afterwards timing is the cluster's.
     pub timing: TimingSection,
     /// The guard.
     pub guard: GuardSection,
     /// The log.
     pub log: LogSection,
+    /// The export of traces.
+    pub traces: Traces,
     /// Where it was read.
     #[serde(skip)]
     origin: Origin,
@@ -398,7 +406,16 @@ impl Config {
                 problem: "an agent needs at least one address".to_owned(),
             });
         }
+        self.ui.validate(self.node.role)?;
+        self.traces.validate()?;
         self.guard.validate()
+    }
+
+    /// Returns the URL of this agent's dashboard, followed by those of its peers. Empty if it has no dashboard.
+    #[must_use]
+    pub fn dashboard_urls(&self) -> Vec<String> {
+        let Some(own) = self.ui.origins().into_iter().next() else { return Vec::new() };
+        std::iter::once(own).chain(self.ui.other_dashboards()).map(|origin| origin.to_string()).collect()
     }
 
     /// The labels that the host gives itself, as far as the limits allow.

@@ -15,9 +15,12 @@ use super::{Config, ConfigError, DEFAULT_PATH, Origin};
 /// What every variable begins with.
 const PREFIX: &str = "MUSTER_";
 /// Sections that variables may set.
-const SECTIONS: [&str; 6] = ["node", "admin", "http", "timing", "guard", "log"];
+const SECTIONS: [&str; 8] = ["node", "admin", "http", "ui", "timing", "guard", "log", "traces"];
 /// Tables within sections.
-const TABLES: [&str; 2] = ["labels", "capacity"];
+const TABLES: [&str; 3] = ["labels", "capacity", "oidc"];
+/// Keys whose values are lists.
+const LISTS: [&str; 9] =
+    ["listen", "advertise", "peers", "raft_election_ms", "scopes", "acr", "admin", "operator", "viewer"];
 
 /// Reads the configuration. Without `path` the default file is read if it exists.
 ///
@@ -83,8 +86,8 @@ fn misspelt(name: &str) -> Option<String> {
 
 /// A variable's text as a value: lists have commas.
 fn value_of(keys: &[String], text: &str) -> Value {
-    let is_a_list = |key: &str| matches!(key, "listen" | "advertise" | "peers" | "raft_election_ms");
-    let is_list = keys.last().is_some_and(|key| is_a_list(key));
+    let is_label = keys.get(1).is_some_and(|table| table == "labels");
+    let is_list = !is_label && keys.last().is_some_and(|key| LISTS.contains(&key.as_str()));
     let plain = |text: &str| Value::Plain(text.to_owned());
     if is_list {
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());

@@ -25,6 +25,7 @@ pub mod secret;
 pub mod service;
 pub mod snapshot;
 pub mod token;
+pub mod ui;
 pub mod user;
 pub mod wait;
 
@@ -161,6 +162,8 @@ pub enum Verb {
   musterctl top --interval 5s
   musterctl top -o json                   print one JSON object per line, for scripts")]
     Top(TopArgs),
+    /// Open the web dashboard
+    Ui(ui::UiArgs),
     /// Show past events or follow new ones
     Events(EventsArgs),
     /// Show the audit log: every change and refusal, with its caller, origin and outcome

@@ -27,6 +27,7 @@ mod rejection;
 mod retry;
 mod snapshot;
 mod stream;
+mod target;
 
 pub use connection::{Connection, Transport};
 use retry::{Again, RetryRound};

@@ -44,6 +44,7 @@ mod status;
 mod template;
 mod token;
 mod top;
+mod ui;
 mod user;
 mod voting;
 mod wait;
@@ -137,6 +138,7 @@ pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
         Verb::Simulate(args) => placement::simulate(run, args).await,
         Verb::Rebalance { dry_run, detach } => placement::rebalance(run, dry_run, detach).await,
         Verb::Top(args) => top::top(run, args).await,
+        Verb::Ui(args) => ui::ui(run, args).await,
         Verb::Events(args) => events::events(run, args).await,
         Verb::Audit(args) => audit::audit(run, args).await,
         Verb::Wait(args) => wait::wait(run, &args).await,

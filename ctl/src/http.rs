@@ -4,8 +4,10 @@
 //! A front end authenticates each request, and inserts a [`Session`] as a request extension.
 
 pub mod api;
+pub mod browser;
 pub mod error;
 pub mod execute;
+pub mod local;
 
 use muster_core::command::UserRole;
 use muster_core::time::Timestamp;

@@ -23,6 +23,7 @@ mod secret;
 pub mod service;
 pub mod status;
 mod token;
+mod ui;
 
 /// A list of objects, printed one after the other.
 #[derive(Debug, Serialize)]

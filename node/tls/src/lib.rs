@@ -12,6 +12,7 @@
 
 mod accept;
 mod authority;
+mod browser;
 mod certificate;
 mod connect;
 mod credentials;
@@ -27,6 +28,7 @@ mod watch;
 
 pub use accept::{Accepted, Acceptor, Refused};
 pub use authority::{Authority, CA_LIFE};
+pub use browser::BrowserAcceptor;
 pub use certificate::Certificate;
 pub use connect::{Expected, SecureConnector, channel};
 pub use credentials::Credentials;

@@ -30,6 +30,7 @@ pub mod secret;
 pub mod service;
 pub mod status;
 pub mod token;
+pub mod ui;
 pub mod wait;
 
 /// Converts an empty string, which means "not set" in gRPC, to `None`.

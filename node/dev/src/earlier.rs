@@ -1,6 +1,6 @@
 //! Handles the remains of an earlier `muster dev` in its directory: a cluster to resume, and possibly its processes.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,12 +33,6 @@ pub(super) fn is_member(node: &Path) -> bool {
 pub(super) fn addresses(node: &Path) -> Option<(SocketAddr, SocketAddr)> {
     let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok().filter(|_| is_member(node))?;
     Some((*config.node.listen.first()?, *config.http.listen.first()?))
-}
-
-/// Whether it can listen there again.
-pub(super) fn check_free(address: SocketAddr) -> Result<(), DevError> {
-    let what = format!("the existing cluster in this directory needs {address}");
-    TcpListener::bind(address).map(drop).map_err(DevError::io(what))
 }
 
 /// Ends agents and guards that a killed `muster dev` left with the files of this node.

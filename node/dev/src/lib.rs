@@ -7,12 +7,14 @@ mod args;
 mod cable;
 mod client;
 mod cluster;
+mod dashboard;
 pub mod demo_service;
 mod earlier;
 mod example;
 mod netns;
 mod node;
 mod paths;
+mod ports;
 mod registry;
 mod tour;
 
@@ -22,6 +24,7 @@ use std::time::Duration;
 pub use args::{Cable, CableAct, Dev, Example};
 use client::Client;
 use cluster::DevCluster;
+use dashboard::Dashboard;
 use example::Installation;
 use futures::future::BoxFuture;
 use muster_config::Config;
@@ -257,8 +260,11 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
         None => client.create_user(DEV_USER).await?,
         Some(_) => through_sockets(&cluster.sockets()),
     };
+    let dashboard = Dashboard::start(cluster).await?;
     invite(cluster, &context, &suggestions)?;
-    std::future::pending().await
+    dashboard.print_link()?;
+    say("\nPress Ctrl-C to stop the cluster.");
+    dashboard.run(cluster).await
 }
 
 async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Result<Client, DevError> {
@@ -345,7 +351,7 @@ fn invite(cluster: &DevCluster, context: &str, suggestions: &[String]) -> Result
         let middle = network.middle();
         say(&format!("  ip netns exec {middle} bash      # a shell on the cluster's client network"));
     }
-    say("\nPress Ctrl-C to stop the cluster.");
+    say("");
     Ok(())
 }
 

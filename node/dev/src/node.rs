@@ -1,6 +1,6 @@
 //! One node of a development cluster: its agent, its guard and its files.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::netns::{self, Network};
+use super::ports::Reservation;
 use super::{DevError, earlier};
 use muster_base::clock;
 use muster_config::Config;
@@ -27,6 +28,7 @@ pub(super) struct DevNode {
     /// Where its processes live, if not in the host's own namespace.
     namespace: Option<String>,
     agent: Option<Child>,
+    _ports: Vec<Reservation>,
 }
 
 impl DevNode {
@@ -41,6 +43,7 @@ impl DevNode {
     ) -> Result<Self, DevError> {
         earlier::end_processes(&dir.join(name))?;
         let known = earlier::addresses(&dir.join(name));
+        let mut ports = Vec::new();
         let (grpc, http) = match (network, known) {
             (_, Some((grpc, _))) if grpc.ip().is_loopback() == network.is_some() => {
                 return Err(DevError::OtherNetwork { dir: dir.to_owned(), in_namespaces: network.is_none() });
@@ -50,16 +53,17 @@ impl DevNode {
                 (SocketAddr::new(ip, FIRST_PORT), SocketAddr::new(ip, FIRST_PORT + 1))
             }
             (None, Some((grpc, http))) => {
-                [grpc, http].into_iter().try_for_each(earlier::check_free)?;
+                ports.extend([Reservation::exactly(grpc)?, Reservation::exactly(http)?]);
                 (grpc, http)
             }
             (None, None) => {
                 let port = FIRST_PORT + u16::from(number - 1) * 10;
-                (free_address(loopback, port)?, free_address(loopback, port + 1)?)
+                ports.extend([Reservation::near(loopback, port)?, Reservation::near(loopback, port + 1)?]);
+                (ports[0].address, ports[1].address)
             }
         };
         let (namespace, name) = (network.map(|network| network.of(name)), name.to_owned());
-        let node = Self { dir: dir.join(&name), grpc, http, namespace, agent: None, name };
+        let node = Self { dir: dir.join(&name), grpc, http, namespace, agent: None, name, _ports: ports };
         std::fs::create_dir_all(&node.dir).map_err(DevError::io(format!("{}", node.dir.display())))?;
         if known.is_none() {
             node.write_config()?;
@@ -150,9 +154,13 @@ impl DevNode {
         Ok(())
     }
 
+    fn guard_pid_path(&self) -> PathBuf {
+        self.dir.join("run").join("guard.pid")
+    }
+
     /// The guard's process, by the file that it keeps.
     pub(super) fn guard_pid(&self) -> Option<Pid> {
-        let text = std::fs::read_to_string(self.dir.join("run").join("guard.pid")).ok()?;
+        let text = std::fs::read_to_string(self.guard_pid_path()).ok()?;
         text.trim().parse().ok().map(Pid::from_raw)
     }
 
@@ -165,11 +173,19 @@ impl DevNode {
         [self.agent_pid(), self.guard_pid()].into_iter().flatten().map(|p| p.to_string()).collect()
     }
 
+    /// Returns whether the agent's process exists.
+    pub(super) fn is_running(&mut self) -> bool {
+        self.agent.as_mut().is_some_and(|agent| matches!(agent.try_wait(), Ok(None)))
+    }
+
     /// Kills agent and guard at once, as a crash of the host would.
     pub(super) fn crash(&mut self) -> Result<(), DevError> {
-        for pid in [self.guard_pid(), self.agent_pid()].into_iter().flatten() {
+        let agent = if self.is_running() { self.agent_pid() } else { None };
+        for pid in [self.guard_pid(), agent].into_iter().flatten() {
             end(pid, Signal::SIGKILL);
         }
+        // Another process may get the guard's ID while the node is down. The file is absent if no guard has started.
+        let _removed = std::fs::remove_file(self.guard_pid_path());
         if let Some(mut agent) = self.agent.take() {
             agent.wait().map_err(DevError::io("waiting for a killed agent"))?;
         }
@@ -203,12 +219,6 @@ impl DevNode {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-}
-
-fn free_address(ip: Ipv4Addr, port: u16) -> Result<SocketAddr, DevError> {
-    let listener = TcpListener::bind((ip, port)).or_else(|_| TcpListener::bind((ip, 0)));
-    let listener = listener.map_err(DevError::io(format!("no free port on {ip}")))?;
-    listener.local_addr().map_err(DevError::io(format!("binding a port on {ip}")))
 }
 
 /// Sends a signal.

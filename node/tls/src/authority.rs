@@ -1,5 +1,6 @@
 //! The cluster's CA: a key and a certificate that signs others.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::id::ClusterId;
@@ -13,6 +14,7 @@ use time::OffsetDateTime;
 
 use crate::certificate::Certificate;
 use crate::error::CertificateError;
+use crate::host_name::HostName;
 use crate::identity::{Identity, Subject};
 use crate::request::{KeyPair, NOTICE_CONTEXT, Proof};
 
@@ -79,7 +81,9 @@ impl Authority {
         cluster: ClusterId,
         now: Timestamp,
     ) -> Result<Certificate, CertificateError> {
-        let params = ca_params(cluster, &self.key, now)?;
+        let mut params = ca_params(cluster, &self.key, now)?;
+        // Strict X.509 validation requires it of every certificate that is not self-signed.
+        params.use_authority_key_identifier_extension = true;
         let signed = params.signed_by(&self.key.0, &older.issuer()?).map_err(CertificateError::not_made)?;
         Certificate::from_der(signed.der())
     }
@@ -90,13 +94,29 @@ impl Authority {
     /// # Errors
     /// When the request can't be read, or is for another kind of key.
     pub fn sign(&self, request: &[u8], identity: &Identity) -> Result<Certificate, CertificateError> {
+        self.sign_with_names(request, identity, &BTreeSet::new())
+    }
+
+    /// Like [`Self::sign`], for a server that standard TLS clients reach under these names.
+    ///
+    /// # Errors
+    /// As [`Self::sign`].
+    pub fn sign_with_names(
+        &self,
+        request: &[u8],
+        identity: &Identity,
+        names: &BTreeSet<HostName>,
+    ) -> Result<Certificate, CertificateError> {
         let der = CertificateSigningRequestDer::from(request.to_vec());
         let request = CertificateSigningRequestParams::from_der(&der)
             .map_err(|e| CertificateError::unreadable("certificate request", e))?;
         if request.public_key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
             return Err(CertificateError::Unusable("the key must be ECDSA P-256".to_owned()));
         }
-        let params = leaf_params(identity)?;
+        let mut params = leaf_params(identity)?;
+        for name in names {
+            params.subject_alt_names.push(name.to_san()?);
+        }
         let signed =
             params.signed_by(&request.public_key, &self.issuer()?).map_err(CertificateError::not_made)?;
         Certificate::from_der(signed.der())

@@ -12,8 +12,10 @@ use crate::request::KeyPair;
 use crate::trust::{Trust, certificates_of, pem_of};
 use crate::verifier::{Clients, Servers, provider};
 
-/// What both sides speak inside the connection.
+/// The protocol of gRPC, and the one that servers prefer.
 const HTTP2: &[u8] = b"h2";
+/// The other protocol that clients of the HTTP API can use.
+const HTTP1: &[u8] = b"http/1.1";
 
 /// A key, a certificate, and the trusted CAs.
 #[derive(Debug)]
@@ -127,7 +129,7 @@ impl Credentials {
             .with_client_cert_verifier(Arc::new(Clients(self.trust.clone())))
             .with_single_cert(self.ders(), self.key.to_rustls());
         let mut config = config.map_err(CertificateError::not_made)?;
-        config.alpn_protocols = vec![HTTP2.to_vec()];
+        config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
         Ok(config)
     }
 }

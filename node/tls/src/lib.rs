@@ -12,11 +12,13 @@
 
 mod accept;
 mod authority;
+pub mod bearer;
 mod browser;
 mod certificate;
 mod connect;
 mod credentials;
 mod error;
+mod host_name;
 mod identity;
 mod pin;
 mod read_ahead;
@@ -33,6 +35,7 @@ pub use certificate::Certificate;
 pub use connect::{Expected, SecureConnector, channel};
 pub use credentials::Credentials;
 pub use error::{CertificateError, ConnectError};
+pub use host_name::HostName;
 pub use identity::{Identity, Subject};
 pub use pin::Pin;
 pub use reloadable::{Pinned, ReloadableCredentials};

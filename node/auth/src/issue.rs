@@ -1,13 +1,19 @@
 //! Signs certificates. Any Raft member can do so, because the CA's key is part of the members' replicated state.
 
-use muster_core::id::CertificateId;
+use std::collections::BTreeSet;
+
+use muster_core::command::Role;
+use muster_core::id::{CertificateId, NodeId};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
-use muster_tls::{Authority, Certificate, CertificateError, Identity, Subject, Trust};
+use muster_tls::{Authority, Certificate, CertificateError, HostName, Identity, Subject, Trust};
 
 use crate::api_error::ApiError;
 use muster_base::clock;
+
+/// How many addresses and DNS names a node's certificate has at most.
+const MAX_HOST_NAMES: usize = 64;
 
 /// Why a certificate could not be signed here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,6 +69,19 @@ pub fn shown_above(state: &State) -> Result<Vec<Certificate>, CertificateError> 
     introduction.into_iter().chain(all).map(|der| Certificate::from_der(der)).collect()
 }
 
+/// Returns the names for a node's certificate: the node's name and the hosts of its advertised addresses.
+///
+/// A worker gets none. It describes its own addresses, so it could claim those of another host and collect the bearer
+/// tokens that clients send there. All other nodes can become Raft members, which hold the CA's key anyway.
+#[must_use]
+pub fn host_names(state: &State, node: NodeId) -> BTreeSet<HostName> {
+    let Some(node) = state.nodes.get(&node).filter(|node| node.role != Role::Worker) else {
+        return BTreeSet::new();
+    };
+    let advertised = node.description.addresses.iter().filter_map(|address| HostName::of_address(address));
+    HostName::dns(node.name.as_str()).into_iter().chain(advertised).take(MAX_HOST_NAMES).collect()
+}
+
 /// Signs with the newest CA.
 ///
 /// # Errors
@@ -99,8 +118,12 @@ pub fn issue_from(
     let authority = state.signing_authority().filter(|a| !a.key.0.is_empty()).ok_or(IssueError::NoKey)?;
     let trust = trust_of(state)?.ok_or(IssueError::NoKey)?;
     let signer = Authority::from_der(&authority.key.0, &authority.certificate)?;
+    let names = match subject {
+        Subject::Node(node) => host_names(state, node),
+        Subject::User { .. } => BTreeSet::new(),
+    };
     let identity = Identity { cluster: trust.cluster(), subject, certificate, begins, ends };
-    let mut chain = vec![signer.sign(request, &identity)?];
+    let mut chain = vec![signer.sign_with_names(request, &identity, &names)?];
     chain.extend(shown_above(state)?);
     Ok(Issued { chain, trust })
 }
@@ -138,6 +161,19 @@ mod tests {
     use muster_core::state::trust;
 
     use super::*;
+
+    #[test]
+    fn a_worker_gets_no_names_whatever_it_advertises() {
+        let addresses = ["10.0.0.1:7420", "db.example.com:7420", "*.example.com:7420"].map(str::to_owned);
+        let description =
+            muster_core::command::NodeDescription { addresses: addresses.into(), ..Default::default() };
+        let mut state = muster_fixtures::founded(Timestamp(0), description);
+        let expected =
+            [HostName::dns("n1"), HostName::dns("db.example.com"), HostName::of_address("10.0.0.1:1")];
+        assert_eq!(host_names(&state, NodeId(1)), expected.into_iter().map(Option::unwrap).collect());
+        state.nodes.get_mut(&NodeId(1)).unwrap().role = Role::Worker;
+        assert_eq!(host_names(&state, NodeId(1)), BTreeSet::new());
+    }
 
     /// Who knows only the old CA finds the way to the new one by that, and who knows only a pin by the CAs.
     #[test]

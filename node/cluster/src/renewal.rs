@@ -1,5 +1,7 @@
-//! Renews this node's certificate at half of its lifetime or when the signing CA changes, and keeps the trusted CAs in
-//! sync with the state. Established connections are not affected.
+//! Renews this node's certificate at half of its lifetime or when the signing CA or the node's addresses change, and
+//! keeps the trusted CAs in sync with the state. Established connections are not affected.
+
+mod names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +72,9 @@ enum RenewError {
 impl Renewal {
     /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
+        let mut last_request = None;
         loop {
-            let wait = self.look_after().await;
+            let wait = self.look_after(&mut last_request).await;
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = self.state.changed() => if changed.is_err() { return },
@@ -86,7 +89,7 @@ impl Renewal {
     }
 
     /// Does what is due; how long to wait at most before the next look.
-    async fn look_after(&mut self) -> Duration {
+    async fn look_after(&mut self, last_request: &mut Option<names::Request>) -> Duration {
         let state = self.state.borrow_and_update().clone();
         if let Err(error) = self.follow_trust(&state) {
             tracing::error!(%error, "cannot load the trusted CAs");
@@ -95,7 +98,7 @@ impl Renewal {
         let now = self.proposer.clock().agreed();
         let identity = self.live.credentials().identity().clone();
         if !is_due(&state, &identity, now) {
-            return LOOK_EVERY;
+            return self.follow_names(&state, last_request).await;
         }
         let why = match self.renew(&state).await {
             Ok(()) | Err(RenewError::Stopping) => return LOOK_EVERY,

@@ -22,6 +22,7 @@ mod apply;
 mod calls;
 mod conditions;
 mod connection;
+mod credentials;
 mod exec;
 mod rejection;
 mod retry;

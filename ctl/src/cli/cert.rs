@@ -8,6 +8,20 @@ pub enum CertVerb {
     /// Show the CAs and the node and user certificates, with their expiration times
     #[command(after_help = "Example:\n  musterctl cert show -o json")]
     Show,
+    /// Print the certificates of the cluster's CAs as PEM, for clients of the HTTP API
+    #[command(after_help = "Example:
+  musterctl cert ca > ca.pem
+  curl --cacert ca.pem -H \"Authorization: Bearer $TOKEN\" https://10.0.0.1:7420/v1/status")]
+    Ca,
+    /// Write the CAs, certificate and key of the current context as ca.pem, cert.pem and key.pem
+    #[command(after_help = "Example:
+  musterctl --context alice.toml cert export pem
+  curl --cacert pem/ca.pem --cert pem/cert.pem --key pem/key.pem https://10.0.0.1:7420/v1/status")]
+    Export {
+        /// Output directory; it is created if necessary
+        #[arg(value_name = "DIR")]
+        directory: std::path::PathBuf,
+    },
     /// Renew your own certificate; nodes renew theirs automatically
     #[command(after_help = "Examples:
   musterctl cert renew                    rewrite the context file named by MUSTER_CONTEXT
@@ -17,7 +31,7 @@ pub enum CertVerb {
         #[arg(long, value_name = "FILE")]
         out: Option<std::path::PathBuf>,
     },
-    /// Revoke all certificates of the given nodes and users immediately
+    /// Revoke all certificates and bearer tokens of the given nodes and users immediately
     #[command(after_help = "Examples:
   musterctl cert revoke user/alice
   musterctl cert revoke node/n4          n4 can rejoin only as a new node")]

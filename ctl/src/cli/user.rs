@@ -13,28 +13,76 @@ pub enum UserVerb {
     #[command(after_help = "Examples:
   musterctl user create alice --role operator
   musterctl user create prometheus --role viewer --ttl 365d --out /etc/muster/viewer.toml
-  musterctl --context alice.toml status")]
+  musterctl --context alice.toml status
+  TOKEN=$(musterctl user create ci --role operator --token)")]
     Create {
         /// User name
         name: String,
-        /// Role of the user; changing the role revokes the user's older certificates
+        /// Role of the user; changing the role revokes the user's older certificates and tokens
         #[arg(long, value_enum)]
         role: Role,
-        /// Validity period of the certificate, at most one year
+        /// Validity period of the certificate or token, at most one year
         #[arg(long, default_value = "90d", value_name = "DURATION", value_parser = parse_duration)]
         ttl: Duration,
         /// Output file for the context, or '-' for stdout [default: NAME.toml]
         #[arg(long, value_name = "FILE")]
         out: Option<std::path::PathBuf>,
+        /// Print a bearer token for the HTTP API instead of issuing a certificate
+        #[arg(long, conflicts_with = "out")]
+        token: bool,
+        /// Note that 'user token list' shows for the token
+        #[arg(long, value_name = "TEXT", requires = "token")]
+        description: Option<String>,
     },
     /// List users
     List,
-    /// Remove users and revoke their certificates immediately
+    /// Manage bearer tokens for the HTTP API
+    #[command(subcommand)]
+    Token(UserTokenVerb),
+    /// Show your name and role, and when your credential expires
+    #[command(after_help = "Example:\n  musterctl --context alice.toml user whoami")]
+    Whoami,
+    /// Remove users and revoke their certificates and tokens immediately
     #[command(after_help = "Example:\n  musterctl user remove alice")]
     Remove {
         /// User names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+    },
+}
+
+/// `user token …`
+#[derive(Debug, Subcommand)]
+pub enum UserTokenVerb {
+    /// Create a bearer token for an existing user and print it once
+    #[command(after_help = "Examples:
+  TOKEN=$(musterctl user token create alice --ttl 8h)
+  musterctl user token create alice --role viewer --description 'status page'")]
+    Create {
+        /// User name
+        name: String,
+        /// Role of the token, at most that of the user [default: the user's role]
+        #[arg(long, value_enum)]
+        role: Option<Role>,
+        /// Validity period of the token, at most one year
+        #[arg(long, default_value = "90d", value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Duration,
+        /// Note that 'user token list' shows for the token
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// List valid bearer tokens and dashboard logins
+    #[command(after_help = "Example:\n  musterctl user token list alice")]
+    List {
+        /// Only those of this user
+        name: Option<String>,
+    },
+    /// Revoke bearer tokens or dashboard logins, and end their open streams
+    #[command(after_help = "Example:\n  musterctl user token revoke 3f9c0a7be41d5c28")]
+    Revoke {
+        /// Token IDs from 'user token list', or the tokens themselves
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
     },
 }
 

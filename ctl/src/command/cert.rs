@@ -1,5 +1,7 @@
 //! `cert …`.
 
+mod pem;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,8 +29,10 @@ pub async fn cert(run: &mut Run, verb: CertVerb) -> Result<Exit, Failure> {
     match verb {
         CertVerb::Show => {
             let certificates = list(run).await?;
-            run.out.show(&Certificates::from(certificates))?;
+            run.out.show(&Certificates::from(certificates).without_token_users())?;
         }
+        CertVerb::Ca => pem::show_authorities(run)?,
+        CertVerb::Export { directory } => pem::export(run, &directory)?,
         CertVerb::Renew { out } => renew(run, out).await?,
         CertVerb::Revoke { holders } => revoke(run, &each_once(&holders)).await?,
         CertVerb::RotateCa { finish: true, force, .. } => finish(run, force).await?,
@@ -42,6 +46,11 @@ async fn list(run: &mut Run) -> Result<pb::ListCertificatesReply, Failure> {
 }
 
 async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
+    if crate::console::is_captured() {
+        // An HTTP client has no context here. The agent knows its certificate.
+        let (key, issued) = request_renewal(run).await?;
+        return run.out.put(&user::context_text(key, &issued)?);
+    }
     let own = run.own.as_ref().ok_or_else(|| {
         Failure::Usage("there is no certificate to renew: specify a context that contains one".to_owned())
     })?;
@@ -56,12 +65,16 @@ async fn renew(run: &mut Run, out: Option<PathBuf>) -> Result<(), Failure> {
             "this context is defined in the configuration file; specify a file for the new context with --out".to_owned(),
         )
     })?;
+    let (key, issued) = request_renewal(run).await?;
+    let replaces = own_file.as_ref() == Some(&out);
+    user::keep(run, key, issued, name.as_str(), role.as_str(), &out, replaces)
+}
+
+async fn request_renewal(run: &mut Run) -> Result<(KeyPair, pb::IssuedUser), Failure> {
     let key = KeyPair::generate().map_err(user::unusable)?;
     let certificate_request = key.request().map_err(user::unusable)?.into();
     let request = pb::RenewCertificateRequest { certificate_request, ..Default::default() };
-    let issued = run.client.renew_certificate(request).await?;
-    let replaces = own_file.as_ref() == Some(&out);
-    user::keep(run, key, issued, name.as_str(), role.as_str(), &out, replaces)
+    Ok((key, run.client.renew_certificate(request).await?))
 }
 
 async fn revoke(run: &mut Run, holders: &[String]) -> Result<(), Failure> {

@@ -1,9 +1,12 @@
 //! `user …`: the key is made here and never leaves this host but in the context file.
 
+mod token;
+
 use std::path::Path;
 
 use muster_proto::v1 as pb;
 use muster_tls::{Certificate, CertificateError, Credentials, KeyPair, Trust};
+use muster_view::bearer::{Caller, user_role_name};
 use muster_view::cert::{Certificates, NewContext};
 use muster_view::outcome::Outcome;
 
@@ -20,26 +23,37 @@ use crate::time_format;
 /// As of any call.
 pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
     match verb {
-        UserVerb::Create { name, role, ttl, out } => {
+        UserVerb::Create { name, role, ttl, token: true, description, .. } => {
+            let request = pb::CreateBearerTokenRequest {
+                user: name,
+                role: Some(wire_role(role).into()),
+                ttl_ms: time_format::as_ms(ttl),
+                description: description.unwrap_or_default(),
+                create_user: true,
+                ..Default::default()
+            };
+            token::create(run, request).await?;
+        }
+        UserVerb::Token(verb) => token::token(run, verb).await?,
+        UserVerb::Whoami => {
+            let caller = run.client.get_caller(pb::GetCallerRequest {}).await?;
+            run.out.show(&Caller::from(caller))?;
+        }
+        UserVerb::Create { name, role, ttl, out, .. } => {
             let out = out.unwrap_or_else(|| format!("{name}.toml").into());
             if let OutputPath::File { exists: true, .. } = OutputPath::of(&out) {
                 run.confirm(format!("{} exists and will be replaced", out.display()))?;
             }
             let key = KeyPair::generate().map_err(unusable)?;
-            let (wire, word) = match role {
-                Role::Viewer => (pb::UserRole::Viewer, "viewer"),
-                Role::Operator => (pb::UserRole::Operator, "operator"),
-                Role::Admin => (pb::UserRole::Admin, "admin"),
-            };
             let request = pb::IssueUserRequest {
                 name: name.clone(),
-                role: wire.into(),
+                role: wire_role(role).into(),
                 life_ms: time_format::as_ms(ttl),
                 certificate_request: key.request().map_err(unusable)?.into(),
                 ..Default::default()
             };
             let issued = run.client.issue_user(request).await?;
-            keep(run, key, issued, &name, word, &out, true)?;
+            keep(run, key, issued, &name, user_role_name(wire_role(role)), &out, true)?;
         }
         UserVerb::List => {
             let all = run.client.list_certificates(pb::ListCertificatesRequest { stale: run.stale }).await?;
@@ -58,6 +72,14 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+fn wire_role(role: Role) -> pb::UserRole {
+    match role {
+        Role::Viewer => pb::UserRole::Viewer,
+        Role::Operator => pb::UserRole::Operator,
+        Role::Admin => pb::UserRole::Admin,
+    }
+}
+
 pub(super) fn unusable(error: CertificateError) -> Failure {
     Failure::Unreadable(format!("invalid certificate: {error}"))
 }
@@ -72,7 +94,7 @@ pub(super) fn keep(
     out: &Path,
     replaces: bool,
 ) -> Result<(), Failure> {
-    let text = credentials(key, &issued.certificates.unwrap_or_default())?.to_context(&issued.addresses);
+    let text = context_text(key, &issued)?;
     let ends = time_format::iso(issued.ends_ms);
     let end = OutputPath::of(out);
     if end == OutputPath::Stdout {
@@ -91,6 +113,11 @@ pub(super) fn keep(
         "the context contains a private key; keep it secret. The certificate expires at {ends}{usage}"
     ));
     Ok(())
+}
+
+/// Returns the text of a context file for a new certificate.
+pub(super) fn context_text(key: KeyPair, issued: &pb::IssuedUser) -> Result<String, Failure> {
+    Ok(credentials(key, &issued.certificates.clone().unwrap_or_default())?.to_context(&issued.addresses))
 }
 
 fn credentials(key: KeyPair, issued: &pb::IssuedCertificate) -> Result<Credentials, Failure> {

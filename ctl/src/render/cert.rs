@@ -1,6 +1,8 @@
 //! Certificates and CAs as text.
 
-use muster_view::cert::{Certificates, NewContext};
+mod bearer;
+
+use muster_view::cert::{CaBundle, Certificates, NewContext, PemFiles};
 
 use crate::output::{Screen, Table, View};
 use crate::time_format;
@@ -26,12 +28,18 @@ impl View for Certificates {
         }
         let mut table = Table::new().fixed("HOLDER").fixed("ROLE").right("CERTIFICATE").fixed("EXPIRES");
         for certificate in &self.certificates {
-            let ends = time_format::relative(certificate.ends_ms, screen.now_ms);
+            let (id, ends) = match certificate.ends {
+                None => ("tokens only".to_owned(), "-".to_owned()),
+                Some(_) if certificate.revoked => (certificate.id.to_string(), "revoked".to_owned()),
+                Some(_) => {
+                    (certificate.id.to_string(), time_format::relative(certificate.ends_ms, screen.now_ms))
+                }
+            };
             table.row([
                 format!("{}/{}", certificate.holder, certificate.name).into(),
                 certificate.role.as_deref().unwrap_or("-").into(),
-                certificate.id.to_string().into(),
-                if certificate.revoked { "revoked".to_owned() } else { ends }.into(),
+                id.into(),
+                ends.into(),
             ]);
         }
         text.push_str(&table.draw(screen));
@@ -53,5 +61,25 @@ impl View for NewContext {
 
     fn names(&self) -> Vec<String> {
         self.context.iter().cloned().collect()
+    }
+}
+
+impl View for CaBundle {
+    fn table(&self, _screen: &Screen) -> String {
+        self.pem.clone()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.pem.lines().map(str::to_owned).collect()
+    }
+}
+
+impl View for PemFiles {
+    fn table(&self, _screen: &Screen) -> String {
+        format!("{}\n{}\n{}\n", self.ca, self.certificate, self.key)
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.ca.clone(), self.certificate.clone(), self.key.clone()]
     }
 }

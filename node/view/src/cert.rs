@@ -46,9 +46,9 @@ pub struct Certificate {
     pub name: String,
     /// The user's role; null for nodes.
     pub role: Option<String>,
-    /// Serial number: the revision that issued the certificate.
+    /// Serial number: the revision that issued the certificate, or that created a user who has none.
     pub id: u64,
-    /// Expiration time.
+    /// Expiration time; null for a user who has only bearer tokens.
     pub ends: Option<String>,
     /// Whether the certificate was revoked.
     pub revoked: bool,
@@ -86,6 +86,12 @@ impl From<pb::ListCertificatesReply> for Certificates {
 }
 
 impl Certificates {
+    /// Removes the users who have only bearer tokens.
+    pub fn without_token_users(mut self) -> Self {
+        self.certificates.retain(|certificate| certificate.holder != "user" || certificate.ends.is_some());
+        self
+    }
+
     /// Keeps only user certificates.
     pub fn of_users(mut self) -> Self {
         self.authorities.clear();
@@ -107,4 +113,22 @@ pub struct NewContext {
     pub ends: Option<String>,
     /// Path of the context file; null if it was written to stdout.
     pub context: Option<String>,
+}
+
+/// `cert ca`.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CaBundle {
+    /// The certificates of the trusted CAs in PEM format. There are two during a CA rotation.
+    pub pem: String,
+}
+
+/// `cert export`: the paths of the PEM files that were written.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PemFiles {
+    /// The trusted CAs.
+    pub ca: String,
+    /// The certificate with its chain.
+    pub certificate: String,
+    /// The private key.
+    pub key: String,
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 pub mod audit;
 pub mod backup;
+pub mod bearer;
 pub mod calls;
 pub mod cert;
 pub mod change;

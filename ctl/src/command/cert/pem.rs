@@ -1,0 +1,54 @@
+//! `cert ca` and `cert export`: certificates and keys as PEM, for curl and other clients of the HTTP API.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use muster_tls::to_pem;
+use muster_view::cert::{CaBundle, PemFiles};
+
+use crate::failure::Failure;
+use crate::output_path::OutputPath;
+use crate::run::Run;
+
+pub(super) fn show_authorities(run: &Run) -> Result<(), Failure> {
+    let credentials = run.client.own_credentials();
+    let credentials =
+        credentials.ok_or_else(|| Failure::Usage("specify a context with --context".to_owned()))?;
+    run.out.show(&CaBundle { pem: credentials.trust().to_pem() })
+}
+
+/// Writes the credentials of the context. It contacts no agent.
+pub(super) fn export(run: &Run, directory: &Path) -> Result<(), Failure> {
+    let credentials = run.client.own_credentials().ok_or_else(|| {
+        let remedy = "specify a context from 'musterctl user create' with --context";
+        Failure::Usage(format!("there is no certificate to export: {remedy}"))
+    })?;
+    let paths = ["ca.pem", "cert.pem", "key.pem"].map(|name| directory.join(name));
+    let texts = [
+        credentials.trust().to_pem(),
+        credentials.chain().iter().map(to_pem).collect(),
+        credentials.key().to_pem(),
+    ];
+    for (path, text) in paths.iter().zip(&texts) {
+        if path.is_file() && std::fs::read(path).is_ok_and(|old| old != text.as_bytes()) {
+            run.confirm(format!("{} exists and will be replaced", path.display()))?;
+        }
+    }
+    let failed = |path: &Path, error: std::io::Error| Failure::Io {
+        doing: "writing the PEM files",
+        source: std::io::Error::new(error.kind(), format!("{}: {error}", path.display())),
+    };
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+        .map_err(|error| failed(directory, error))?;
+    for (path, text) in paths.iter().zip(&texts) {
+        OutputPath::of(path).write_secret(text, true).map_err(|error| failed(path, error))?;
+    }
+    let [ca, certificate, key] = paths.map(|path| path.display().to_string());
+    run.out.show(&PemFiles { ca, certificate, key })?;
+    run.out.note("key.pem is a private key; keep it secret. Export again after 'musterctl cert renew'");
+    Ok(())
+}

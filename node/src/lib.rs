@@ -6,6 +6,7 @@ mod backups;
 pub mod command;
 mod fencer;
 mod guard_session;
+pub mod http_api;
 pub mod monitor;
 pub mod node;
 mod notices;

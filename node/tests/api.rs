@@ -9,6 +9,8 @@ mod access;
 mod agents;
 #[path = "api/audit.rs"]
 mod audit;
+#[path = "api/bearer.rs"]
+mod bearer;
 #[path = "api/calls.rs"]
 mod calls;
 #[path = "api/events.rs"]

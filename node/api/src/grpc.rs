@@ -2,34 +2,43 @@
 
 mod cluster;
 mod context;
+mod in_process;
 mod joining;
 mod link;
+mod shared_port;
 mod threads;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use futures::future::OptionFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
+use muster_auth::authorizer::Authorizer;
 use muster_auth::principal::Caller;
-use muster_base::raft_thread::offload;
+use muster_base::raft_thread::{general, offload};
 use muster_cluster::peers::{MAX_ANSWER_BYTES, MAX_MESSAGE_BYTES};
 use muster_cluster::raft::RaftService;
+use muster_core::state::State;
 use muster_proto::v1::cluster_server::ClusterServer;
 use muster_proto::v1::joining_server::JoiningServer;
 use muster_proto::v1::node_link_server::NodeLinkServer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Response, Status};
-use tower::layer::layer_fn;
+use tower::layer::{Layer, layer_fn};
 
+pub use self::in_process::InProcess;
+use self::shared_port::SharedPort;
 use crate::handles::Handles;
 use crate::ops::{OpResult, Operations, ResponseStream};
 
@@ -68,7 +77,7 @@ fn respond_stream<T: 'static>(result: OpResult<ResponseStream<T>>) -> GrpcResult
     respond(result.map(|stream| stream.map_err(Status::from).boxed()))
 }
 
-/// Serves connections whose callers are known until `shutdown`. Errors of single connections end those.
+/// Serves gRPC, without the HTTP API, until `shutdown`.
 pub async fn serve<C>(
     handles: Handles,
     incoming: impl Stream<Item = io::Result<C>>,
@@ -78,51 +87,102 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
 {
-    let authorizer = handles.authorizer.clone();
-    let state = handles.published.state.clone();
-    let adapter = Adapter(Arc::new(Operations::new(handles, shutdown.clone())));
-    let remote = || {
-        let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
-        let serving = server()
-            .layer(layer_fn(threads::Offload))
-            .layer(authorizer.clone())
-            .add_service(cluster_service(&adapter))
-            .add_service(link_service(&adapter))
-            .add_service(joining_service(&adapter))
-            .add_service(raft_service.clone().into_server())
-            .serve_with_incoming_shutdown(
-                ReceiverStream::new(connections),
-                shutdown.clone().cancelled_owned(),
-            );
-        (queue, serving)
-    };
-    let ((to_others, others), (to_workers, workers)) = (remote(), remote());
-    let dispatching = threads::dispatch(incoming, &state, &to_workers, &to_others);
-    let dispatching = shutdown.run_until_cancelled(dispatching);
-    let local = OptionFuture::from(unix.map(|listener| {
-        server()
-            .layer(authorizer.clone())
-            .add_service(cluster_service(&adapter))
-            .add_service(link_service(&adapter))
-            .serve_with_incoming_shutdown(
-                UnixListenerStream::new(listener),
-                shutdown.clone().cancelled_owned(),
-            )
-    }));
-    let all = async {
-        // Each entry goes to up to a thousand workers, and Raft must not wait behind them.
-        let (_, others, workers, local) = tokio::join!(dispatching, others, offload(workers), offload(local));
-        for error in [others, workers].into_iter().chain(local).filter_map(Result::err) {
-            tracing::error!(%error, "the API server stopped");
+    Api::new(handles, shutdown).serve(incoming, unix, raft_service, None).await;
+}
+
+/// The operations of one agent, behind its authorizer. Clones share them.
+#[derive(Clone)]
+pub struct Api {
+    adapter: Adapter,
+    authorizer: Authorizer,
+    state: watch::Receiver<Arc<State>>,
+    runtime: Handle,
+    shutdown: CancellationToken,
+}
+
+impl Api {
+    /// Creates the API. Its streams and servers end at `shutdown`.
+    #[must_use]
+    pub fn new(handles: Handles, shutdown: CancellationToken) -> Self {
+        let (authorizer, state) = (handles.authorizer.clone(), handles.published.state.clone());
+        let adapter = Adapter(Arc::new(Operations::new(handles, shutdown.clone())));
+        Self { adapter, authorizer, state, runtime: general(), shutdown }
+    }
+
+    /// Returns a transport for calls of `caller` from inside this process.
+    #[must_use]
+    pub fn in_process(&self, caller: Caller) -> InProcess {
+        let service = self.authorizer.layer(cluster_service(&self.adapter));
+        InProcess { service, caller, runtime: self.runtime.clone() }
+    }
+
+    /// Serves connections whose callers are known until the shutdown. An error ends only its own connection.
+    ///
+    /// `http` receives all requests that are not gRPC, off Raft's thread, and must authenticate them:
+    /// [`Authorizer::caller`] returns the peer of a request.
+    pub async fn serve<C>(
+        self,
+        incoming: impl Stream<Item = io::Result<C>>,
+        unix: Option<UnixListener>,
+        raft_service: RaftService,
+        http: Option<Router>,
+    ) where
+        C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
+    {
+        let Self { adapter, authorizer, state, shutdown, .. } = self;
+        let port = SharedPort { http, connections: TaskTracker::new(), shutdown: shutdown.clone() };
+        let beside_http = || {
+            let port = port.clone();
+            layer_fn(move |grpc| port.beside(grpc))
+        };
+        let remote = || {
+            let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
+            let serving = server()
+                .layer(layer_fn(threads::Offload))
+                .layer(beside_http())
+                .layer(authorizer.clone())
+                .add_service(cluster_service(&adapter))
+                .add_service(link_service(&adapter))
+                .add_service(joining_service(&adapter))
+                .add_service(raft_service.clone().into_server())
+                .serve_with_incoming_shutdown(
+                    port.http2_of(ReceiverStream::new(connections)),
+                    shutdown.clone().cancelled_owned(),
+                );
+            (queue, serving)
+        };
+        let ((to_members, members), (to_others, others)) = (remote(), remote());
+        let dispatching = threads::dispatch(incoming, &state, &to_others, &to_members);
+        let dispatching = shutdown.run_until_cancelled(dispatching);
+        let local = OptionFuture::from(unix.map(|listener| {
+            server()
+                .layer(beside_http())
+                .layer(authorizer.clone())
+                .add_service(cluster_service(&adapter))
+                .add_service(link_service(&adapter))
+                .serve_with_incoming_shutdown(
+                    port.http2_of(UnixListenerStream::new(listener)),
+                    shutdown.clone().cancelled_owned(),
+                )
+        }));
+        let all = async {
+            // Each entry goes to up to a thousand workers, and Raft must not wait behind them or behind clients.
+            let (_, members, others, local) =
+                tokio::join!(dispatching, members, offload(others), offload(local));
+            for error in [members, others].into_iter().chain(local).filter_map(Result::err) {
+                tracing::error!(%error, "the API server stopped");
+            }
+            port.connections.close();
+            port.connections.wait().await;
+        };
+        let overdue = async {
+            shutdown.cancelled().await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = all => {}
+            () = overdue => tracing::debug!("aborted in-flight calls at shutdown"),
         }
-    };
-    let overdue = async {
-        shutdown.cancelled().await;
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
-    };
-    tokio::select! {
-        () = all => {}
-        () = overdue => tracing::debug!("aborted in-flight calls at shutdown"),
     }
 }
 

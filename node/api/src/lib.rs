@@ -16,6 +16,6 @@ pub mod handles;
 pub mod http;
 mod ops;
 
-pub use self::grpc::serve;
+pub use self::grpc::{Api, InProcess, serve};
 use self::ops::local_status;
 pub use self::ops::{backup, joining, restore};

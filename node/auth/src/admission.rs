@@ -17,11 +17,12 @@ use crate::api_error::ApiError;
 ///
 /// # Errors
 /// [`ApiError::NotAdmitted`], [`ApiError::NodeRemoved`], or [`ApiError::NotHeardYet`] when the certificate is newer than
-/// this state.
+/// this state. [`ApiError::Unauthenticated`] for a bearer token that is no longer valid.
 pub fn admit(state: &State, principal: &Principal, now: Timestamp) -> Result<(), ApiError> {
     match principal {
         Principal::Local { .. } | Principal::Stranger => Ok(()),
         Principal::Node { id, certificate, ends } => admit_node(state, *id, *certificate, *ends, now),
+        Principal::Bearer { hash, .. } => crate::bearer::admit(state, hash, now).map(drop),
         Principal::User { name, role, certificate, ends, life: _ } => {
             let refused =
                 |why: &str| Err(ApiError::NotAdmitted { who: principal.to_string(), why: why.to_owned() });

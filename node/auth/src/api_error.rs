@@ -187,6 +187,24 @@ pub enum ApiError {
         /// Why not.
         why: String,
     },
+    /// An HTTP request has no valid credentials.
+    #[error("authentication failed: {0}")]
+    Unauthenticated(&'static str),
+    /// An address has sent too many invalid bearer tokens.
+    #[error("too many failed authentication attempts from this address")]
+    TooManyFailedAttempts,
+    /// An HTTP request may have been sent by a web page.
+    #[error("the request was refused as a possible cross-site request: {0}")]
+    CrossSite(&'static str),
+    /// The agent has no room for another authenticated connection.
+    #[error("this agent has reached its limit of {limit} connections")]
+    TooManyConnections {
+        /// The limit.
+        limit: usize,
+    },
+    /// No dashboard listener is configured.
+    #[error("node {0} does not serve a dashboard")]
+    NoDashboard(String),
     /// This agent can't read or write secrets now.
     #[error("{0}")]
     NoSecretKey(String),
@@ -244,6 +262,11 @@ impl ApiError {
             Self::NotInForce(_) => "MU2039",
             Self::NotCalled(_) => "MU2040",
             Self::LagsBehind(_) => "MU2041",
+            Self::Unauthenticated(_) => "MU2042",
+            Self::TooManyFailedAttempts => "MU2043",
+            Self::CrossSite(_) => "MU2044",
+            Self::TooManyConnections { .. } => "MU2045",
+            Self::NoDashboard(_) => "MU2050",
             Self::NoSecretKey(_) => "MU2060",
         }
     }
@@ -269,6 +292,7 @@ impl ApiError {
             | Self::NoSuccessor(_)
             | Self::NothingToMove(_)
             | Self::NotCalled(_)
+            | Self::NoDashboard(_)
             | Self::NowhereToGo(_) => (Code::FailedPrecondition, 107),
             Self::LocalOnly(_)
             | Self::NotAllowed { .. }
@@ -277,11 +301,16 @@ impl ApiError {
             | Self::SpeaksForAnother { .. }
             | Self::WorkerPassesNothingOn(_)
             | Self::WrongDoor(_)
+            | Self::CrossSite(_)
             | Self::NotReturned { .. } => (Code::PermissionDenied, 77),
+            Self::Unauthenticated(_) => (Code::Unauthenticated, 77),
             Self::NameOfLostNode(_) => (Code::AlreadyExists, 108),
-            Self::Busy | Self::TooManyStreams { .. } | Self::TooManyJoins | Self::TooManyCalls { .. } => {
-                (Code::ResourceExhausted, 75)
-            }
+            Self::Busy
+            | Self::TooManyStreams { .. }
+            | Self::TooManyJoins
+            | Self::TooManyCalls { .. }
+            | Self::TooManyFailedAttempts
+            | Self::TooManyConnections { .. } => (Code::ResourceExhausted, 75),
             Self::TimedOut(_) => (Code::DeadlineExceeded, 124),
             Self::Unreachable { .. } => (Code::Unavailable, 69),
             Self::Internal(_) => (Code::Internal, 1),

@@ -1,5 +1,7 @@
 //! Runs before every handler: identifies the caller, checks that it is still admitted, and authorizes the method.
 
+mod http;
+
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +19,10 @@ use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
+pub use self::http::RequestPermit;
 use super::access::{self, Needs};
 use super::admission::{admit, may_be_member};
+use super::failed_attempts::FailedAttempts;
 use super::note::CallNote;
 use super::principal::{Caller, FORWARDED_KEY, ListenerKind, Principal};
 use super::recorder::{AnsweredCall, Recorder};
@@ -46,7 +50,9 @@ pub struct Authorizer {
     recorder: Recorder,
     /// The user that the agent runs as: it may do to itself what it likes.
     own_uid: u32,
-    places: Arc<Mutex<HashMap<Principal, Arc<Semaphore>>>>,
+    /// By the name of the caller, so that all certificates and tokens of a user share one limit.
+    places: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
+    failed_attempts: FailedAttempts,
 }
 
 impl Authorizer {
@@ -59,17 +65,25 @@ impl Authorizer {
         recorder: Recorder,
     ) -> Self {
         let own_uid = nix::unistd::geteuid().as_raw();
-        Self { me, state, rejections, recorder, own_uid, places: Arc::default() }
+        Self {
+            me,
+            state,
+            rejections,
+            recorder,
+            own_uid,
+            places: Arc::default(),
+            failed_attempts: FailedAttempts::default(),
+        }
     }
 
     /// Whoever is at the other end of the connection.
-    fn caller<T>(&self, request: &Request<T>) -> Caller {
+    pub fn caller<T>(&self, request: &Request<T>) -> Caller {
         if let Some(caller) = request.extensions().get::<Caller>() {
             return caller.clone();
         }
         let uid =
             request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|c| c.uid());
-        Caller { principal: self.process_of(uid), remote: None, uid, listener_kind: ListenerKind::Any }
+        Caller { uid, ..Caller::new(self.process_of(uid)) }
     }
 
     /// A process of this host, by its user.
@@ -126,7 +140,7 @@ impl Authorizer {
         admit(&state, principal, clock::wall_now())?;
         let not_allowed = || ApiError::NotAllowed { who: principal.to_string(), needs: needs.in_words() };
         let wrong_door = match principal {
-            Principal::User { .. } => caller.listener_kind == ListenerKind::Agents,
+            Principal::User { .. } | Principal::Bearer { .. } => caller.listener_kind == ListenerKind::Agents,
             Principal::Node { .. } | Principal::Stranger => caller.listener_kind == ListenerKind::Users,
             Principal::Local { .. } => false,
         };
@@ -146,7 +160,7 @@ impl Authorizer {
                 | Needs::Local => true,
                 Needs::Node | Needs::Member | Needs::Voter => false,
             },
-            Principal::User { role, .. } => match needs {
+            Principal::User { role, .. } | Principal::Bearer { role, .. } => match needs {
                 Needs::Operator | Needs::OwnNode | Needs::Admin
                     if is_worker(&state, self.me) && *role > UserRole::Viewer =>
                 {
@@ -172,13 +186,13 @@ impl Authorizer {
     fn place(&self, principal: &Principal) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
         let limit = match principal {
             Principal::Local { .. } | Principal::Node { .. } => return Ok(None),
-            Principal::User { .. } => CALLS_OF_A_USER,
+            Principal::User { .. } | Principal::Bearer { .. } => CALLS_OF_A_USER,
             Principal::Stranger => CALLS_OF_STRANGERS,
         };
         let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         // Nobody is remembered who calls no more.
         places.retain(|_, places| Arc::strong_count(places) > 1);
-        let places = places.entry(principal.clone()).or_insert_with(|| Arc::new(Semaphore::new(limit)));
+        let places = places.entry(principal.to_string()).or_insert_with(|| Arc::new(Semaphore::new(limit)));
         let place = Arc::clone(places).try_acquire_owned();
         place.map(Some).map_err(|_| ApiError::TooManyCalls { who: principal.to_string(), limit })
     }

@@ -3,6 +3,7 @@
 //! ```text
 //!   TCP ─ listen ─▶ TLS 1.3 ─▶ Principal ┐
 //!   Unix socket ─▶ uid ─────▶ Principal ─┴▶ Authorizer: access table × admission ─▶ handler
+//!   HTTP request ─▶ bearer token, or the above ─▶ in-process calls ─▶ Authorizer
 //!   dial ◀─ ReloadableCredentials ◀─ store (files) ◀─ renew ◀─ issue (a Raft member signs)
 //! ```
 //!
@@ -15,7 +16,9 @@ pub mod access;
 pub mod admission;
 pub mod api_error;
 pub mod authorizer;
+pub mod bearer;
 pub mod dial;
+pub mod failed_attempts;
 pub mod issue;
 pub mod join_rate;
 pub mod listen;

@@ -1,6 +1,8 @@
 //! Accepts remote connections: limits their number and how slow they may be, identifies the peer, and closes a
 //! connection when its peer is no longer admitted.
 
+mod anonymous;
+
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -17,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
+pub use self::anonymous::{ConnectionHandle, KeepOpen};
 use super::admission::admit;
 use super::principal::{Caller, ListenerKind, Principal};
 use super::rejections::Rejections;
@@ -31,8 +34,6 @@ const MAX_CONNECTIONS: usize = 4096;
 const MAX_STRANGERS: usize = 256;
 /// See [`MAX_STRANGERS`].
 const MAX_STRANGERS_OF_ADDRESS: usize = 64;
-/// How long a stranger may stay: joining needs one call.
-const STRANGER_STAYS: Duration = Duration::from_secs(30);
 /// Connections that have shaken hands and wait for the server.
 const READY_QUEUE: usize = 64;
 /// How often certificates are looked at that end while their connection stands, however busy the cluster is.
@@ -162,24 +163,17 @@ impl Acceptor {
         };
         let principal = Principal::of(accepted.identity);
         let leave = self.enter(&principal);
-        let place = if principal == Principal::Stranger {
-            let end = leave.end.clone();
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = end.cancelled() => {}
-                    () = tokio::time::sleep(STRANGER_STAYS) => end.cancel(),
-                }
-            });
-            Place::Stranger { _place: place }
+        let (place, connection) = if principal == Principal::Stranger {
+            (None, ConnectionHandle::anonymous(place, Arc::clone(&self.places), leave.end.clone()))
         } else {
             let known = Arc::clone(&self.places).try_acquire_owned();
             let Ok(known) = known else {
                 self.rejections.connection(remote, "too_many", &"too many connections");
                 return None;
             };
-            Place::Known { _place: known }
+            (Some(known), ConnectionHandle::default())
         };
-        let caller = Caller { principal, remote: Some(remote.ip()), uid: None, listener_kind };
+        let caller = Caller { principal, remote: Some(remote.ip()), uid: None, listener_kind, connection };
         let ended = Box::pin(leave.end.clone().cancelled_owned());
         Some(Secured { stream: accepted.stream, caller, ended, _leave: leave, _place: place })
     }
@@ -259,12 +253,6 @@ impl Drop for UnauthenticatedPermit {
     }
 }
 
-/// What a connection holds for as long as it stands.
-enum Place {
-    Known { _place: OwnedSemaphorePermit },
-    Stranger { _place: UnauthenticatedPermit },
-}
-
 /// Takes a connection off the list.
 struct Leave {
     open: Arc<Mutex<HashMap<u64, Open>>>,
@@ -285,7 +273,18 @@ pub struct Secured {
     caller: Caller,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
     _leave: Leave,
-    _place: Place,
+    /// Its place among the authenticated connections, if it has a certificate.
+    _place: Option<OwnedSemaphorePermit>,
+}
+
+impl Secured {
+    /// Fails once the agent has ended the connection. Writes check too, because a peer may have stopped reading.
+    fn check_open(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
+        match self.ended.as_mut().poll(context) {
+            Poll::Ready(()) => Err(std::io::ErrorKind::ConnectionAborted.into()),
+            Poll::Pending => Ok(()),
+        }
+    }
 }
 
 impl Connected for Secured {
@@ -302,9 +301,7 @@ impl AsyncRead for Secured {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
-        if self.ended.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(std::io::ErrorKind::ConnectionAborted.into()));
-        }
+        self.check_open(context)?;
         pin!(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -315,10 +312,12 @@ impl AsyncWrite for Secured {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<std::io::Result<usize>> {
+        self.check_open(context)?;
         pin!(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        self.check_open(context)?;
         pin!(&mut self.stream).poll_flush(context)
     }
 
@@ -331,6 +330,7 @@ impl AsyncWrite for Secured {
         context: &mut Context<'_>,
         slices: &[std::io::IoSlice<'_>],
     ) -> Poll<std::io::Result<usize>> {
+        self.check_open(context)?;
         pin!(&mut self.stream).poll_write_vectored(context, slices)
     }
 

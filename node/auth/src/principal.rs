@@ -1,4 +1,4 @@
-//! The identity of a caller, as established by its connection.
+//! The identity of a caller, as established by its connection or its bearer token.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,14 +7,17 @@ use std::time::Duration;
 use muster_core::audit::ActorRole;
 use muster_core::command::UserRole;
 use muster_core::id::{CertificateId, NodeId, UserName};
+use muster_core::state::bearer::{BearerKind, BearerOwner};
 use muster_core::time::Timestamp;
 use muster_tls::{Identity, Subject};
+
+use crate::listen::ConnectionHandle;
 
 /// The metadata key that marks a call as passed on by an agent: it is not passed on again.
 pub const FORWARDED_KEY: &str = "muster-forwarded";
 
 /// Who calls.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {
     /// A process of this host that may do everything: root's, or one of the agent's own user.
     Local {
@@ -43,6 +46,19 @@ pub enum Principal {
         /// For how long it was issued.
         life: Duration,
     },
+    /// A person or program with a bearer token or a dashboard login.
+    Bearer {
+        /// The identity that the token stands for.
+        owner: BearerOwner,
+        /// An API token or a login.
+        kind: BearerKind,
+        /// The role that the token grants.
+        role: UserRole,
+        /// The hash of the token.
+        hash: [u8; 32],
+        /// The expiration time of the token.
+        ends: Timestamp,
+    },
     /// Nobody knows: no certificate, or a foreign process of this host.
     Stranger,
 }
@@ -66,7 +82,7 @@ impl Principal {
         match self {
             Self::Local { .. } => ActorRole::Local,
             Self::Node { .. } => ActorRole::Node,
-            Self::User { role, .. } => ActorRole::User(*role),
+            Self::User { role, .. } | Self::Bearer { role, .. } => ActorRole::User(*role),
             Self::Stranger => ActorRole::Stranger,
         }
     }
@@ -76,7 +92,7 @@ impl Principal {
     pub fn node(&self) -> Option<NodeId> {
         match self {
             Self::Node { id, .. } => Some(*id),
-            Self::Local { .. } | Self::User { .. } | Self::Stranger => None,
+            Self::Local { .. } | Self::User { .. } | Self::Bearer { .. } | Self::Stranger => None,
         }
     }
 }
@@ -86,14 +102,20 @@ impl fmt::Display for Principal {
         match self {
             Self::Local { uid } => write!(f, "operator uid {uid}"),
             Self::Node { id, .. } => write!(f, "node #{id}"),
-            Self::User { name, .. } => write!(f, "user {name}"),
+            Self::User { name, .. } | Self::Bearer { owner: BearerOwner::User(name), .. } => {
+                write!(f, "user {name}")
+            }
+            // The name comes from an identity provider, and is forwarded in gRPC metadata, which is ASCII.
+            Self::Bearer { owner: BearerOwner::External(name), .. } => {
+                write!(f, "external user {}", name.escape_default())
+            }
             Self::Stranger => f.write_str("an unauthenticated client"),
         }
     }
 }
 
 /// What is known of a connection; every call on it carries this.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Caller {
     /// Who.
     pub principal: Principal,
@@ -103,9 +125,18 @@ pub struct Caller {
     pub uid: Option<u32>,
     /// Through which listener.
     pub listener_kind: ListenerKind,
+    /// The connection, for requests that authenticate with a bearer token.
+    pub connection: ConnectionHandle,
 }
 
 impl Caller {
+    /// Returns a caller without a remote address, on a listener that serves everybody.
+    #[must_use]
+    pub fn new(principal: Principal) -> Self {
+        let connection = ConnectionHandle::default();
+        Self { principal, remote: None, uid: None, listener_kind: ListenerKind::Any, connection }
+    }
+
     /// From where, in words.
     #[must_use]
     pub fn from(&self) -> String {

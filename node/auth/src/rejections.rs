@@ -97,6 +97,19 @@ impl Rejections {
         }
     }
 
+    /// An HTTP request was refused before it reached a handler.
+    pub fn request(
+        &self,
+        reason: &'static str,
+        who: &dyn std::fmt::Display,
+        from: &str,
+        why: &dyn std::fmt::Display,
+    ) {
+        if self.count(reason) {
+            tracing::warn!(%who, from, reason, %why, "an HTTP request was refused");
+        }
+    }
+
     /// Counts one; whether it may be told.
     fn count(&self, reason: &'static str) -> bool {
         let now = clock::monotonic();

@@ -43,6 +43,7 @@ use tonic::transport::server::Connected;
 use super::boots::Boots;
 use super::node_io::NodeIo;
 use super::{NodeError, Origin, RunOptions, registration};
+use crate::http_api::HttpApi;
 use crate::monitor::Monitor;
 use crate::notices;
 
@@ -142,7 +143,9 @@ impl Parts {
             self.start_host_tasks(report, &handles, running, tasks);
         }
         let incoming = (node_io.incoming)(self.published.state.clone(), running);
-        let api = muster_api::serve(handles.clone(), incoming, node_io.unix, service, running.clone());
+        let api = muster_api::Api::new(handles.clone(), running.clone());
+        let http_api = node_io.is_real_host.then(|| HttpApi::new(&api, &handles, running));
+        let api = api.serve(incoming, node_io.unix, service, http_api.as_ref().map(HttpApi::router));
         tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
         tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_core::command::{Role, UserRole};
+use musterctl::http::Transport;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::solo::{Solo, meta};
+use crate::{bearer, levels};
 
 /// Each method, and all who may call it.
 const WHO_MAY: &[(&str, &str)] = &[
@@ -68,6 +69,15 @@ const WHO_MAY: &[(&str, &str)] = &[
     ("Cluster/PutFenceDevice", "admin member voter local"),
     ("Cluster/RemoveFenceDevice", "admin member voter local"),
     ("Cluster/FenceNode", "admin member voter local"),
+    ("Cluster/GetCaller", "viewer operator admin worker member voter local"),
+    ("Cluster/CreateLogin", "viewer operator admin worker member voter local"),
+    ("Cluster/CreateBearerToken", "admin member voter local"),
+    ("Cluster/ListBearerTokens", "admin member voter local"),
+    ("Cluster/RevokeBearerToken", "admin member voter local"),
+    ("Cluster/ListHooks", "admin member voter local"),
+    ("Cluster/PutHook", "admin member voter local"),
+    ("Cluster/RemoveHook", "admin member voter local"),
+    ("Cluster/TestHook", "admin member voter local"),
     ("NodeLink/Forward", "worker member voter"),
     ("NodeLink/Follow", "worker member voter"),
     ("NodeLink/Renew", "worker member voter"),
@@ -121,7 +131,7 @@ impl Decoder for Garbage {
     }
 }
 
-async fn may_call(channel: Channel, method: &str) -> bool {
+async fn may_call(channel: Transport, method: &str) -> bool {
     let mut grpc = Grpc::new(channel);
     grpc.ready().await.unwrap();
     let path: PathAndQuery = format!("/muster.v1.{method}").parse().unwrap();
@@ -151,10 +161,32 @@ async fn each_method_is_open_to_those_of_the_table_and_to_nobody_else() {
     for (method, who) in WHO_MAY {
         for (caller, channel) in &callers {
             let expected = who.split(' ').any(|name| name == *caller);
-            assert_eq!(may_call(channel.clone(), method).await, expected, "{caller} calls {method}");
+            assert_eq!(
+                may_call(Transport::new(channel.clone()), method).await,
+                expected,
+                "{caller} calls {method}"
+            );
         }
     }
     assert_eq!(WHO_MAY.len(), muster_auth::access::METHODS.len(), "a method is missing here");
     assert_eq!(solo.revision(), before, "nothing was done");
+    solo.stop().await;
+}
+
+#[tokio::test]
+async fn a_bearer_token_has_the_rights_of_a_certificate_with_its_role() {
+    let solo = Solo::start().await;
+    levels::raise(&solo).await;
+    for role in [UserRole::Viewer, UserRole::Operator, UserRole::Admin] {
+        let transport = bearer::transport(&solo, &bearer::token(&solo, role.as_str(), role).await).await;
+        for (method, who) in WHO_MAY.iter().filter(|(method, _)| !method.starts_with("Joining/")) {
+            let expected = who.split(' ').any(|name| name == role.as_str());
+            assert_eq!(
+                may_call(Transport::new(transport.clone()), method).await,
+                expected,
+                "{role:?} calls {method}"
+            );
+        }
+    }
     solo.stop().await;
 }

@@ -132,19 +132,14 @@ impl muster_auth::dial::Dial for PlainDial {
 
 /// Believes callers who they say they are: what a certificate proves is another test's matter.
 fn believe(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-    use muster_auth::principal::{Caller, ListenerKind, Principal};
+    use muster_auth::principal::{Caller, Principal};
     use prost::Message;
     let origin = request.metadata().get_bin("muster-origin-bin").and_then(|value| value.to_bytes().ok());
     if let Some(origin) = origin.and_then(|bytes| muster_proto::v1::RaftOrigin::decode(bytes).ok()) {
         let id = muster_core::id::NodeId(origin.from);
         let certificate = muster_core::id::CertificateId(origin.from);
         let principal = Principal::Node { id, certificate, ends: muster_core::time::Timestamp(u64::MAX) };
-        request.extensions_mut().insert(Caller {
-            principal,
-            remote: None,
-            uid: None,
-            listener_kind: ListenerKind::Any,
-        });
+        request.extensions_mut().insert(Caller::new(principal));
     }
     Ok(request)
 }

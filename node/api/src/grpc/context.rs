@@ -76,9 +76,8 @@ mod tests {
             certificate: muster_core::id::CertificateId(2),
             ends: muster_core::time::Timestamp(1),
         };
-        let (remote, listener_kind) =
-            (Some(std::net::IpAddr::from([10, 0, 0, 2])), principal::ListenerKind::Any);
-        request.extensions_mut().insert(principal::Caller { principal, remote, uid: None, listener_kind });
+        let remote = Some(std::net::IpAddr::from([10, 0, 0, 2]));
+        request.extensions_mut().insert(principal::Caller { remote, ..principal::Caller::new(principal) });
         request.extensions_mut().insert(CallNote::new(Actor::agent("n2"), "n2".to_owned(), true));
         request
     }

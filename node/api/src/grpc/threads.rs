@@ -24,23 +24,23 @@ use muster_base::raft_thread::offload;
 pub(super) async fn dispatch<C: Connected<ConnectInfo = Caller>>(
     incoming: impl Stream<Item = io::Result<C>>,
     state: &watch::Receiver<Arc<State>>,
-    to_workers: &mpsc::Sender<io::Result<C>>,
     to_others: &mpsc::Sender<io::Result<C>>,
+    to_members: &mpsc::Sender<io::Result<C>>,
 ) {
     let mut incoming = std::pin::pin!(incoming);
     while let Some(connection) = incoming.next().await {
         let queue = match &connection {
-            Ok(open) if is_outside_raft(&state.borrow(), &open.connect_info()) => to_workers,
-            _ => to_others,
+            Ok(open) if is_outside_raft(&state.borrow(), &open.connect_info()) => to_others,
+            _ => to_members,
         };
         // A server is gone only when the agent stops.
         drop(queue.send(connection).await);
     }
 }
 
-/// Whether the caller is a node that is known to follow by stream.
+/// Whether the caller is a client, which may speak HTTP, or a node that is known to follow by stream.
 fn is_outside_raft(state: &State, caller: &Caller) -> bool {
-    caller.principal.node().is_some_and(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
+    caller.principal.node().is_none_or(|id| state.nodes.contains_key(&id) && !state.is_in_raft(id))
 }
 
 /// A service whose calls are answered off Raft's thread, except Raft's own.
@@ -75,7 +75,7 @@ mod tests {
     use muster_core::time::Timestamp;
 
     use super::*;
-    use muster_auth::principal::{ListenerKind, Principal};
+    use muster_auth::principal::Principal;
     use muster_base::raft_thread::{self, RaftThread};
 
     struct OfNode(u64);
@@ -86,20 +86,20 @@ mod tests {
         fn connect_info(&self) -> Caller {
             let principal =
                 Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Timestamp(0) };
-            Caller { principal, remote: None, uid: None, listener_kind: ListenerKind::Any }
+            Caller::new(principal)
         }
     }
 
     /// A node that has just joined does not know yet that its caller leads.
     #[tokio::test]
-    async fn only_known_workers_go_to_the_server_of_workers() {
+    async fn of_the_nodes_only_known_workers_leave_the_raft_thread() {
         let mut state = muster_fixtures::newest();
         state.apply_membership(Revision(2), vec![[NodeId(1)].into()], [].into());
         state.nodes.insert(NodeId(2), state.nodes[&NodeId(1)].clone());
-        let ((to_workers, mut workers), (to_others, others)) = (mpsc::channel(3), mpsc::channel(3));
+        let ((to_others, mut others), (to_members, members)) = (mpsc::channel(3), mpsc::channel(3));
         let incoming = futures::stream::iter([1, 2, 3].map(|node| Ok(OfNode(node))));
-        dispatch(incoming, &watch::channel(Arc::new(state)).1, &to_workers, &to_others).await;
-        assert_eq!((workers.try_recv().unwrap().unwrap().0, others.len()), (2, 2));
+        dispatch(incoming, &watch::channel(Arc::new(state)).1, &to_others, &to_members).await;
+        assert_eq!((others.try_recv().unwrap().unwrap().0, members.len()), (2, 2));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -131,12 +131,13 @@ impl Operations {
             Principal::Node { id, .. } if context.forwarded && may_be_member(&self.state(), *id) => {
                 Ok(request)
             }
-            Principal::Node { .. } | Principal::Local { .. } | Principal::Stranger => {
-                Err(ApiError::NotAllowed {
-                    who: context.principal.to_string(),
-                    needs: "the certificate of a user",
-                })
-            }
+            Principal::Node { .. }
+            | Principal::Local { .. }
+            | Principal::Bearer { .. }
+            | Principal::Stranger => Err(ApiError::NotAllowed {
+                who: context.principal.to_string(),
+                needs: "the certificate of a user",
+            }),
         }
     }
 
@@ -281,7 +282,7 @@ fn next_authority(state: &State, now: Timestamp) -> Result<NewAuthority, ApiErro
     make().map_err(|error| ApiError::Internal(error.to_string()))
 }
 
-fn user_name(name: &str) -> Result<UserName, ApiError> {
+pub(super) fn user_name(name: &str) -> Result<UserName, ApiError> {
     UserName::new(name).map_err(|error| ApiError::Invalid(error.to_string()))
 }
 

@@ -169,6 +169,19 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU2040", "'musterctl service show NAME' shows which instances are running, where, and since when"),
     ("MU2041", "try again in a moment, or use another agent"),
     (
+        "MU2042",
+        "send 'Authorization: Bearer TOKEN' or a user's client certificate; an admin creates a token with \
+         'musterctl user token create NAME'",
+    ),
+    ("MU2043", "correct the token, or wait 10 seconds; valid tokens are still accepted"),
+    (
+        "MU2044",
+        "send no Origin header, and declare the body's type, such as 'Content-Type: application/json' \
+         (curl --json); in a browser, use 'musterctl ui'",
+    ),
+    ("MU2045", "close idle connections, or use another agent"),
+    ("MU2050", "run 'musterctl ui' without --link, or set ui.listen on an agent"),
+    (
         "MU2060",
         "try again in a moment: the agent fetches the key from another member; 'musterctl status' warns \
          while the key is missing",

@@ -49,7 +49,7 @@ fn judged(
     listener_kind: ListenerKind,
     path: &str,
 ) -> Result<(), String> {
-    let caller = Caller { principal: principal.clone(), remote: None, uid: None, listener_kind };
+    let caller = Caller { listener_kind, ..Caller::new(principal.clone()) };
     authorizer.authorize(&caller, path).map_err(|error| error.code().to_owned())
 }
 
@@ -198,12 +198,7 @@ async fn trail_of(
         if is_passed_on {
             request = request.header(FORWARDED_KEY, "1");
         }
-        let caller = Caller {
-            principal: principal.clone(),
-            remote: None,
-            uid: None,
-            listener_kind: ListenerKind::Any,
-        };
+        let caller = Caller::new(principal.clone());
         let request = request.extension(caller).body(()).unwrap();
         let answer = answer.map_or_else(Status::into_http, |()| Response::new(Body::empty()));
         let mut answer = Some(answer);

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use futures::Stream;
 use hyper_util::rt::TokioIo;
 use muster_auth::dial::Dial;
-use muster_auth::principal::{Caller, ListenerKind, Principal};
+use muster_auth::principal::{Caller, Principal};
 use muster_core::id::{CertificateId, NodeId};
 use muster_core::time::Timestamp;
 use muster_tls::Expected;
@@ -141,7 +141,7 @@ impl Connected for SimStream {
     fn connect_info(&self) -> Caller {
         let fabric = self.network.lock();
         let principal = fabric.ends.get(&self.id).map_or(Principal::Stranger, |end| end.peer.clone());
-        Caller { principal, remote: None, uid: None, listener_kind: ListenerKind::Any }
+        Caller::new(principal)
     }
 }
 

@@ -7,7 +7,9 @@ pub mod api;
 pub mod browser;
 pub mod error;
 pub mod execute;
+pub mod feed;
 pub mod local;
+pub mod streams;
 
 use muster_core::command::UserRole;
 use muster_core::time::Timestamp;
@@ -28,4 +30,9 @@ pub struct Session {
     pub expires: Option<Timestamp>,
     /// Cancelled when the credential is revoked or expires, and at shutdown. Every stream ends with it.
     pub ended: CancellationToken,
+}
+
+/// Returns all routes under `/v1`.
+pub fn api_router(feed: feed::Feed) -> axum::Router {
+    api::router().merge(streams::router(feed))
 }

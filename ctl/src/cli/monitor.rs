@@ -48,7 +48,8 @@ pub struct EventsArgs {
     pub limit: Option<u32>,
 }
 
-fn parse_cursor(text: &str) -> Result<(u64, u32), String> {
+/// Parses REVISION.SEQ.
+pub(crate) fn parse_cursor(text: &str) -> Result<(u64, u32), String> {
     let parsed = text.split_once('.').and_then(|(revision, seq)| revision.parse().ok().zip(seq.parse().ok()));
     parsed.ok_or_else(|| "expected REVISION.SEQ, such as 4711.2; for a whole revision use --since".to_owned())
 }

@@ -59,10 +59,27 @@ impl Client {
         .await
     }
 
-    /// Whoever is asked next is another agent, with the whole time limit anew.
+    /// The number of agents that this client can contact.
+    pub fn agent_count(&self) -> usize {
+        self.endpoints.len()
+    }
+
+    /// The position among them of the agent that receives the next call.
+    pub fn agent_index(&self) -> usize {
+        self.next
+    }
+
+    /// Sends the next call to the agent `count` positions further, over a new connection unless `count` is zero.
+    pub fn skip_agents(&mut self, count: usize) {
+        if count > 0 {
+            self.connected = None;
+            self.next = (self.next + count) % self.endpoints.len();
+        }
+    }
+
+    /// Changes to the next agent and restarts the time limit.
     async fn turn_to_the_next(&mut self) {
-        self.connected = None;
-        self.next = (self.next + 1) % self.endpoints.len();
+        self.skip_agents(1);
         self.set_limit(self.limit);
         sleep(PAUSE_LONGEST).await;
     }

@@ -20,16 +20,44 @@ const SINCE: u32 = 10_000;
 /// # Errors
 /// As of any call; a `--since` that cannot be read is wrong usage.
 pub async fn events(run: &mut Run, args: EventsArgs) -> Result<Exit, Failure> {
-    let request =
-        pb::WatchRequest { follow: args.follow, ..about(each_once(&args.service), each_once(&args.node)) };
-    let (request, window) = match args.after {
-        Some(cursor) => after_cursor(request, cursor, args.limit)?,
-        None => since(request, &args)?,
-    };
-    if print(run, request, window).await? == 0 {
+    if print(run, Selection::new(&args)?).await? == 0 {
         run.out.note("no matching events");
     }
     Ok(Exit::Done)
+}
+
+/// The request for the events that a command line selects, and the filter for its response.
+pub struct Selection {
+    /// The request.
+    pub request: pb::WatchRequest,
+    window: Window,
+}
+
+impl Selection {
+    /// Translates the arguments of `events`.
+    ///
+    /// # Errors
+    /// [`Failure::Usage`] if they are invalid or contradict each other.
+    pub fn new(args: &EventsArgs) -> Result<Self, Failure> {
+        let request = pb::WatchRequest {
+            follow: args.follow,
+            ..about(each_once(&args.service), each_once(&args.node))
+        };
+        let (request, window) = match args.after {
+            Some(cursor) => after_cursor(request, cursor, args.limit)?,
+            None => since(request, args)?,
+        };
+        Ok(Self { request, window })
+    }
+
+    /// Returns whether an event of the response is wanted. Older agents ignore lists of names.
+    pub fn includes(&self, event: &pb::Event) -> bool {
+        let is_one_of = |names: &[String], name: &String| names.is_empty() || names.contains(name);
+        let matches =
+            is_one_of(&self.request.services, &event.service) && is_one_of(&self.request.nodes, &event.node);
+        let is_new = self.window.after.is_none_or(|cursor| (event.revision, event.seq) > cursor);
+        is_new && (matches || event.kind == EVENTS_MISSING)
+    }
 }
 
 /// The part of a stream that is printed.
@@ -90,17 +118,12 @@ fn about(services: Vec<String>, nodes: Vec<String>) -> pb::WatchRequest {
     pb::WatchRequest { service, services, node, nodes, ..Default::default() }
 }
 
-async fn print(run: &mut Run, request: pb::WatchRequest, window: Window) -> Result<u64, Failure> {
-    let follow = request.follow;
-    let (services, nodes) = (request.services.clone(), request.nodes.clone());
-    let is_one_of = |names: &[String], name: &String| names.is_empty() || names.contains(name);
-    let mut stream = run.client.watch(request).await?;
+async fn print(run: &mut Run, selection: Selection) -> Result<u64, Failure> {
+    let (follow, window) = (selection.request.follow, &selection.window);
+    let mut stream = run.client.watch(selection.request.clone()).await?;
     let mut printed = 0;
     while let Some(event) = next(run, &mut stream, follow).await? {
-        // Those agents tell of all when there are several.
-        let matches = is_one_of(&services, &event.service) && is_one_of(&nodes, &event.node);
-        let is_new = window.after.is_none_or(|cursor| (event.revision, event.seq) > cursor);
-        if !is_new || !(matches || event.kind == EVENTS_MISSING) {
+        if !selection.includes(&event) {
             continue;
         }
         run.out.show_item(&Event::from(event))?;

@@ -32,27 +32,36 @@ pub struct Wanted {
     pub since: Option<String>,
 }
 
+impl Wanted {
+    /// Returns one request for each service or instance.
+    ///
+    /// # Errors
+    /// [`Failure::Usage`] if an instance or the start point is malformed.
+    pub fn requests(&self) -> Result<Vec<pb::LogsRequest>, Failure> {
+        let since_ms = self.since.as_deref().map(|text| since(text, clock::wall_ms())).transpose()?;
+        let request = |text: &String| {
+            let Instance { service, index } = Instance::parse(text)?;
+            Ok(pb::LogsRequest {
+                service,
+                index,
+                task: self.task.clone().unwrap_or_default(),
+                follow: self.follow,
+                tail: self.tail.unwrap_or_default(),
+                since_ms: since_ms.unwrap_or_default(),
+                all_hosts: self.all_hosts,
+                ..Default::default()
+            })
+        };
+        each_once(&self.instances).iter().map(request).collect()
+    }
+}
+
 /// Prints what tasks wrote.
 ///
 /// # Errors
 /// As of any call.
 pub async fn logs(run: &mut Run, wanted: Wanted) -> Result<Exit, Failure> {
-    let since_ms = wanted.since.as_deref().map(|text| since(text, clock::wall_ms())).transpose()?;
-    let request = |text: &String| {
-        let Instance { service, index } = Instance::parse(text)?;
-        Ok(pb::LogsRequest {
-            service,
-            index,
-            task: wanted.task.clone().unwrap_or_default(),
-            follow: wanted.follow,
-            tail: wanted.tail.unwrap_or_default(),
-            since_ms: since_ms.unwrap_or_default(),
-            all_hosts: wanted.all_hosts,
-            ..Default::default()
-        })
-    };
-    let requests: Vec<_> =
-        each_once(&wanted.instances).iter().map(request).collect::<Result<_, Failure>>()?;
+    let requests = wanted.requests()?;
     let printed = match requests.as_slice() {
         all if wanted.follow => follow_all(run, all).await?,
         [only] if !wanted.all_hosts => {

@@ -33,6 +33,7 @@ pub mod status;
 pub mod token;
 pub mod ui;
 pub mod wait;
+pub mod watch;
 
 /// Converts an empty string, which means "not set" in gRPC, to `None`.
 fn some(text: &str) -> Option<String> {

@@ -1,0 +1,82 @@
+// Streams a service's log into the element with `data-log`.
+
+import { ApiError, events, request, sleep } from "./api.js";
+import { element } from "./dom.js";
+
+/** @typedef {{node: string, instance: string, task: string, time: string | null, line: string}} LogLine */
+
+/** The number of lines that are kept; older ones are removed. */
+const MAX_LINES = 2000;
+const RETRY_MS = 2000;
+
+/** @type {{pane: Element, controller: AbortController} | undefined} */
+let current;
+
+/**
+ * Streams into `pane`, and ends any other stream. Null ends all streams.
+ * @param {Element | null} pane
+ */
+export function follow(pane) {
+  if (pane === current?.pane) return;
+  current?.controller.abort();
+  current = pane ? { pane, controller: new AbortController() } : undefined;
+  if (current) void run(current.pane, current.controller.signal);
+}
+
+/**
+ * @param {Element} pane
+ * @param {AbortSignal} signal
+ */
+async function run(pane, signal) {
+  while (!signal.aborted) {
+    const reason = await read(pane, signal).catch((error) => ApiError.from(error).message);
+    if (signal.aborted) return;
+    pane.querySelector("[data-notice]")?.remove();
+    const line = element("div", "warn", `The log is not being updated: ${reason}. Retrying.`);
+    line.dataset.notice = "error";
+    append(pane, [line]);
+    await sleep(RETRY_MS);
+  }
+}
+
+/**
+ * Reads one stream, and returns the reason why it ended.
+ * @param {Element} pane
+ * @param {AbortSignal} signal
+ * @returns {Promise<string>}
+ */
+async function read(pane, signal) {
+  let isFirst = true;
+  const response = await request(pane.getAttribute("data-log") ?? "", { signal });
+  pane.querySelector("[data-notice]")?.remove();
+  for await (const batch of events(response)) {
+    const lines = batch.filter((event) => event.name === "line").slice(-MAX_LINES);
+    // Every stream begins with the most recent lines, which the previous one has already delivered.
+    if (isFirst && lines.length > 0) pane.replaceChildren();
+    isFirst &&= lines.length === 0;
+    append(pane, lines.map((event) => render(event.data)));
+    const end = batch.find((event) => event.name === "end");
+    if (end) return end.data.error?.message ?? "the stream has ended";
+  }
+  return "the stream has ended";
+}
+
+/** @param {LogLine} line */
+function render({ time, instance, task, node, line }) {
+  const source = element("b", "info", `${instance} ${task} on ${node}`);
+  const clock = element("time", "", time?.slice(11, 23) ?? "");
+  if (time) clock.title = time;
+  return element("span", "", clock, "  ", source, "  ", line);
+}
+
+/**
+ * Appends lines, and scrolls to them unless the user has scrolled up.
+ * @param {Element} pane
+ * @param {Element[]} lines
+ */
+function append(pane, lines) {
+  const isAtEnd = pane.scrollHeight - pane.scrollTop - pane.clientHeight < 24;
+  pane.append(...lines);
+  for (let excess = pane.childElementCount - MAX_LINES; excess > 0; excess--) pane.firstElementChild?.remove();
+  if (isAtEnd) pane.scrollTop = pane.scrollHeight;
+}

@@ -1,0 +1,138 @@
+//! The forms of actions.
+//!
+//! The browser sends a form's fields to `data-url`, first as a dry run, and again after the user has confirmed the plan.
+
+use maud::{Markup, html};
+use muster_view::service::Service;
+
+use super::service::Spec;
+use crate::route::{Action, encode};
+use crate::{Context, LoadError, Loaded, widget};
+
+/// Renders the form of an action on the node or service in the parameter `name`. `spec` is the spec to edit, if any.
+pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>>) -> Markup {
+    let name = context.route.get("name").unwrap_or_default();
+    let (node, service) = (format!("/v1/nodes/{}", encode(name)), format!("/v1/services/{}", encode(name)));
+    let frame = |label: &str, base: &str, description: &str, fields: Markup| {
+        html! {
+            div data-url={ (base) "/" (action.name()) } data-title={ (label) " " (name) } data-label=(label) {
+                p { (description) }
+                .fields { (fields) }
+            }
+        }
+    };
+    match (action, context.service(name)) {
+        (Action::Apply, _) => apply(name, spec),
+        (Action::Crash | Action::RestartNode, _) => demo(action, name),
+        (Action::Drain, _) => frame(
+            "Drain",
+            &node,
+            "Moves all instances to other nodes and closes this node to new ones.",
+            html! {},
+        ),
+        (Action::Undrain, _) => {
+            frame("Undrain", &node, "Ends the drain and opens the node to new instances.", html! {})
+        }
+        (_, None) => widget::error(&LoadError {
+            message: format!("There is no service {name}"),
+            hint: Some("It may have been removed. The Services page lists all services.".to_owned()),
+        }),
+        (Action::Restart, _) => {
+            frame("Restart", &service, "Restarts the instances according to the update policy.", html! {})
+        }
+        (Action::Scale, Some(found)) => {
+            let count = html! { label { "Instances" input type="number" name="count" min="0" value=(found.wanted) required; } };
+            frame("Scale", &service, "Sets the number of instances.", count)
+        }
+        (Action::Move, Some(found)) => {
+            frame("Move", &service, "Moves one instance to another node.", move_fields(context, found))
+        }
+        (Action::Switchover, Some(found)) => {
+            let description = "Makes a standby the primary. Open connections to the primary are closed.";
+            frame("Switch over", &service, description, standbys(found))
+        }
+    }
+}
+
+fn move_fields(context: &Context<'_>, service: &Service) -> Markup {
+    let instances = service.instances.iter().filter(|instance| !instance.superseded);
+    let nodes = context.status.nodes.iter().filter(|node| node.state == "alive" && node.role != "witness");
+    html! {
+        label {
+            "Instance"
+            select name="instance" required {
+                @for instance in instances {
+                    option value=(instance.id) { (instance.id) @if let Some(node) = &instance.node { " on " (node) } }
+                }
+            }
+        }
+        label {
+            "Target node"
+            select name="to" required {
+                option value="" { "Select a node" }
+                @for node in nodes { option value=(node.name) { (node.name) } }
+            }
+        }
+    }
+}
+
+fn standbys(service: &Service) -> Markup {
+    let replicas = service.replication.iter().flat_map(|replication| &replication.instances);
+    let nodes =
+        replicas.filter(|replica| replica.role == "standby").filter_map(|replica| replica.node.as_ref());
+    html! {
+        label {
+            "New primary"
+            select name="to" {
+                option value="" { "The best standby" }
+                @for node in nodes { option value=(node) { (node) } }
+            }
+        }
+    }
+}
+
+fn apply(name: &str, spec: Option<Loaded<'_, Spec>>) -> Markup {
+    let spec = match spec.transpose() {
+        Ok(spec) => spec,
+        Err(error) => return widget::error(error),
+    };
+    let title = if spec.is_some() { format!("Edit {name}") } else { "Apply a service file".to_owned() };
+    // The text is percent-encoded, so that it reaches the editor without its special characters written out.
+    let text = spec.map(|spec| encode(&spec.toml));
+    html! {
+        div data-url="/v1/apply" data-title=(title) data-label="Apply" data-revision=[spec.map(|spec| spec.revision)] {
+            .fields {
+                label.full {
+                    "Service file (TOML, YAML or JSON)"
+                    textarea name="file" rows="12" spellcheck="false" required data-text=[text] {}
+                }
+            }
+        }
+    }
+}
+
+/// Renders the form that crashes or restarts a node of `muster dev`. It needs no running agent.
+pub fn demo(action: Action, node: &str) -> Markup {
+    let (verb, label, description) = if action == Action::Crash {
+        (
+            "crash",
+            "Crash",
+            "Kills all processes of this demo node at once. Its instances fail over when its lease expires.",
+        )
+    } else {
+        ("restart", "Restart", "Starts this demo node again. It rejoins the cluster with its data directory.")
+    };
+    html! {
+        div data-url={ "/demo/nodes/" (encode(node)) "/" (verb) } data-title={ (label) " " (node) } data-label=(label)
+            data-no-plan { p { (description) } }
+    }
+}
+
+/// Renders the notice for an action that the user's role or the server does not allow.
+pub fn unavailable(is_operator: bool) -> Markup {
+    if is_operator {
+        widget::empty("This is not a demo cluster", "Only 'muster dev' can crash and restart nodes.")
+    } else {
+        widget::forbidden("This action")
+    }
+}

@@ -1,0 +1,126 @@
+//! The page of one node.
+
+use maud::{Markup, html};
+use muster_view::event::Event;
+use muster_view::node::Node;
+
+use super::{events, nodes, service};
+use crate::route::{Action, Page};
+use crate::state::{self, Tone};
+use crate::text::{self, number};
+use crate::widget::{self, action, card, property, tile};
+use crate::{Context, Loaded, chart};
+
+/// The number of problems, and of instances that block a drain, that are listed.
+const MAX_REMARKS: usize = 10;
+
+/// Renders the page of a node, with its events, oldest first.
+pub fn render(context: &Context<'_>, name: &str, events: Loaded<'_, [Event]>) -> Markup {
+    let Some(node) = context.node(name) else {
+        let hint = "It may have been removed. The Nodes page lists all nodes.";
+        return super::not_found(context, format!("There is no node {name}"), hint);
+    };
+    let instances = context.status.services.iter().flat_map(|service| &service.instances);
+    let instances = service::by_severity(instances.filter(|instance| instance.node.as_deref() == Some(name)));
+    let events = events.map_or_else(widget::error, |events| events::brief(context, events));
+    let all_events = html! { a.more href=(Page::Events.with("node", name).href()) { "All events" } };
+    let content = html! {
+        .title data-key="title" data-node=(name) data-state=(node.state) {
+            p.name { (name) }
+            (widget::pill(state::node(node)))
+            span.pill.plain { (widget::icon("host", "")) (nodes::role(context, node)) }
+            .acts {
+                @if node.session.is_some() {
+                    a.button href=(Page::WhatIf.with("node", name).href()) { "What if it fails" }
+                }
+                (nodes::demo_button(context, node, ""))
+                @if node.drain.is_some() { (action(context, Action::Undrain, name, "Undrain", "primary")) }
+                @else { (action(context, Action::Drain, name, "Drain", "primary")) }
+            }
+        }
+        (remarks(context, node))
+        dl.stats.card data-section="tiles" { (tiles(context, node)) }
+        (service::instances_card(context, &instances, false))
+        .split data-key="details" {
+            (card("details", "Details", "", &html! {}, &details(context, node)))
+            (card("events", "Events", "times in UTC", &all_events, &events))
+        }
+    };
+    widget::page(context, "node", name, &content)
+}
+
+fn remarks(context: &Context<'_>, node: &Node) -> Markup {
+    let problems = context.status.cluster.problems.iter().filter(|problem| problem.node == node.name);
+    let blocked = node.drain.iter().flat_map(|drain| &drain.blocked);
+    let all: Vec<String> = problems
+        .map(|problem| problem.message.clone())
+        .chain(blocked.map(|blocked| format!("{} blocks the drain: {}", blocked.instance, blocked.reason)))
+        .collect();
+    html! {
+        @for remark in all.iter().take(MAX_REMARKS) { p.callout { (widget::tone_icon(Tone::Warn)) span { (remark) } } }
+        @if all.len() > MAX_REMARKS {
+            p.callout { (number(all.len() - MAX_REMARKS)) " more; 'musterctl node show " (node.name) "' lists all." }
+        }
+    }
+}
+
+fn tiles(context: &Context<'_>, node: &Node) -> Markup {
+    let (used, total, lease) = (node.used, node.capacity, node.lease);
+    let tone = if node.lease_was_short() { Tone::Warn } else { Tone::Ok };
+    let headroom = html! {
+        @if let Some(headroom) = lease.headroom_ms {
+            (number(headroom)) small { " of " (number(lease.ttl_ms)) " ms" }
+            (chart::sparkline(&(context.headroom)(&node.name), lease.ttl_ms, tone.class()))
+        } @else { "–" }
+    };
+    let least = html! {
+        @if node.session.is_none() { "no open session" }
+        @else if let Some(least) = lease.least_ms { "lowest in 10 minutes: " (number(least)) " ms" }
+    };
+    let drain = html! {
+        @if let Some(drain) = &node.drain { (number(drain.remaining)) " left to move" }
+        @else if node.cordoned { "closed to new instances" }
+        @else { "placed on this node" }
+    };
+    let share = |label: &str, used: u32, total: u32, amount: String| {
+        let percent = (u64::from(used) * 100).checked_div(total.into()).unwrap_or(0);
+        tile(label, &html! { (percent) small { " %" } (chart::meter(used, total, "")) }, &html! { (amount) })
+    };
+    html! {
+        (tile("Instances", &html! { (number(node.instances)) }, &drain))
+        (tile("Lease headroom", &headroom, &least))
+        (share("Reserved CPU", used.cpu_millis, total.cpu_millis, text::cpu(used.cpu_millis, total.cpu_millis)))
+        (share("Reserved memory", used.memory_mib, total.memory_mib, text::memory(used.memory_mib, total.memory_mib)))
+    }
+}
+
+fn details(context: &Context<'_>, node: &Node) -> Markup {
+    let watchdog =
+        node.watchdog.as_ref().map(|w| format!("{}, {}", w.identity, text::duration(w.timeout_ms.into())));
+    let links: Vec<String> =
+        node.links.iter().map(|l| format!("{} ({}): {}", l.voter, l.address, l.state)).collect();
+    let texts = [
+        ("Addresses", Some(node.addresses.join(", "))),
+        ("Agent", Some(format!("{}, version {}", node.agent, node.version))),
+        ("Guard version", node.guard_version.clone()),
+        ("Lease enforcement", node.enforcement.clone()),
+        ("Watchdog", watchdog),
+        ("Pinned as", node.vote_pin.clone()),
+        ("Links to voters", (!links.is_empty()).then(|| links.join("; "))),
+    ];
+    let times = [
+        ("Lost since", &node.lost_since),
+        ("Joined", &node.joined),
+        ("Certificate expires", &node.certificate_ends),
+    ];
+    let labels = html! { ul.chips { @for (key, value) in &node.labels { li.chip { (key) "=" (value) } } } };
+    html! {
+        dl.properties {
+            (property("Labels", &labels))
+            @for (label, value) in texts { @if let Some(value) = value { (property(label, &html! { (value) })) } }
+            @for (label, time) in times {
+                @if let Some(time) = time { (property(label, &html! { span { (text::time(time, context.now_ms)) " UTC" } })) }
+            }
+        }
+    }
+}

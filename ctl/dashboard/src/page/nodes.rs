@@ -1,0 +1,86 @@
+//! The list of nodes.
+
+use maud::{Markup, html};
+use muster_view::node::Node;
+
+use crate::list::{self, Filter};
+use crate::route::{Action, Page};
+use crate::text::{self, number};
+use crate::{Context, chart, state, widget};
+
+/// Renders the list of nodes.
+pub fn render(context: &Context<'_>) -> Markup {
+    let (filter, zone) = (Filter::of(context.route), context.route.get("zone"));
+    let matching = by_severity(context.status.nodes.iter().filter(|node| {
+        let own = state::zone(node);
+        (zone.is_none() || zone == own)
+            && filter.matches(&[
+                &node.name,
+                role(context, node),
+                state::node(node).1,
+                own.unwrap_or_default(),
+            ])
+    }));
+    let (shown, pager) = list::paginate(context.route, &matching);
+    let head = html! {
+        th { "Name" } th { "State" } th { "Role" } th.wide { "Zone" } th.r.wide { "Instances" }
+        th.r.wide { "Lease headroom" } th.wide { "Reserved CPU" } th.wide { "Reserved memory" }
+    };
+    let rows = html! { @for node in shown { (row(context, node)) } };
+    let tools = html! {
+        .tools {
+            @if zone.is_some() { a.link href=(Page::Nodes.href()) { "All zones" } }
+            (list::filter_box(context.route, "Filter by name, state, role or zone"))
+        }
+    };
+    let content = html! {
+        @if shown.is_empty() { (widget::no_match()) } @else { (widget::table("Nodes", &head, &rows)) (pager) }
+    };
+    let place = zone.map(|zone| format!(" in zone {zone}")).unwrap_or_default();
+    let title = text::plural(matching.len(), "node") + &place;
+    widget::page(
+        context,
+        "nodes",
+        "Nodes",
+        &widget::card("nodes", &title, "problems first", &tools, &content),
+    )
+}
+
+fn row(context: &Context<'_>, node: &Node) -> Markup {
+    let (used, total) = (node.used, node.capacity);
+    html! {
+        tr data-key=(node.name) data-node=(node.name) data-state=(node.state) {
+            td { b { (widget::node_link(&node.name)) } }
+            td { (widget::pill(state::node(node))) }
+            td.dim { (role(context, node)) }
+            td.wide { (state::zone(node).unwrap_or("–")) }
+            td.r.wide { (number(node.instances)) }
+            td.r.wide { @if let Some(headroom) = node.lease.headroom_ms { (number(headroom)) " ms" } @else { "–" } }
+            td.wide { (chart::meter(used.cpu_millis, total.cpu_millis, &text::cpu(used.cpu_millis, total.cpu_millis))) }
+            td.wide { (chart::meter(used.memory_mib, total.memory_mib, &text::memory(used.memory_mib, total.memory_mib))) }
+        }
+    }
+}
+
+/// Sorts nodes by severity, and otherwise keeps their order.
+pub(super) fn by_severity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Vec<&'a Node> {
+    let mut sorted: Vec<&Node> = nodes.collect();
+    sorted.sort_by_cached_key(|node| state::node(node).0);
+    sorted
+}
+
+pub(super) fn role<'a>(context: &Context<'_>, node: &'a Node) -> &'a str {
+    if context.status.leader() == node.name { "leader" } else { &node.role }
+}
+
+/// The button that crashes or restarts a node of `muster dev`.
+pub(super) fn demo_button(context: &Context<'_>, node: &Node, class: &str) -> Markup {
+    // Without a quorum, the state of a crashed node cannot change, so both buttons are offered.
+    let (is_up, is_known) = (node.state == "alive" && node.agent != "down", !context.status.cluster.stale);
+    html! {
+        @if context.is_demo {
+            @if is_up { (widget::action(context, Action::Crash, &node.name, "Crash", class)) }
+            @if !is_up || !is_known { (widget::action(context, Action::RestartNode, &node.name, "Restart", class)) }
+        }
+    }
+}

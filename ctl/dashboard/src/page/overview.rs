@@ -1,0 +1,143 @@
+//! The overview: the latest failover, key figures, problems, nodes, risks, services and events.
+
+use maud::{Markup, html};
+use muster_view::event::Event;
+use muster_view::recoveries::RecoveryList;
+use muster_view::status::{Quorum, Status};
+
+use super::{events, failover, services, zones};
+use crate::route::Page;
+use crate::state::{self, Tone};
+use crate::text::{self, number, plural};
+use crate::widget::{self, card, cells, tile};
+use crate::{Context, chart};
+
+/// The number of services on the overview.
+const MAX_SERVICES: usize = 8;
+/// The number of problems on the overview.
+const MAX_PROBLEMS: usize = 6;
+
+/// The newest events and recoveries.
+#[derive(Clone, Copy)]
+pub struct History<'a> {
+    /// Events, oldest first.
+    pub events: &'a [Event],
+    /// Recoveries.
+    pub recoveries: &'a RecoveryList,
+    /// False if they could not be read together with the status.
+    pub is_current: bool,
+}
+
+/// Renders the overview.
+pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
+    let status = context.status;
+    let all_services =
+        html! { a.more href=(Page::Services.href()) { "All " (number(status.services.len())) } };
+    let sorted = services::by_severity(status.services.iter());
+    let services = html! {
+        @if sorted.is_empty() { (services::none()) } @else {
+            (services::table(&sorted[..sorted.len().min(MAX_SERVICES)], history.recoveries))
+        }
+    };
+    let all_events = html! { a.more href=(Page::Events.href()) { "All events" } };
+    let content = html! {
+        (failover::latest(context, history.recoveries))
+        dl.stats.card data-section="tiles" {
+            (services_tile(status)) (nodes_tile(status)) (voters_tile(status)) (lease_tile(context))
+        }
+        (problems(context, history.is_current))
+        .split data-key="nodes" {
+            (zones::card(context, history.recoveries))
+            (card("risks", "If one more fails", "worst first", &html! {}, &widget::include(&Page::Risks.into())))
+        }
+        .split data-key="services" {
+            (card("services", "Services", "problems first", &all_services, &services))
+            (card("events", "Events", "times in UTC", &all_events, &events::brief(context, history.events)))
+        }
+    };
+    widget::page(context, "overview", "Overview", &content)
+}
+
+fn fraction(part: usize, whole: usize, tones: impl Iterator<Item = Tone>) -> Markup {
+    html! { (number(part)) small { " of " (number(whole)) } (cells(tones)) }
+}
+
+fn services_tile(status: &Status) -> Markup {
+    let all = &status.services;
+    let other = services::by_severity(all.iter().filter(|service| !service.is_in_desired_state()));
+    let names: Vec<String> =
+        other.iter().map(|service| format!("{}: {}", service.name, state::service(service).1)).collect();
+    let note = html! {
+        @if all.is_empty() { "no services yet" }
+        @else if other.is_empty() { "none needs attention" }
+        @else { (text::names(&names, 2)) }
+    };
+    let value = fraction(all.len() - other.len(), all.len(), all.iter().map(|s| state::service(s).0));
+    tile("Services in desired state", &value, &note)
+}
+
+fn nodes_tile(status: &Status) -> Markup {
+    let members = || status.nodes.iter().filter(|node| node.state != "left");
+    let other = members().filter(|node| node.state != "alive");
+    let other: Vec<String> = other.map(|node| format!("{}: {}", node.name, node.state)).collect();
+    let note = html! { @if other.is_empty() { "all hold a lease" } @else { (text::names(&other, 2)) } };
+    let count = members().count();
+    tile("Nodes alive", &fraction(count - other.len(), count, members().map(|n| state::node(n).0)), &note)
+}
+
+fn voters_tile(status: &Status) -> Markup {
+    let Quorum { voters, alive, margin } = status.cluster.quorum;
+    let tones = (0..voters).map(|voter| if voter < alive { Tone::Ok } else { Tone::Bad });
+    let note = html! {
+        @match margin {
+            ..0 => em.bad { "Quorum lost" },
+            0 => em.warn { "No further failure tolerated" },
+            _ => { (margin) " may fail" },
+        }
+        "; "
+        @if let Some(leader) = &status.cluster.leader { "leader " (leader) } @else { em.bad { "no leader" } }
+    };
+    tile("Voters alive", &html! { (alive) small { " of " (voters) } (cells(tones)) }, &note)
+}
+
+fn lease_tile(context: &Context<'_>) -> Markup {
+    const LABEL: &str = "Lowest lease headroom";
+    let alive = context.status.nodes.iter().filter(|node| node.session.is_some());
+    let known = alive.filter_map(|node| Some((node.lease.least_ms.or(node.lease.headroom_ms)?, node)));
+    let Some((least, node)) = known.min_by_key(|(least, _)| *least) else {
+        return tile(LABEL, &html! { "–" }, &html! { "not reported by this agent" });
+    };
+    let tone = if node.lease_was_short() { Tone::Warn } else { Tone::Ok };
+    let value = html! {
+        (number(least)) small { " of " (number(node.lease.ttl_ms)) " ms" }
+        (chart::sparkline(&(context.headroom)(&node.name), node.lease.ttl_ms, tone.class()))
+    };
+    let period = if node.lease.least_ms.is_some() { ", in the last 10 minutes" } else { ", now" };
+    tile(LABEL, &value, &html! { @if tone == Tone::Warn { em.warn { "Low" } " on " } (node.name) (period) })
+}
+
+fn problems(context: &Context<'_>, history_is_current: bool) -> Markup {
+    let cluster = &context.status.cluster;
+    let outdated = "The events and recoveries on this page could not be read again and may be out of date.";
+    let advice = cluster.problems.iter().filter(|problem| problem.advisory);
+    let all: Vec<(Tone, &str)> = (!history_is_current)
+        .then_some((Tone::Warn, outdated))
+        .into_iter()
+        .chain(cluster.warnings.iter().map(|warning| (Tone::Warn, warning.as_str())))
+        .chain(advice.map(|problem| (Tone::Plain, problem.message.as_str())))
+        .collect();
+    if all.is_empty() {
+        return html! {};
+    }
+    let content = html! {
+        ul.rows {
+            @for (tone, message) in all.iter().take(MAX_PROBLEMS) {
+                li { (widget::tone_icon(*tone)) span { @if *tone == Tone::Plain { "Advisory: " } (message) } }
+            }
+        }
+        @if all.len() > MAX_PROBLEMS {
+            footer { span { (number(all.len() - MAX_PROBLEMS)) " more; " code { "musterctl check" } " lists all." } }
+        }
+    };
+    card("problems", "Problems", &plural(all.len(), "finding"), &html! {}, &content)
+}

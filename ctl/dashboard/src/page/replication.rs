@@ -1,0 +1,85 @@
+//! The roles and the replication lag of a promotable service.
+
+use maud::{Markup, html};
+use muster_view::replication::{Replica, Replication};
+
+use crate::state::Tone;
+use crate::text::{self, number};
+use crate::widget::{self, pill, property};
+
+pub fn card(replication: &Replication) -> Markup {
+    let head = html! {
+        th { "Instance" } th { "Role" } th { "Node" } th { "State" } th.r { "Lag" } th.r.wide { "Position" }
+        th.wide { "In sync" } th.wide { "Details" }
+    };
+    let rows = html! { @for replica in &replication.instances { (row(replica)) } };
+    let copy = |value: &str| html! { code { (value) } button.more type="button" data-copy { "Copy" } };
+    let content = html! {
+        (widget::table("Replication", &head, &rows))
+        dl.properties {
+            @if let Some(obstacle) = &replication.obstacle { (property("Not serving", &pill((Tone::Bad, obstacle)))) }
+            @if let Some(to) = &replication.switchover_to {
+                (property("Switchover", &pill((Tone::Info, &format!("in progress, to {to}")))))
+            }
+            @if replication.state == "serving" { (property("Commits", &commits(replication))) }
+            (property("Automatic failover", &pill(match (replication.failover_paused, replication.can_fail_over) {
+                (true, _) => (Tone::Warn, "paused"),
+                (false, true) => (Tone::Ok, "ready"),
+                (false, false) => (Tone::Warn, "too few standbys or voters are up and in sync"),
+            })))
+            @if let Some(value) = &replication.connection_string { (property("Connection string", &copy(value))) }
+            @if let Some(value) = &replication.vip_connection_string { (property("Through the virtual IP", &copy(value))) }
+        }
+    };
+    let subtitle = format!("{}, timeline {}", replication.state, replication.timeline);
+    widget::card("replication", "Replication", &subtitle, &html! {}, &content)
+}
+
+fn commits(replication: &Replication) -> Markup {
+    let Replication { confirmed_by, declared_confirmed_by: declared, .. } = replication;
+    let rule = match confirmed_by {
+        0 => "not confirmed by a standby".to_owned(),
+        1 => "confirmed by 1 standby".to_owned(),
+        more => format!("confirmed by {more} standbys"),
+    };
+    if replication.commits_blocked {
+        pill((Tone::Bad, "blocked: too few standbys replicate"))
+    } else if confirmed_by < declared {
+        pill((Tone::Warn, &format!("{rule}; confirmed_by = {declared} is not in effect")))
+    } else {
+        html! { (rule) }
+    }
+}
+
+fn row(replica: &Replica) -> Markup {
+    let tone = match replica.state.as_str() {
+        "down" => Tone::Bad,
+        _ if replica.stale || replica.problem.is_some() => Tone::Warn,
+        "primary" | "streaming" => Tone::Ok,
+        _ => Tone::Info,
+    };
+    let position = replica.position.as_ref();
+    let lsn = position.and_then(|position| position.lsn.clone());
+    let lag = replica.lag.map(|lag| if lsn.is_some() { text::bytes(lag) } else { number(lag) });
+    let pending = &replica.pending_restart;
+    let details = [
+        replica.stale.then(|| "its agent is not responding, so this report may be out of date".to_owned()),
+        replica.problem.clone(),
+        replica.retiring.then(|| "being removed".to_owned()),
+        replica.reinit_pending.then(|| "reinit in progress".to_owned()),
+        (!pending.is_empty()).then(|| format!("pending restart: {}", pending.join(", "))),
+        replica.message.clone(),
+    ];
+    html! {
+        tr data-key=(replica.instance) data-replica=(replica.instance) data-role=(replica.role) {
+            td { b { (replica.instance) } }
+            td { @if replica.role == "primary" { b { "primary" } } @else { (replica.role) } }
+            td { (widget::path(replica.node.as_deref(), None)) }
+            td { (pill((tone, &replica.state))) }
+            td.r { (lag.as_deref().unwrap_or("–")) }
+            td.r.wide { code { (lsn.or(position.map(|position| number(position.offset))).unwrap_or_default()) } }
+            td.wide { @if replica.in_sync { "yes" } @else { "no" } }
+            td.dim.wrap.wide { (details.into_iter().flatten().collect::<Vec<_>>().join("; ")) }
+        }
+    }
+}

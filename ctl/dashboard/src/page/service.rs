@@ -1,0 +1,251 @@
+//! The page of one service.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use muster_view::event::Event;
+use muster_view::recoveries::{Recovery, RecoveryList};
+use muster_view::service::{Instance, Service};
+
+use super::{events, failover, placement, recoveries, replication, services};
+use crate::route::{Action, Page, Tab, encode};
+use crate::state::{self, Tone};
+use crate::text::{self, duration, number};
+use crate::widget::{self, action, card, tile};
+use crate::{Context, Loaded, chart, list};
+
+/// The number of past log lines that are requested.
+const LOG_TAIL: usize = 200;
+/// The number of recoveries on the summary tab.
+const MAX_RECOVERIES: usize = 6;
+
+/// A service spec.
+#[derive(Debug)]
+pub struct Spec {
+    /// The spec as a service file.
+    pub toml: String,
+    /// The revision at which it was read.
+    pub revision: u64,
+    /// Annotations, by key.
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// The selected tab and its data.
+#[derive(Clone, Copy)]
+pub enum Content<'a> {
+    /// The summary, with the recoveries of all services.
+    Summary(Loaded<'a, RecoveryList>),
+    /// Live logs, which the browser streams.
+    Logs,
+    /// The service's events, oldest first.
+    Events(Loaded<'a, [Event]>),
+    /// The service spec.
+    Spec(Loaded<'a, Spec>),
+}
+
+/// Renders the page of a service.
+pub fn render(context: &Context<'_>, name: &str, content: Content<'_>) -> Markup {
+    let Some(service) = context.service(name) else {
+        let hint = "It may have been removed. The Services page lists all services.";
+        return super::not_found(context, format!("There is no service {name}"), hint);
+    };
+    let (selected, body) = match content {
+        Content::Summary(recoveries) => (Tab::Summary, summary(context, service, recoveries)),
+        Content::Logs => (Tab::Logs, logs(context, service)),
+        Content::Events(all) => (Tab::Events, events::card(context, all, &format!(" --service {name}"))),
+        Content::Spec(loaded) => (Tab::Spec, spec(context, service, loaded)),
+    };
+    let tabs = [(Tab::Summary, "Summary"), (Tab::Logs, "Logs"), (Tab::Events, "Events"), (Tab::Spec, "Spec")];
+    let content = html! {
+        .title data-key="title" data-service=(name) data-state=(service.state) {
+            p.name { (name) }
+            (widget::pill(state::service(service)))
+            span.pill.plain { (widget::icon(if service.mode == "exclusive" { "lock" } else { "box" }, "")) (service.mode) }
+            .acts { (actions(context, service)) }
+        }
+        nav.tabs data-key="tabs" aria-label="Service" {
+            @for (tab, label) in tabs {
+                a href=(Page::Service(name.to_owned(), tab).href()) aria-current=[(tab == selected).then_some("page")] {
+                    (label)
+                }
+            }
+        }
+        @if let Some(reason) = &service.reason {
+            p.callout data-key="reason" { (widget::tone_icon(state::service(service).0)) span { (reason) } }
+        }
+        (body)
+    };
+    widget::page(context, "service", name, &content)
+}
+
+fn actions(context: &Context<'_>, service: &Service) -> Markup {
+    let (name, mode) = (&service.name, service.mode.as_str());
+    let is_promotable = mode == "promotable";
+    html! {
+        @if mode == "replicated" || is_promotable { (action(context, Action::Scale, name, "Scale", "")) }
+        (action(context, Action::Restart, name, "Restart", ""))
+        @if mode != "everywhere" {
+            (action(context, Action::Move, name, "Move", if is_promotable { "" } else { "primary" }))
+        }
+        @if is_promotable { (action(context, Action::Switchover, name, "Switch over", "primary")) }
+    }
+}
+
+fn summary(context: &Context<'_>, service: &Service, list: Loaded<'_, RecoveryList>) -> Markup {
+    let own = recoveries::newest_first(
+        list.iter().flat_map(|l| &l.recoveries).filter(|r| r.service == service.name),
+    );
+    let all = html! { a.more href=(Page::Recoveries.with("service", &service.name).href()) { "All " (number(own.len())) } };
+    let history = html! {
+        @match list {
+            Err(error) => { (widget::error(error)) },
+            Ok(list) if own.is_empty() => { (recoveries::none(list)) },
+            Ok(_) => { (recoveries::table(context, &own[..own.len().min(MAX_RECOVERIES)], false)) },
+        }
+    };
+    let instances = by_severity(service.instances.iter());
+    html! {
+        dl.stats.card data-section="tiles" { (placement_tiles(service)) (recovery_tiles(&own, list.is_ok())) }
+        (rollout(service))
+        @if let Some(status) = &service.replication { (replication::card(status)) }
+        (instances_card(context, &instances, true))
+        @if let Some(last) = own.first() {
+            (failover::phases(context, last, &html! { a.more href=(failover::href(last)) { "Open the recovery" } }))
+        }
+        .split data-key="history" {
+            (card("recoveries", "Recoveries", "the dashed line is the target", &all, &history))
+            (placement::card(context, service, &instances))
+        }
+    }
+}
+
+fn placement_tiles(service: &Service) -> Markup {
+    let healthy = html! {
+        (number(service.healthy)) small { " of " (number(service.wanted)) } (services::instance_cells(service))
+    };
+    let revision = html! { "spec revision " (number(service.revision)) ", priority " (service.priority) };
+    html! {
+        (tile("Healthy instances", &healthy, &html! { (number(service.running)) " running" }))
+        @if let Some(replication) = &service.replication {
+            (tile("Primary", &html! { (replication.primary.as_deref().unwrap_or("none")) }, &revision))
+        } @else {
+            (tile("Runs on", &services::node_links(service), &revision))
+        }
+    }
+}
+
+fn recovery_tiles(own: &[&Recovery], is_known: bool) -> Markup {
+    let Some(last) = own.first() else {
+        let note = html! { @if is_known { "no failover recorded" } @else { "unknown" } };
+        return html! { (tile("Last recovery", &html! { "–" }, &note)) (tile("Targets met", &html! { "–" }, &note)) };
+    };
+    let (tone, result) = state::recovery(last);
+    let value = html! {
+        (duration(chart::elapsed(last)))
+        @if let Some(target) = last.rto_ms { small { " target " (duration(target)) } }
+    };
+    let spare = last.rto_ms.zip(last.total_ms).filter(|_| result == "met");
+    let note = html! {
+        em class=(tone.class()) { (result) }
+        @if let Some((target, total)) = spare { ", with " (duration(target.saturating_sub(total))) " to spare" }
+    };
+    html! { (tile("Last recovery", &value, &note)) (recoveries::targets_tile(own)) }
+}
+
+fn rollout(service: &Service) -> Markup {
+    let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") else {
+        return html! {};
+    };
+    let state = match rollout.state.as_str() {
+        "running" => (Tone::Info, "in progress"),
+        "canary" => (Tone::Info, "canary awaits approval"),
+        other => (Tone::Warn, other),
+    };
+    let total = rollout.updated.saturating_add(rollout.outdated);
+    let progress = format!("{} of {} instances updated", number(rollout.updated), number(total));
+    let content = html! {
+        .progress { (widget::pill(state)) (chart::meter(rollout.updated, total, &progress)) }
+        @if let Some(message) = &rollout.message { p.text { (message) } }
+        @if matches!(rollout.state.as_str(), "paused" | "canary") {
+            (widget::command(&format!("musterctl service rollout resume {}", service.name)))
+            (widget::command(&format!("musterctl service rollout revert {}", service.name)))
+        }
+    };
+    card("rollout", "Rollout", "", &html! {}, &content)
+}
+
+/// Sorts instances by severity, and otherwise keeps their order.
+pub(super) fn by_severity<'a>(instances: impl Iterator<Item = &'a Instance>) -> Vec<&'a Instance> {
+    let mut sorted: Vec<&Instance> = instances.collect();
+    sorted.sort_by_key(|instance| state::instance(instance));
+    sorted
+}
+
+/// The instances of a service or, without `is_service`, of a node.
+pub(super) fn instances_card(context: &Context<'_>, instances: &[&Instance], is_service: bool) -> Markup {
+    let (shown, pager) = list::paginate(context.route, instances);
+    let head = html! {
+        th { "Instance" } th { "State" } @if is_service { th { "Node" } }
+        th.wide { "Since" } th.r.wide { "Restarts" } th.r.wide { "Generation" } th.wide { "Details" }
+    };
+    let rows = html! {
+        @for instance in shown {
+            tr data-key={ (instance.id) " " (instance.generation) } data-instance=(instance.id)
+                data-state=(instance.state) data-on=[instance.node.as_deref()] {
+                td { b {
+                    @if is_service {
+                        a href=(context.route.clone().with("instance", &instance.id).href()) { (instance.id) }
+                    } @else { (widget::service_link(&instance.id)) }
+                } }
+                td { (widget::pill((state::instance(instance), &instance.state))) }
+                @if is_service { td { (widget::path(instance.node.as_deref(), None)) } }
+                td.dim.wide { @if instance.since.is_some() { (text::ago(instance.since_ms, context.now_ms)) } }
+                td.r.wide { (number(instance.restarts)) }
+                td.r.wide { (number(instance.generation)) }
+                td.dim.wrap.wide {
+                    @if instance.superseded { "Superseded. " } @else if instance.outdated { "Previous spec. " }
+                    (instance.message.as_deref().or(instance.reason.as_deref()).unwrap_or_default())
+                }
+            }
+        }
+    };
+    let advice = if is_service {
+        "The service is stopped, or no node is eligible."
+    } else {
+        "No instance is placed on this node."
+    };
+    let content = html! {
+        @if instances.is_empty() { (widget::empty("No instances", advice)) }
+        @else { (widget::table("Instances", &head, &rows)) (pager) }
+    };
+    card("instances", "Instances", "problems first", &html! {}, &content)
+}
+
+fn logs(context: &Context<'_>, service: &Service) -> Markup {
+    let source = format!("/v1/services/{}/logs?follow=true&tail={LOG_TAIL}", encode(&service.name));
+    let content = html! {
+        @if context.is_operator {
+            pre.log data-key=(source) data-log=(source) data-keep tabindex="0" role="log" aria-live="off"
+                aria-label="Log lines" {}
+            (widget::command(&format!("musterctl service logs {} --follow", service.name)))
+        } @else { (widget::forbidden("Reading logs")) }
+    };
+    card("log", "Logs", "live, from all instances; times in UTC", &html! {}, &content)
+}
+
+fn spec(context: &Context<'_>, service: &Service, loaded: Loaded<'_, Spec>) -> Markup {
+    let content = html! {
+        @match loaded {
+            Err(error) => { (widget::error(error)) },
+            Ok(spec) => {
+                pre.source { (text::multiline(&spec.toml)) }
+                @if !spec.annotations.is_empty() {
+                    dl.properties { @for (key, value) in &spec.annotations { (widget::property(key, &html! { (value) })) } }
+                }
+                (widget::command(&format!("musterctl service export {}", service.name)))
+            },
+        }
+    };
+    let edit = html! { .tools { (action(context, Action::Apply, &service.name, "Edit", "")) } };
+    card("spec", "Service spec", &format!("revision {}", number(service.revision)), &edit, &content)
+}

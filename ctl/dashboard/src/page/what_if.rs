@@ -1,0 +1,193 @@
+//! Simulates the failure of selected nodes and zones.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use muster_view::plan::{Item, Plan};
+
+use crate::list::{self, Filter};
+use crate::route::{Page, Route};
+use crate::state::{self, Tone};
+use crate::text::{self, number, plural, quoted};
+use crate::{Context, Loaded, widget};
+
+/// The number of nodes, and of zones, that are offered for selection.
+const MAX_CHOICES: usize = 40;
+/// The number of affected instances that are listed.
+const MAX_ITEMS: usize = 100;
+
+/// The nodes and zones that fail together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// Node names.
+    pub nodes: Vec<String>,
+    /// Values of the label `zone`.
+    pub zones: Vec<String>,
+}
+
+impl Loss {
+    /// Reads the parameters `node` and `zone`.
+    pub fn of(route: &Route) -> Self {
+        let all = |key: &str| route.all(key).into_iter().map(str::to_owned).collect();
+        Self { nodes: all("node"), zones: all("zone") }
+    }
+
+    pub(super) fn route(&self, page: Page) -> Route {
+        let route = self.nodes.iter().fold(Route::from(page), |route, node| route.toggle("node", node));
+        self.zones.iter().fold(route, |route, zone| route.toggle("zone", zone))
+    }
+
+    pub(super) fn command(&self) -> String {
+        let nodes = self.nodes.iter().map(|node| format!(" --lose={}", quoted(node)));
+        let zones = self.zones.iter().map(|zone| format!(" --lose-zone={}", quoted(zone)));
+        format!("musterctl simulate{}", nodes.chain(zones).collect::<String>())
+    }
+
+    pub(super) fn label(&self) -> String {
+        let zones = self.zones.iter().map(|zone| format!("zone {zone}"));
+        text::names(&self.nodes.iter().cloned().chain(zones).collect::<Vec<_>>(), 4)
+    }
+}
+
+/// The result of `simulate`.
+#[derive(Debug)]
+pub struct Simulation {
+    /// The effect on instances.
+    pub plan: Plan,
+    /// Whether the remaining voters are not a majority.
+    pub quorum_lost: bool,
+}
+
+impl Simulation {
+    /// The severity, and a sentence that describes it.
+    pub(super) fn verdict(&self) -> (Tone, String) {
+        let with =
+            |action: &str| self.plan.items.iter().filter(|item| item.action == action).collect::<Vec<_>>();
+        let unplaced: Vec<&str> = with("unplaced").into_iter().map(subject).collect();
+        if self.quorum_lost {
+            (Tone::Bad, QUORUM_LOST.to_owned())
+        } else if !unplaced.is_empty() {
+            (Tone::Warn, format!("No eligible node for {}.", text::names(&unplaced, 3)))
+        } else if self.plan.incomplete.is_some() {
+            (Tone::Info, "The simulation reached a limit, so its result is incomplete.".to_owned())
+        } else if self.plan.items.is_empty() {
+            (Tone::Ok, "No instance is affected.".to_owned())
+        } else {
+            let affected = plural(self.plan.items.len(), "instance");
+            (Tone::Ok, format!("The quorum holds. {affected} affected, none left unplaced."))
+        }
+    }
+}
+
+pub(super) const QUORUM_LOST: &str = "The quorum is lost: exclusive services stop on all nodes.";
+
+/// Renders the selection, and a placeholder for the result.
+pub fn render(context: &Context<'_>) -> Markup {
+    let (loss, filter) = (Loss::of(context.route), Filter::of(context.route));
+    let alive = || context.status.nodes.iter().filter(|node| node.session.is_some());
+    let zones: BTreeSet<&str> = alive().filter_map(state::zone).collect();
+    let selection = html! {
+        dl.properties {
+            (choices(context, "Zones", "zone", zones.into_iter().filter(|zone| filter.matches(&[zone]))))
+            (choices(context, "Nodes", "node", alive().map(|n| n.name.as_str()).filter(|n| filter.matches(&[n]))))
+        }
+    };
+    let tools = html! {
+        .tools {
+            @if loss != Loss::default() { a.link data-key="clear" href=(Page::WhatIf.href()) { "Clear" } }
+            (list::filter_box(context.route, "Filter nodes and zones"))
+        }
+    };
+    let content = html! {
+        (widget::card("selection", "Select the nodes and zones that fail", "nothing is changed", &tools, &selection))
+        @if loss == Loss::default() {
+            (widget::card("risks", "If one more fails", "worst first", &html! {}, &widget::include(&Page::Risks.into())))
+        } @else {
+            @let result = widget::include(&loss.route(Page::Simulation));
+            (widget::card("simulation", &format!("Loss of {}", loss.label()), "simulated", &html! {}, &result))
+        }
+    };
+    widget::page(context, "what-if", "What if", &content)
+}
+
+fn choices<'a>(
+    context: &Context<'a>,
+    label: &str,
+    key: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Markup {
+    let (selected, names) = (context.route.all(key), names.collect::<Vec<_>>());
+    let mut shown: BTreeSet<&str> = names.iter().copied().take(MAX_CHOICES).collect();
+    shown.extend(selected.iter().copied());
+    let hidden = names.iter().filter(|name| !shown.contains(**name)).count();
+    let list = html! {
+        .choices {
+            @for name in shown {
+                @let is_selected = selected.contains(&name);
+                a.button.selected[is_selected] data-key=(name) href=(context.route.clone().toggle(key, name).href()) {
+                    @if is_selected { (widget::icon("x", "")) span.sr { "selected: " } }
+                    (name)
+                }
+            }
+            @if hidden > 0 { span.dim { (number(hidden)) " more; use the filter" } }
+            @if names.is_empty() { span.dim { "none" } }
+        }
+    };
+    widget::property(label, &list)
+}
+
+fn subject(item: &Item) -> &str {
+    item.instance.as_deref().or(item.service.as_deref()).unwrap_or_default()
+}
+
+fn tone(item: &Item) -> Tone {
+    match item.action.as_str() {
+        "unplaced" => Tone::Bad,
+        "stop" | "remove" => Tone::Warn,
+        "keep" => Tone::Plain,
+        _ => Tone::Info,
+    }
+}
+
+/// Renders the result of a simulation.
+pub fn fragment(loss: &Loss, simulation: Loaded<'_, Simulation>) -> Markup {
+    html! { (simulation.map_or_else(widget::error, result)) (widget::command(&loss.command())) }
+}
+
+fn result(simulation: &Simulation) -> Markup {
+    let ((severity, verdict), plan) = (simulation.verdict(), &simulation.plan);
+    let mut items: Vec<&Item> = plan.items.iter().collect();
+    items.sort_by_key(|item| tone(item));
+    let head = html! { th { "Instance" } th { "Action" } th { "Node" } th { "Reason" } };
+    let rows = html! {
+        @for item in items.iter().take(MAX_ITEMS) {
+            tr data-key=(subject(item)) data-instance=(subject(item)) data-state=(item.action) {
+                td { b { (widget::service_link(subject(item))) } }
+                td { (widget::pill((tone(item), &item.action))) }
+                td { (widget::path(item.node.as_deref(), item.to.as_deref())) }
+                td.dim.wrap {
+                    (item.reason.as_deref().unwrap_or_default())
+                    @if item.action == "unplaced" { (refusals(item)) }
+                }
+            }
+        }
+    };
+    html! {
+        ul.rows {
+            li data-verdict=(severity.class()) {
+                (widget::tone_icon(severity))
+                div { b { (verdict) } p { (plan.summary) " (revision " (number(plan.revision)) ")" } }
+            }
+        }
+        @if !items.is_empty() { (widget::table("Affected instances", &head, &rows)) }
+        @if items.len() > MAX_ITEMS {
+            p.text { (plural(items.len() - MAX_ITEMS, "more instance")) "; the command below lists all." }
+        }
+    }
+}
+
+fn refusals(item: &Item) -> Markup {
+    let first = item.refusals.iter().filter_map(|r| Some(format!("{} {}", r.node, r.reasons.first()?)));
+    let first: Vec<String> = first.collect();
+    html! { @if !first.is_empty() { ": " (text::names(&first, 3)) } }
+}

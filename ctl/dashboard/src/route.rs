@@ -1,0 +1,239 @@
+//! Page addresses. The page `#/services/web?q=x` is rendered by `GET /ui/services/web?q=x`.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+/// The maximum number of query parameters that are read; further ones are ignored.
+pub const MAX_PARAMETERS: usize = 32;
+
+/// A page, or a fragment that the browser loads separately.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Page {
+    /// The start page.
+    Overview,
+    /// The list of services.
+    Services,
+    /// One tab of a service.
+    Service(String, Tab),
+    /// The list of nodes.
+    Nodes,
+    /// One node.
+    Node(String),
+    /// The list of recoveries.
+    Recoveries,
+    /// The recoveries that began at this revision.
+    Recovery(u64),
+    /// The selection of nodes and zones for a simulation.
+    WhatIf,
+    /// The list of events.
+    Events,
+    /// The audit trail.
+    Audit,
+    /// Fragment: the effect of one further failure.
+    Risks,
+    /// Fragment: the result of a simulation.
+    Simulation,
+    /// Fragment: the placement reasons of a service's instance.
+    Placement(String),
+    /// Fragment: the results of "Go to".
+    Search,
+    /// Fragment: the form of an action on the object in the parameter `name`.
+    Action(Action),
+}
+
+/// A tab of the service page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tab {
+    /// Instances, placement and recoveries.
+    Summary,
+    /// Live logs.
+    Logs,
+    /// The service's events.
+    Events,
+    /// The service spec.
+    Spec,
+}
+
+/// An operation that the dashboard offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// `node drain`.
+    Drain,
+    /// `node undrain`.
+    Undrain,
+    /// `move`.
+    Move,
+    /// `service switchover`.
+    Switchover,
+    /// `service scale`.
+    Scale,
+    /// `service restart`.
+    Restart,
+    /// `service apply`.
+    Apply,
+    /// Kills a node of `muster dev`.
+    Crash,
+    /// Starts a node of `muster dev` again.
+    RestartNode,
+}
+
+impl Action {
+    /// All actions.
+    pub const ALL: [Self; 9] = [
+        Self::Drain,
+        Self::Undrain,
+        Self::Move,
+        Self::Switchover,
+        Self::Scale,
+        Self::Restart,
+        Self::Apply,
+        Self::Crash,
+        Self::RestartNode,
+    ];
+
+    /// The name in addresses and in the attribute `data-action`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Drain => "drain",
+            Self::Undrain => "undrain",
+            Self::Move => "move",
+            Self::Switchover => "switchover",
+            Self::Scale => "scale",
+            Self::Restart => "restart",
+            Self::Apply => "apply",
+            Self::Crash => "crash",
+            Self::RestartNode => "restart-node",
+        }
+    }
+}
+
+/// A page and its query parameters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// The page.
+    pub page: Page,
+    parameters: Vec<(String, String)>,
+}
+
+impl From<Page> for Route {
+    fn from(page: Page) -> Self {
+        Self { page, parameters: Vec::new() }
+    }
+}
+
+impl Route {
+    /// Parses the percent-encoded path below `/ui`, and the query. Returns `None` if there is no such page.
+    pub fn parse(path: &str, query: &str) -> Option<Self> {
+        let segments: Vec<String> = path.split('/').filter(|part| !part.is_empty()).map(decode).collect();
+        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        let page = match segments[..] {
+            [] | ["overview"] => Page::Overview,
+            ["services"] => Page::Services,
+            ["services", name] => Page::Service(name.to_owned(), Tab::Summary),
+            ["services", name, "logs"] => Page::Service(name.to_owned(), Tab::Logs),
+            ["services", name, "events"] => Page::Service(name.to_owned(), Tab::Events),
+            ["services", name, "spec"] => Page::Service(name.to_owned(), Tab::Spec),
+            ["nodes"] => Page::Nodes,
+            ["nodes", name] => Page::Node(name.to_owned()),
+            ["recoveries"] => Page::Recoveries,
+            ["recoveries", revision] => Page::Recovery(revision.parse().ok()?),
+            ["what-if"] => Page::WhatIf,
+            ["events"] => Page::Events,
+            ["audit"] => Page::Audit,
+            ["part", "risks"] => Page::Risks,
+            ["part", "simulation"] => Page::Simulation,
+            ["part", "placement", name] => Page::Placement(name.to_owned()),
+            ["part", "search"] => Page::Search,
+            ["part", "action", name] => Page::Action(Action::ALL.into_iter().find(|a| a.name() == name)?),
+            _ => return None,
+        };
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        let parameters = pairs.map(|(key, value)| (decode(key), decode(&value.replace('+', " "))));
+        let parameters = parameters.filter(|(_, value)| !value.is_empty()).take(MAX_PARAMETERS).collect();
+        Some(Self { page, parameters })
+    }
+
+    /// Returns the first value of a parameter.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.all(key).first().copied()
+    }
+
+    /// Returns all values of a parameter.
+    pub fn all(&self, key: &str) -> Vec<&str> {
+        self.parameters.iter().filter(|(name, _)| name == key).map(|(_, value)| value.as_str()).collect()
+    }
+
+    /// Replaces a parameter; an empty value removes it.
+    pub fn with(mut self, key: &str, value: &str) -> Self {
+        self.parameters.retain(|(name, _)| name != key);
+        if value.is_empty() { self } else { self.toggle(key, value) }
+    }
+
+    /// Adds one value of a parameter, or removes it if it is present.
+    pub fn toggle(mut self, key: &str, value: &str) -> Self {
+        match self.parameters.iter().position(|(name, present)| name == key && present == value) {
+            Some(position) => drop(self.parameters.remove(position)),
+            None => self.parameters.push((key.to_owned(), value.to_owned())),
+        }
+        self
+    }
+
+    /// The percent-encoded path and query.
+    pub fn address(&self) -> String {
+        let path = self.page.path();
+        if self.parameters.is_empty() {
+            return path;
+        }
+        let pairs = self.parameters.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value)));
+        format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
+    }
+
+    /// The target of a link to this route.
+    pub fn href(&self) -> String {
+        format!("#{}", self.address())
+    }
+}
+
+impl Page {
+    /// The target of a link to this page.
+    pub fn href(&self) -> String {
+        format!("#{}", self.path())
+    }
+
+    /// The route with one parameter.
+    pub fn with(self, key: &str, value: &str) -> Route {
+        Route::from(self).with(key, value)
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::Overview => "/".to_owned(),
+            Self::Services => "/services".to_owned(),
+            Self::Service(name, Tab::Summary) => format!("/services/{}", encode(name)),
+            Self::Service(name, Tab::Logs) => format!("/services/{}/logs", encode(name)),
+            Self::Service(name, Tab::Events) => format!("/services/{}/events", encode(name)),
+            Self::Service(name, Tab::Spec) => format!("/services/{}/spec", encode(name)),
+            Self::Nodes => "/nodes".to_owned(),
+            Self::Node(name) => format!("/nodes/{}", encode(name)),
+            Self::Recoveries => "/recoveries".to_owned(),
+            Self::Recovery(revision) => format!("/recoveries/{revision}"),
+            Self::WhatIf => "/what-if".to_owned(),
+            Self::Events => "/events".to_owned(),
+            Self::Audit => "/audit".to_owned(),
+            Self::Risks => "/part/risks".to_owned(),
+            Self::Simulation => "/part/simulation".to_owned(),
+            Self::Placement(name) => format!("/part/placement/{}", encode(name)),
+            Self::Search => "/part/search".to_owned(),
+            Self::Action(action) => format!("/part/action/{}", action.name()),
+        }
+    }
+}
+
+/// Percent-encodes a path segment or a query value.
+pub(crate) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}

@@ -1,0 +1,218 @@
+//! Renders pages from constructed views. The browser tests in `tests/blackbox/` cover the scripts.
+
+use std::collections::BTreeMap;
+
+use muster_dashboard::page::overview::History;
+use muster_dashboard::page::service::{Content, Spec};
+use muster_dashboard::page::{self, risks};
+use muster_dashboard::route::{Action, Page, Route, Tab};
+use muster_dashboard::text::finish;
+use muster_dashboard::{Context, assets};
+use muster_proto::v1 as pb;
+use muster_view::event::Event;
+use muster_view::recoveries::RecoveryList;
+use muster_view::status::Status;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+const FAILED_AT_MS: u64 = 1_767_225_600_000;
+const HOSTILE: &str = "<script>\"'&\u{202e}\x1b[2J\n";
+
+struct Cluster {
+    status: Status,
+    events: Vec<Event>,
+    recoveries: RecoveryList,
+    now_ms: u64,
+}
+
+/// A cluster whose last node is lost and whose last service has failed over. `text` is in every free-form field.
+fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
+    let node = |index: usize| pb::NodeStatus {
+        name: format!("n{index:04}"),
+        role: if index < 3 { "voter" } else { "worker" }.to_owned(),
+        state: if index + 1 == nodes { "lost" } else { "alive" }.to_owned(),
+        session: (index + 1 < nodes).then_some(1),
+        agent: "up".to_owned(),
+        version: text.to_owned(),
+        labels: [("zone".to_owned(), format!("{text}{}", index % 10))].into_iter().collect(),
+        ..Default::default()
+    };
+    let service = |index: usize| pb::ServiceStatus {
+        name: format!("s{index:04}"),
+        mode: "exclusive".to_owned(),
+        state: if index + 1 == services { "degraded" } else { "running" }.to_owned(),
+        reason: text.to_owned(),
+        instances: vec![pb::InstanceStatus {
+            id: format!("s{index:04}/0"),
+            node: "n0000".to_owned(),
+            state: "running".to_owned(),
+            message: text.to_owned(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let recovery = pb::Recovery {
+        revision: 7,
+        service: format!("s{:04}", services - 1),
+        instance: format!("s{:04}/0", services - 1),
+        cause: "host-lost".to_owned(),
+        from: format!("n{:04}", nodes - 1),
+        to: "n0000".to_owned(),
+        state: "recovered".to_owned(),
+        last_heartbeat_ms: Some(FAILED_AT_MS),
+        detected_ms: FAILED_AT_MS + 1000,
+        placed_ms: Some(FAILED_AT_MS + 1000),
+        started_ms: Some(FAILED_AT_MS + 1100),
+        healthy_ms: Some(FAILED_AT_MS + 1500),
+        total_ms: Some(1500),
+        rto_ms: Some(1200),
+        rto_missed: true,
+        ..Default::default()
+    };
+    let status = pb::ClusterStatus {
+        name: text.to_owned(),
+        warnings: vec![text.to_owned()],
+        nodes: (0..nodes).map(node).collect(),
+        services: (0..services).map(service).collect(),
+        ..Default::default()
+    };
+    Cluster {
+        status: status.into(),
+        events: vec![pb::Event { message: text.to_owned(), ..Default::default() }.into()],
+        recoveries: pb::ListRecoveriesReply { recoveries: vec![recovery], ..Default::default() }.into(),
+        now_ms: FAILED_AT_MS + 2000,
+    }
+}
+
+const PAGES: [&str; 14] = [
+    "/",
+    "/services",
+    "/services/s0000",
+    "/services/s0000/logs",
+    "/services/s0000/events",
+    "/services/s0000/spec",
+    "/nodes",
+    "/nodes/n0000",
+    "/recoveries",
+    "/recoveries/7",
+    "/what-if",
+    "/events",
+    "/audit",
+    "/part/search?q=0",
+];
+
+fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
+    let (path, query) = address.split_once('?').unwrap_or((address, ""));
+    let route = Route::parse(path, query).expect("a known page");
+    let Cluster { status, events, recoveries, now_ms } = cluster;
+    let headroom = |_: &str| vec![900, -5];
+    let context =
+        &Context { route: &route, status, headroom: &headroom, now_ms: *now_ms, is_operator, is_demo: true };
+    let spec = Spec { toml: status.cluster.name.clone(), revision: 1, annotations: BTreeMap::new() };
+    finish(match &route.page {
+        Page::Overview => page::overview::render(context, History { events, recoveries, is_current: true }),
+        Page::Services => page::services::render(context, recoveries),
+        Page::Service(name, Tab::Summary) => {
+            page::service::render(context, name, Content::Summary(Ok(recoveries)))
+        }
+        Page::Service(name, Tab::Logs) => page::service::render(context, name, Content::Logs),
+        Page::Service(name, Tab::Events) => page::service::render(context, name, Content::Events(Ok(events))),
+        Page::Service(name, Tab::Spec) => page::service::render(context, name, Content::Spec(Ok(&spec))),
+        Page::Nodes => page::nodes::render(context),
+        Page::Node(name) => page::node::render(context, name, Ok(events)),
+        Page::Recoveries => page::recoveries::render(context, Ok(recoveries)),
+        Page::Recovery(revision) => page::recoveries::render_one(context, *revision, Ok(recoveries)),
+        Page::WhatIf => page::what_if::render(context),
+        Page::Events => page::events::render(context, Ok(events)),
+        Page::Audit => page::audit::render(context, Ok(&[])),
+        _ => page::search::fragment(context),
+    })
+}
+
+#[test]
+fn text_from_the_cluster_stays_text() {
+    let cluster = cluster(4, 3, HOSTILE);
+    for address in PAGES {
+        let html = render(&cluster, address, true);
+        assert!(!html.contains("<script") && !html.contains(" style="), "{address}: {html}");
+        assert!(!html.contains(['\u{202e}', '\x1b', '\n']), "{address}: {html}");
+    }
+    assert!(render(&cluster, "/events", true).contains(r"&lt;script&gt;&quot;'&amp;\u{202e}\u{1b}[2J\n"));
+}
+
+#[test]
+fn a_viewer_gets_no_actions_and_no_log() {
+    let cluster = cluster(4, 3, "a");
+    let has =
+        |is_operator, text: &str| PAGES.iter().any(|page| render(&cluster, page, is_operator).contains(text));
+    assert!(has(true, "data-action=") && has(true, "data-log="));
+    assert!(!has(false, "data-action=") && !has(false, "data-log="));
+    assert!(render(&cluster, "/audit", false).contains("data-notice=\"forbidden\""));
+}
+
+#[test]
+fn pages_of_a_large_cluster_are_small_and_show_problems_first() {
+    let cluster = cluster(1000, 5000, "a");
+    for address in PAGES {
+        let size = render(&cluster, address, true).len();
+        assert!(size < 64 << 10, "{address} has {size} bytes");
+    }
+    let overview = render(&cluster, "/", true);
+    assert!(overview.contains("data-node=\"n0999\"") && overview.contains("data-service=\"s4999\""));
+    assert!(render(&cluster, "/services?page=999", true).contains("4,951–5,000 of 5,000"));
+    assert_eq!(render(&cluster, "/services?q=S012+running", true).matches("data-service=").count(), 10);
+}
+
+#[test]
+fn a_failover_stays_on_the_overview_for_an_hour() {
+    let mut cluster = cluster(4, 3, "a");
+    cluster.now_ms = FAILED_AT_MS + 1500 + 3_600_000;
+    let html = render(&cluster, "/", true);
+    assert!(html.contains("n0003 was lost. 1 instance recovered in 1.5 s."), "{html}");
+    assert!(html.contains("1.5 s, missed · target 1.2 s"), "{html}");
+    assert!(html.contains(r#"class="seg health" x="55.00%" y="16%" width="20.00%""#), "{html}");
+    cluster.now_ms += 1;
+    assert!(!render(&cluster, "/", true).contains("data-section=\"failover\""));
+}
+
+#[test]
+fn the_number_of_simulations_is_bounded_and_every_case_is_counted() {
+    for (nodes, zones, simulated) in [(6, 0, 2), (41, 10, risks::MAX_CASES), (1000, 10, 2)] {
+        let cases = risks::cases(&cluster(nodes, 1, "a").status);
+        assert_eq!((cases.fatal.len(), cases.simulated.len()), (3, simulated), "{nodes} nodes");
+        assert_eq!(cases.fatal.len() + cases.simulated.len() + cases.skipped, nodes - 1 + zones);
+    }
+}
+
+#[test]
+fn every_referenced_file_is_embedded() {
+    let files = assets::ALL.iter().map(|asset| asset.body).chain([assets::SHELL]);
+    let references =
+        files.flat_map(|body| body.split("\"/assets/").skip(1).chain(body.split("from \"./").skip(1)));
+    let names: Vec<&str> = references.filter_map(|rest| rest.split('"').next()).collect();
+    for name in &names {
+        assert!(assets::ALL.iter().any(|asset| asset.name == *name), "{name} is not embedded");
+    }
+    assert!(assets::ALL.iter().all(|asset| names.contains(&asset.name)));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn every_name_survives_its_link(name in "(?s).{1,12}", value in "(?s).{1,12}") {
+        for page in [Page::Service(name.clone(), Tab::Logs), Page::Node(name.clone()), Page::Action(Action::Move)] {
+            let route = page.with("q", &value);
+            let address = route.address();
+            prop_assert!(address.chars().all(|c| c.is_ascii_alphanumeric() || "/?=%-_.".contains(c)), "{}", address);
+            let (path, query) = address.split_once('?').expect("a query");
+            prop_assert_eq!(Route::parse(path, query), Some(route));
+        }
+    }
+
+    #[test]
+    fn any_query_renders(query in "((page|q|instance|node|zone)=[-0-9a-z%+<]{0,22}&){0,4}", page in 0..PAGES.len()) {
+        let html = render(&cluster(4, 3, "a"), &format!("{}?{query}", PAGES[page]), true);
+        prop_assert_eq!(html.matches('<').count(), html.matches('>').count());
+    }
+}

@@ -3,13 +3,13 @@
 mod command;
 mod directory;
 mod name;
-mod threads;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_api::backup::{Created, FIRST_RETRY, create, next_due, shortened};
 use muster_api::handles::Handles;
+use muster_api::subprocess::Threads;
 use muster_backup::Recipients;
 use muster_base::clock;
 use muster_base::submit::Submit;
@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::name::BackupNames;
-use self::threads::Threads;
 
 /// How often the schedule and the leadership are checked.
 const POLL: Duration = Duration::from_millis(500);

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use muster_api::handles::Handles;
 use muster_base::clock;
-use muster_cluster::raft::{LeadershipWatch, Role};
 use muster_core::id::{NodeId, Revision, SessionId};
 use muster_core::state::State;
 use muster_core::state::fence::{FenceCommand, FencePurpose};
@@ -27,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::retries::Retries;
+use crate::leadership::while_leading;
 
 /// The maximum number of nodes that are fenced at once. Each fence agent is a process, usually a Python interpreter.
 const MAX_JOBS: usize = 8;
@@ -34,43 +34,16 @@ const MAX_JOBS: usize = 8;
 const MAX_AUTOMATIC_JOBS: usize = 4;
 /// How often retries and watchdogs are checked while a slot is held.
 const TICK: Duration = Duration::from_millis(100);
-/// The pause after a proposal or a read barrier has failed.
+/// The pause after a proposal has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`.
 pub async fn run(handles: Handles, stop: CancellationToken) {
-    let mut leadership = handles.raft.leadership();
-    let work = async {
-        loop {
-            let now = leadership.now();
-            if now.role == Role::Leader {
-                tokio::select! {
-                    () = lead(&handles) => return,
-                    is_running = end_of_term(&mut leadership, now.term) => if !is_running { return },
-                }
-            } else if leadership.changed().await.is_none() {
-                return;
-            }
-        }
-    };
-    stop.run_until_cancelled(work).await;
-}
-
-/// Waits until this node no longer leads in `term`. Returns whether Raft is still running.
-async fn end_of_term(leadership: &mut LeadershipWatch, term: u64) -> bool {
-    while let Some(now) = leadership.changed().await {
-        if now.role != Role::Leader || now.term != term {
-            return true;
-        }
-    }
-    false
+    stop.run_until_cancelled(while_leading(&handles, || lead(&handles))).await;
 }
 
 /// Does the work of one leadership. Returns only when the agent stops.
 async fn lead(handles: &Handles) {
-    while handles.raft.read_barrier().await.is_err() {
-        sleep(RETRY_PAUSE).await;
-    }
     let mut states = handles.published.state.clone();
     let mut fencer = Fencer::new(handles, states.borrow().revision);
     loop {

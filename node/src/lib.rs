@@ -7,6 +7,7 @@ pub mod command;
 mod fencer;
 mod guard_session;
 pub mod http_api;
+mod leadership;
 pub mod monitor;
 pub mod node;
 mod notices;

@@ -15,6 +15,7 @@ mod grpc;
 pub mod handles;
 pub mod http;
 mod ops;
+pub mod subprocess;
 
 pub use self::grpc::{Api, InProcess, serve};
 use self::ops::local_status;

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use muster_api::subprocess::Threads;
 use muster_core::scheduler::span;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -12,8 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
-
-use super::threads::Threads;
 
 /// How long the command may run.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(600);

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_api::subprocess::Threads;
 use muster_backup::{IfExists, final_name_of_partial};
 
 use super::name::BackupNames;
-use super::threads::Threads;
 
 /// How long writing and retention may take together.
 const TIME_LIMIT: Duration = Duration::from_secs(120);

@@ -12,10 +12,13 @@ const MAX_BLOCKED: usize = 4;
 
 /// The threads that may still run, by destination.
 #[derive(Default)]
-pub(super) struct Threads(Vec<(String, JoinHandle<()>)>);
+pub struct Threads(Vec<(String, JoinHandle<()>)>);
 
 impl Threads {
     /// Runs `work`, which accesses `destination`, and abandons it after `limit`.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
     pub async fn run<T: Send + 'static>(
         &mut self,
         destination: &str,
@@ -35,7 +38,7 @@ impl Threads {
             ));
         }
         let (done, result) = oneshot::channel();
-        let thread = Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())));
+        let thread = Builder::new().name("external".to_owned()).spawn(move || drop(done.send(work())));
         self.0.push((
             destination.to_owned(),
             thread.map_err(|error| format!("cannot start a thread: {error}"))?,
@@ -47,7 +50,7 @@ impl Threads {
             ));
         };
         self.0.pop();
-        result.map_err(|_| "the backup thread panicked; see the agent's log".to_owned())
+        result.map_err(|_| format!("the access to {destination} panicked; see the agent's log"))
     }
 }
 

@@ -1,0 +1,161 @@
+//! Runs short-lived programs of the operator, such as fence agents and hook commands, with limits on their time and output.
+
+mod threads;
+
+use std::io;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use futures::future::{FusedFuture, FutureExt, join3};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::time::timeout;
+
+pub use self::threads::Threads;
+
+/// The output that is kept of each stream. The rest is read and discarded.
+const MAX_OUTPUT_BYTES: u64 = 64 * 1024;
+/// The end of the output that is quoted in a failure.
+const MAX_QUOTED_BYTES: usize = 400;
+/// How long output is still read after the program has exited. A process that left its group may keep the pipes open.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// The replacement of a secret in quoted output.
+const REDACTED: &str = "[secret]";
+
+/// A running program. Its process group is killed when it is dropped.
+pub struct Process {
+    group: ProcessGroup,
+    child: Child,
+}
+
+/// The result of a program.
+pub struct Finished {
+    /// The exit status; `None` after a timeout.
+    pub status: Option<ExitStatus>,
+    /// The end of the error output or, if that is empty, of the standard output, as one line.
+    pub output: String,
+}
+
+impl Process {
+    /// Starts a program in a process group of its own.
+    ///
+    /// # Errors
+    /// If the program cannot be executed.
+    pub fn spawn(mut command: Command) -> io::Result<Self> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let child = command.process_group(0).kill_on_drop(true).spawn()?;
+        Ok(Self { group: ProcessGroup::of(&child), child })
+    }
+
+    /// Writes the parts of `input` to the program, waits at most `limit` for its exit, and kills its process group. `secrets`
+    /// are removed from the output.
+    ///
+    /// # Errors
+    /// If waiting fails.
+    pub async fn finish(self, input: &[&str], limit: Duration, secrets: &[&str]) -> io::Result<Finished> {
+        let Self { group, mut child } = self;
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let waited = {
+            let input = write_input(child.stdin.take(), input);
+            let outputs =
+                (collect(child.stdout.take(), &mut stdout), collect(child.stderr.take(), &mut stderr));
+            let mut streams = pin!(join3(input, outputs.0, outputs.1).fuse());
+            let mut exit = pin!(timeout(limit, child.wait()));
+            let waited = loop {
+                tokio::select! {
+                    waited = &mut exit => break waited,
+                    // A program may exit without reading its input, so only its exit status counts.
+                    _ = &mut streams => {}
+                }
+            };
+            drop(group);
+            if !streams.is_terminated() {
+                let _drained = timeout(DRAIN_TIMEOUT, streams).await;
+            }
+            waited
+        };
+        let output = if stderr.trim_ascii().is_empty() { stdout } else { stderr };
+        Ok(Finished { status: waited.ok().transpose()?, output: quote(&output, secrets) })
+    }
+}
+
+async fn write_input(stdin: Option<ChildStdin>, parts: &[&str]) -> io::Result<()> {
+    let Some(mut stdin) = stdin else { return Ok(()) };
+    for part in parts {
+        stdin.write_all(part.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+/// Kills a process group when dropped, which includes tools such as `ipmitool` or `curl` that its leader started.
+struct ProcessGroup(Option<Pid>);
+
+impl ProcessGroup {
+    fn of(leader: &Child) -> Self {
+        Self(leader.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw))
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // This fails if the group is already empty.
+        let _killed = self.0.map(|group| killpg(group, Signal::SIGKILL));
+    }
+}
+
+async fn collect(stream: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) -> io::Result<()> {
+    let Some(stream) = stream else { return Ok(()) };
+    let mut limited = stream.take(MAX_OUTPUT_BYTES);
+    while limited.read_buf(kept).await? > 0 {}
+    if limited.limit() == 0 {
+        // The last line is incomplete, and could end with a part of a secret.
+        kept.truncate(kept.iter().rposition(|byte| *byte == b'\n').unwrap_or(0));
+    }
+    tokio::io::copy(&mut limited.into_inner(), &mut tokio::io::sink()).await.map(drop)
+}
+
+/// Returns the end of `output` as one line without secrets and control characters.
+pub(crate) fn quote(output: &[u8], secrets: &[&str]) -> String {
+    let mut text = String::from_utf8_lossy(output).into_owned();
+    // Fence agents strip white space and quotes from a value. The longest goes first, because it may contain another secret.
+    let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.trim().trim_matches('"')).collect();
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    for secret in secrets.into_iter().filter(|secret| !secret.is_empty()) {
+        text = text.replace(secret, REDACTED);
+    }
+    let words = text.split(|c: char| c.is_control() || c.is_whitespace()).filter(|word| !word.is_empty());
+    let line = words.collect::<Vec<_>>().join(" ");
+    match (line.len().saturating_sub(MAX_QUOTED_BYTES)..).find(|at| line.is_char_boundary(*at)) {
+        Some(start @ 1..) => format!("... {}", &line[start..]),
+        _ => line,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_output_has_no_secrets_or_control_characters() {
+        let output = b"login abc-def failed\r\n\x1b[2Jtried abc\n";
+        assert_eq!(quote(output, &["abc", " \"abc-def\" "]), "login [secret] failed [2Jtried [secret]");
+    }
+
+    #[test]
+    fn long_output_is_cut_at_a_character_boundary() {
+        let quoted = quote(format!("{}end", "é".repeat(1000)).as_bytes(), &[]);
+        assert!(
+            quoted.starts_with("... é") && quoted.ends_with("end") && quoted.len() <= MAX_QUOTED_BYTES + 4
+        );
+    }
+
+    #[tokio::test]
+    async fn a_line_that_exceeds_the_limit_is_dropped_whole() {
+        let (text, mut kept) = (format!("first\n{}", "x".repeat(100_000)), Vec::new());
+        collect(Some(text.as_bytes()), &mut kept).await.unwrap();
+        assert_eq!(kept, b"first");
+    }
+}

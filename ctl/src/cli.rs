@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod conditions;
 pub mod drill;
 pub mod fence;
+pub mod hook;
 pub mod monitor;
 pub mod node;
 pub mod placement;
@@ -211,6 +212,12 @@ pub enum Verb {
         /// The subcommand.
         #[command(subcommand)]
         verb: fence::FenceVerb,
+    },
+    /// Deliver events to webhooks and commands
+    Hook {
+        /// The subcommand.
+        #[command(subcommand)]
+        verb: hook::HookVerb,
     },
     /// Inspect the Raft control plane or transfer its leadership
     Raft {

@@ -28,6 +28,7 @@ pub(crate) mod events;
 mod exec;
 mod fence;
 mod history;
+mod hook;
 pub(crate) mod logs;
 mod man;
 mod node;
@@ -152,6 +153,7 @@ pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
         Verb::Snapshot { verb } => snapshot::snapshot(run, verb).await,
         Verb::Recover { verb } => recover::recover(run, verb).await,
         Verb::Fence { verb } => fence::fence(run, verb).await,
+        Verb::Hook { verb } => hook::hook(run, verb).await,
         Verb::Check => check::check(run).await,
         Verb::Completion { .. } | Verb::Man { .. } | Verb::Version => Ok(Exit::Done),
     }

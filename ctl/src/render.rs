@@ -11,6 +11,7 @@ mod cert;
 mod change;
 pub mod event;
 mod fence;
+mod hook;
 mod node;
 mod outcome;
 pub mod plan;

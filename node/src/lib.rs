@@ -6,6 +6,7 @@ mod backups;
 pub mod command;
 mod fencer;
 mod guard_session;
+mod hooks;
 pub mod http_api;
 mod leadership;
 pub mod monitor;

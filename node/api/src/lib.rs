@@ -19,4 +19,4 @@ pub mod subprocess;
 
 pub use self::grpc::{Api, InProcess, serve};
 use self::ops::local_status;
-pub use self::ops::{backup, joining, restore};
+pub use self::ops::{backup, hooks, joining, restore};

@@ -168,6 +168,7 @@ impl Parts {
         tasks.spawn(self.monitor(report, handles).run(running.clone()));
         tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
         tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
+        tasks.spawn(crate::hooks::run(handles.clone(), running.clone()));
         let notifying = notices::notify_old_hosts(
             handles.me,
             self.raft.clone(),

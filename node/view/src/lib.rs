@@ -19,6 +19,7 @@ pub mod cert;
 pub mod change;
 pub mod event;
 pub mod fence;
+pub mod hook;
 pub mod node;
 pub mod outcome;
 pub mod plan;

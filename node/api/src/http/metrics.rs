@@ -3,6 +3,7 @@
 mod backup;
 mod control;
 mod fence;
+mod hooks;
 mod recoveries;
 mod replication;
 
@@ -38,6 +39,7 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
         control::record(&state);
         backup::record(&state);
         fence::record(&state);
+        hooks::record(&state);
         replication::record(&status);
         if let Some(lease) = &lease {
             guard(lease);

@@ -33,6 +33,11 @@ impl Operations {
         _context: &CallContext,
         request: v1::WatchRequest,
     ) -> OpResult<ResponseStream<v1::Event>> {
+        self.events(request)
+    }
+
+    /// [`Self::watch`] for a reader inside the agent.
+    pub(super) fn events(&self, request: v1::WatchRequest) -> OpResult<ResponseStream<v1::Event>> {
         let permit = self.stream_permit()?;
         // Read before subscribing: the events up to this revision are in the history, and may not arrive live.
         let applied = self.state().revision.0;

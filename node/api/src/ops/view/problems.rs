@@ -8,7 +8,7 @@ use muster_core::state::node::Node;
 use muster_proto::v1;
 
 use super::View;
-use crate::ops::{backup, fence, recoveries, restore};
+use crate::ops::{backup, fence, hooks, recoveries, restore};
 
 /// The maximum number of problems in one status.
 const MAX_LISTED: usize = 1000;
@@ -48,7 +48,8 @@ impl View<'_> {
 
     /// The problems that follow from the replicated state, not from a host's report.
     fn cluster_problems(&self) -> Vec<v1::Problem> {
-        let sources = [restore::problems, fence::problems, backup::problems, recoveries::problems];
+        let sources =
+            [restore::problems, fence::problems, backup::problems, recoveries::problems, hooks::problems];
         let derived = sources.into_iter().flat_map(|problems| problems(self.state, self.live_status.now));
         self.lease_problems()
             .into_iter()

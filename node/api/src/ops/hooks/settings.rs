@@ -1,0 +1,172 @@
+//! Validates the settings of a hook, and applies its filters. Unlike the validation at apply, these checks may change between
+//! versions.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use muster_core::event::EventKind;
+use muster_core::id::ServiceName;
+use muster_core::scheduler::span;
+use muster_core::spec::file::nearest_known_key;
+use muster_core::state::State;
+use muster_core::state::hook::{HookConfig, HookTarget, MAX_HOOK_BYTES};
+use muster_outbound::http::Uri;
+use muster_proto::v1;
+use muster_view::event::EVENTS_MISSING;
+
+/// The longest time limit of one attempt. `hook test` must fit into one API call.
+const MAX_DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The longest time for which an event is retried. Older events may have left the history.
+const MAX_RETRY_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Validates a hook, and sorts its filters so that their order is no change. An error never repeats a URL or an argument.
+pub(super) fn normalize(mut config: HookConfig) -> Result<HookConfig, String> {
+    if config.bytes() > MAX_HOOK_BYTES {
+        return Err(format!("its settings and CA certificates exceed {MAX_HOOK_BYTES} bytes"));
+    }
+    if config.timeout.is_zero() || config.timeout > MAX_DELIVERY_TIMEOUT {
+        return Err(format!("--delivery-timeout must be between 1 ms and {}", span(MAX_DELIVERY_TIMEOUT)));
+    }
+    if config.retry_for > MAX_RETRY_PERIOD {
+        return Err(format!("--retry-for must be at most {}", span(MAX_RETRY_PERIOD)));
+    }
+    match &config.target {
+        HookTarget::Webhook { url, ca_pem, .. } => check_webhook(url, ca_pem.as_deref())?,
+        HookTarget::Command(words) => check_command(words)?,
+    }
+    for filter in [&mut config.events, &mut config.services] {
+        filter.sort();
+        filter.dedup();
+    }
+    config.events.iter().try_for_each(|kind| check_kind(kind))?;
+    for service in &config.services {
+        ServiceName::new(service).map_err(|error| format!("--service: {error}"))?;
+    }
+    Ok(config)
+}
+
+fn check_webhook(url: &str, ca_pem: Option<&str>) -> Result<(), String> {
+    let url = muster_outbound::parse_url(url).map_err(|error| error.to_string())?;
+    let Some(pem) = ca_pem else { return Ok(()) };
+    if url.scheme_str() != Some("https") {
+        return Err("--ca-file requires a URL that starts with https://".to_owned());
+    }
+    if pem.contains("PRIVATE KEY-----") {
+        return Err("the CA file contains a private key; pass a file with only certificates".to_owned());
+    }
+    muster_outbound::check_ca(pem).map_err(|error| error.to_string())
+}
+
+fn check_command(words: &[String]) -> Result<(), String> {
+    let program = words.first().filter(|program| !program.is_empty()).ok_or("the command is empty")?;
+    if program.contains(char::is_control) || words.iter().any(|word| word.contains('\0')) {
+        return Err("the command contains a control character".to_owned());
+    }
+    // The program is shown to every user, so a whole command line must not pass for one.
+    if program.contains(char::is_whitespace) {
+        let remedy = "no shell is used, so pass each argument separately, or use: -- sh -c 'SCRIPT'";
+        return Err(format!("the name of the program contains a space; {remedy}"));
+    }
+    if program.contains('/') && !program.starts_with('/') {
+        return Err(
+            "the program has a relative path; it runs on the leader, so use an absolute path".to_owned()
+        );
+    }
+    Ok(())
+}
+
+fn check_kind(kind: &str) -> Result<(), String> {
+    if kind == EventKind::HookAbandoned.as_str() {
+        return Err(format!("{kind} is never delivered; alert on the metric muster_hook_failing instead"));
+    }
+    let known: Vec<&str> = EventKind::ALL.iter().map(|kind| kind.as_str()).chain([EVENTS_MISSING]).collect();
+    if known.contains(&kind) {
+        return Ok(());
+    }
+    let lowercase: Vec<String> = known.iter().map(|kind| kind.to_lowercase()).collect();
+    let nearest = nearest_known_key(kind, &lowercase.iter().map(String::as_str).collect::<Vec<_>>());
+    let remedy = match nearest.and_then(|near| known.iter().find(|kind| kind.eq_ignore_ascii_case(near))) {
+        Some(nearest) => format!("did you mean {nearest}?"),
+        None => "docs/reference/events.md lists the kinds".to_owned(),
+    };
+    Err(format!("there is no event kind {kind:?}; {remedy}"))
+}
+
+/// Returns likely mistakes in a valid hook.
+pub(super) fn warnings(state: &State, config: &HookConfig) -> Vec<String> {
+    let exists = |name: &str| ServiceName::new(name).is_ok_and(|name| state.services.contains_key(&name));
+    let unknown = config.services.iter().filter(|name| !exists(name));
+    let mut warnings: Vec<String> =
+        unknown.map(|name| format!("the cluster has no service named {name}")).collect();
+    if let HookTarget::Webhook { url, .. } = &config.target
+        && let Ok(url) = muster_outbound::parse_url(url)
+    {
+        if is_loopback(&url) {
+            warnings
+                .push("the leader sends the requests, so this receiver must run on every voter".to_owned());
+        } else if url.scheme_str() == Some("http") {
+            warnings.push("the URL and the events are sent unencrypted; use https:// if possible".to_owned());
+        }
+    }
+    warnings
+}
+
+fn is_loopback(url: &Uri) -> bool {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// Returns whether a hook receives an event. A notice of missing events passes every filter, because any event may be missing.
+pub(super) fn wants(config: &HookConfig, event: &v1::Event) -> bool {
+    let passes = |filter: &[String], value: &String| filter.is_empty() || filter.contains(value);
+    event.kind == EVENTS_MISSING
+        || (event.kind != EventKind::HookAbandoned.as_str()
+            && passes(&config.events, &event.kind)
+            && passes(&config.services, &event.service))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hook(events: &[&str], services: &[&str]) -> HookConfig {
+        let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
+        HookConfig {
+            name: "ops".to_owned(),
+            target: HookTarget::Command(owned(&["/bin/true"])),
+            events: owned(events),
+            services: owned(services),
+            timeout: Duration::from_secs(10),
+            retry_for: Duration::from_secs(3600),
+        }
+    }
+
+    fn event(kind: &str, service: &str) -> v1::Event {
+        v1::Event { kind: kind.to_owned(), service: service.to_owned(), ..Default::default() }
+    }
+
+    #[test]
+    fn an_event_must_pass_both_filters() {
+        let filtered = hook(&["InstanceFailed"], &["web"]);
+        assert!(wants(&filtered, &event("InstanceFailed", "web")));
+        for (kind, service) in [("InstanceFailed", "db"), ("InstanceFailed", ""), ("InstanceLost", "web")] {
+            assert!(!wants(&filtered, &event(kind, service)), "{kind} {service}");
+        }
+    }
+
+    #[test]
+    fn missing_events_are_always_delivered_and_abandoned_ones_never() {
+        assert!(wants(&hook(&["NodeLost"], &["web"]), &event(EVENTS_MISSING, "")));
+        assert!(!wants(&hook(&[], &[]), &event("HookAbandoned", "")));
+    }
+
+    #[test]
+    fn an_unknown_kind_names_the_nearest_one() {
+        for typed in ["nodelost", "NodeLsot", "node-lost"] {
+            assert!(
+                normalize(hook(&[typed], &[])).unwrap_err().ends_with("did you mean NodeLost?"),
+                "{typed}"
+            );
+        }
+    }
+}

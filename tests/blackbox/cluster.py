@@ -221,6 +221,8 @@ class Cluster:
         first, *others = self.nodes
         for node in others:
             node.start(wait=False)
+        # A context lists only the agents that are up.
+        self.wait_healthy(first)
         self.run("user", "create", "admin", "--role", "admin", "--out", self.context, node=first)
 
     def _start_dev(self, arguments: tuple[str, ...]) -> None:
@@ -285,11 +287,11 @@ class Cluster:
         instances = next(entry for entry in self.ctl("status")["services"] if entry["name"] == service)["instances"]
         return [self.node(instance["node"]) for instance in instances if instance["state"] == "running"]
 
-    def wait_healthy(self) -> None:
+    def wait_healthy(self, through: Node | None = None) -> None:
         """Waits until every node is alive with its agent up, and all voters have been chosen."""
 
         def is_healthy() -> bool:
-            status = self.ctl("status")
+            status = self.ctl("status", node=through)
             up = [node for node in status["nodes"] if (node["state"], node["agent"]) == ("alive", "up")]
             quorum, target = status["cluster"]["quorum"], status["cluster"]["voting"]["target"]
             voters = target if len(self.nodes) >= target else 1

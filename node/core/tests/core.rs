@@ -8,6 +8,10 @@ mod agents;
 mod apply;
 #[path = "core/audit.rs"]
 mod audit;
+#[path = "core/bearers.rs"]
+mod bearers;
+#[path = "core/conditions.rs"]
+mod conditions;
 #[path = "core/control_plane.rs"]
 mod control_plane;
 #[path = "core/failovers.rs"]
@@ -18,6 +22,8 @@ mod features;
 mod fence;
 #[path = "core/forged.rs"]
 mod forged;
+#[path = "core/hooks.rs"]
+mod hooks;
 #[path = "core/late.rs"]
 mod late;
 #[path = "core/leases.rs"]

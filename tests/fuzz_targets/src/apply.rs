@@ -3,6 +3,7 @@
 //! `apply` is total; after each entry every invariant of the state holds, and a refused command has changed nothing.
 //! The state that comes out is one that the scheduler can plan for and a snapshot can carry.
 
+mod access;
 pub(super) mod control;
 mod promotion;
 

@@ -306,3 +306,11 @@ fn the_exit_of_a_primary_on_a_drilled_host_is_recorded_as_that_drill() {
     lose(&mut world, 0);
     assert_eq!(world.state.failovers.open[&slot("db", 0)].drill, Some(revision));
 }
+
+#[test]
+fn a_dry_run_of_a_switchover_names_the_primary() {
+    let world = running(3);
+    let switchover = promotion(PromotionCommand::Switchover { to: Some(node(&world, 1)) });
+    let expected = vec![("db/0".to_owned(), scheduler::ItemAction::Move)];
+    assert_eq!(crate::conditions::actions(&world, switchover), Some(expected));
+}

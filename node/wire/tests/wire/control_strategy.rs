@@ -308,6 +308,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         drill_command().prop_map(Command::Drill).boxed(),
         fence_command().prop_map(Command::Fence).boxed(),
         crate::promotion_strategy::promotion_command(),
+        crate::access_strategy::access_command(),
     ]
     .boxed()
 }
@@ -322,8 +323,17 @@ pub fn control_tables() -> BoxedStrategy<State> {
         (crate::spec_strategy::service_name(), crate::promotion_strategy::replica_set().prop_map(Arc::new)),
         0..2,
     );
-    (voting, option::of(pause), backups(), option::of(restore()), failovers(), fencing(), sets)
-        .prop_map(|(voting, pause, backups, restore, failovers, fencing, sets)| State {
+    (
+        voting,
+        option::of(pause),
+        backups(),
+        option::of(restore()),
+        failovers(),
+        fencing(),
+        sets,
+        crate::access_strategy::access_tables(),
+    )
+        .prop_map(|(voting, pause, backups, restore, failovers, fencing, sets, access)| State {
             replica_sets: sets.into_iter().collect(),
             voting,
             pause,
@@ -331,7 +341,7 @@ pub fn control_tables() -> BoxedStrategy<State> {
             restore,
             failovers,
             fencing,
-            ..State::default()
+            ..access
         })
         .boxed()
 }

@@ -1,6 +1,7 @@
 //! The bytes of one fixed proposal of each kind are recorded in `golden.txt`: whatever changes them would make the
 //! logs of existing clusters unreadable. A new kind gets a new line there.
 
+mod access;
 mod control;
 
 use std::fmt::Write as _;
@@ -423,6 +424,9 @@ fn kind(command: &Command) -> &'static str {
         Command::Drill(_) => "drill",
         Command::Fence(_) => "fence",
         Command::Promotion { .. } => "promotion",
+        Command::Bearer(_) => "bearer",
+        Command::Hook(_) => "hook",
+        Command::IfUnchanged { .. } => "if_unchanged",
     }
 }
 
@@ -458,7 +462,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
     }
     let with_actor = Proposal { actor: actor(), ..proposed(Command::RemoveUser { name: user() }) };
     record(&mut actual, "with_actor", &with_actor);
-    for command in control::commands() {
+    for command in control::commands().into_iter().chain(access::commands()) {
         record(&mut actual, kind(&command), &proposed(command));
     }
     for (actual, recorded) in actual.lines().zip(GOLDEN.lines()) {

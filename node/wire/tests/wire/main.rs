@@ -1,5 +1,6 @@
 //! What crosses the wire comes back equal, and stays what it is from version to version.
 
+mod access_strategy;
 mod command_strategy;
 mod control_strategy;
 mod golden;

@@ -115,8 +115,8 @@ fn message(command: v1::proposal::Command) -> v1::Proposal {
 #[test]
 fn a_command_of_a_newer_version_stops_the_agent() {
     assert!(matches!(fails(&v1::Proposal::default()), DecodeError::UnknownCommand));
-    // Field 99, length-delimited, empty: a command that does not exist yet.
-    assert!(matches!(decode_proposal(&[0x9a, 0x06, 0x00]), Err(DecodeError::UnknownCommand)));
+    // Field 999, length-delimited, empty: a command that does not exist yet.
+    assert!(matches!(decode_proposal(&[0xba, 0x3e, 0x00]), Err(DecodeError::UnknownCommand)));
     assert!(matches!(decode_proposal(&[0xff]), Err(DecodeError::Malformed { .. })));
 }
 

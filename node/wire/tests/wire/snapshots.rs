@@ -121,7 +121,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 9, known: 8 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 10, known: 9 })));
 }
 
 #[test]
@@ -140,9 +140,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_7_CONTAINER_MOUNTS,
         features::LEVEL_8_KEEP_SERVICES,
         features::LEVEL_9_LEASE_EPOCHS,
+        features::LEVEL_10_PROMOTABLE,
+        features::LEVEL_11_BEARER_TOKENS,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9]);
 }
 
 #[test]

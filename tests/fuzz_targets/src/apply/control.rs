@@ -1,4 +1,4 @@
-//! Starting states and seeds for the commands of feature levels 9 and 10.
+//! Starting states and seeds for the commands of feature levels 9 to 11.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -58,6 +58,7 @@ pub(super) fn held() -> State {
 /// A state in which each snapshot record of this level occurs.
 pub(crate) fn with_every_table() -> State {
     let state = after(upgraded(), &super::promotion::commands(&upgraded()));
+    let state = after(state.clone(), &super::access::commands(&state));
     let mut commands = fences(&state);
     // Up to the close, which leaves a held slot and an open failover.
     commands.truncate(commands.len() - 2);
@@ -77,6 +78,7 @@ pub(super) fn commands() -> Vec<(&'static str, u8, Vec<Command>)> {
         ("fence", UPGRADED, fences(&state)),
         ("recovery", HELD, recovery(&state)),
         ("promotion", UPGRADED, super::promotion::commands(&state)),
+        ("access", UPGRADED, super::access::commands(&state)),
     ];
     for (_, start, commands) in &seeds {
         drop(after(if *start == HELD { held() } else { upgraded() }, commands));

@@ -21,6 +21,11 @@ real-long:
         MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
     done
 
+# Lints and tests of the HTTP API, the dashboard, hooks and monitoring, against the built programs (tests/blackbox/README.md).
+blackbox:
+    cargo build -p muster -p musterctl
+    tests/blackbox/run
+
 # Runs the PostgreSQL tests with other major versions, from conda-forge; needs root and micromamba.
 real-postgres VERSIONS="13 18":
     #!/bin/sh
@@ -69,6 +74,7 @@ mutants *ARGS:
 soak MINUTES="60" *ARGS:
     just real-long
     just real-postgres
+    MUSTER_LONG=1 just blackbox
     MUSTER_LONG=1 cargo test --workspace --test promotion
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}

@@ -60,10 +60,12 @@ impl Operations {
     ) -> v1::ClusterStatus {
         let mut live_status = self.live_status(&state, request.stale).await;
         let page = Page::of(request.paged, &request.after);
+        let contact = self.handles.raft.since_leader_contact();
+        let leader_contact_ms = contact.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let look = move || {
             live_status.warnings.extend(broken_invariants(&state));
             live_status.warnings.extend(misplaced(&state));
-            View::new(&state, &live_status).cluster(&page)
+            v1::ClusterStatus { leader_contact_ms, ..View::new(&state, &live_status).cluster(&page) }
         };
         // It fails only while the agent ends.
         blocking::run(look).await.unwrap_or_default()

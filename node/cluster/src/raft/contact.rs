@@ -47,6 +47,17 @@ impl Contact {
         }
     }
 
+    /// The age of the evidence that [`Self::confirms`] judges.
+    pub(super) fn age(&self, status: &RaftStatus) -> Option<Duration> {
+        match status.role {
+            Role::Leader if status.is_only_voter() => Some(Duration::ZERO),
+            Role::Leader => status.since_quorum_ack,
+            Role::Learner | Role::Follower | Role::Candidate | Role::Stopped => {
+                self.heard_at().map(|at| clock::monotonic().saturating_duration_since(at))
+            }
+        }
+    }
+
     /// Whether a leader has sent something lately.
     pub(super) fn is_fresh(&self) -> bool {
         self.heard_at().is_some_and(|at| clock::monotonic().saturating_duration_since(at) <= self.patience)

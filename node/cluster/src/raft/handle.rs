@@ -272,6 +272,13 @@ impl RaftHandle {
         self.contact.is_fresh()
     }
 
+    /// The time since a leader last contacted this node; on the leader, since a quorum last responded. `None` if that has not
+    /// happened yet.
+    #[must_use]
+    pub fn since_leader_contact(&self) -> Option<Duration> {
+        self.contact.age(&self.status())
+    }
+
     /// Watches who leads. It wakes only when that changes, not at each heartbeat, and so names the last known
     /// leader even when nothing is heard of it any more; [`Self::status`] doesn't.
     #[must_use]

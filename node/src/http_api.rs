@@ -20,6 +20,7 @@ use muster_api::handles::Handles;
 use muster_auth::api_error::ApiError;
 use muster_auth::failed_attempts;
 use musterctl::http::error::ApiFailure;
+use musterctl::http::feed::Feed;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -30,6 +31,8 @@ pub use self::sessions::Sessions;
 pub struct HttpApi {
     /// Authenticates requests.
     pub sessions: Sessions,
+    /// The status that all streams and dashboards of this agent share.
+    pub feed: Feed,
 }
 
 impl HttpApi {
@@ -37,12 +40,12 @@ impl HttpApi {
     #[must_use]
     pub fn new(api: &Api, handles: &Handles, shutdown: &CancellationToken) -> Self {
         let sessions = Sessions::new(api.clone(), handles.authorizer.clone(), shutdown.clone());
-        Self { sessions }
+        Self { feed: Feed::new(sessions.local_connection()), sessions }
     }
 
     /// Returns the service for [`Api::serve`].
     pub fn router(&self) -> Router {
-        let routes = musterctl::http::api::router();
+        let routes = musterctl::http::api_router(self.feed.clone());
         self.sessions
             .protect_api_port(routes)
             .layer(from_fn_with_state(self.sessions.authorizer.clone(), cross_site::refuse))

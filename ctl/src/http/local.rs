@@ -149,8 +149,9 @@ fn identity(
 
 fn router(shared: &Arc<Shared>, demo: Option<Router>) -> Router {
     let options = LoginOptions { oidc: false, demo: demo.is_some(), peers: Vec::new() };
+    let feed = super::feed::Feed::new(shared.connection.clone());
     let pages = Router::new();
-    let private = super::api::router()
+    let private = super::api_router(feed)
         .merge(pages.clone())
         .merge(demo.unwrap_or_default())
         .layer(middleware::from_fn_with_state(Arc::clone(shared), authenticate));

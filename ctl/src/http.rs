@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod browser;
+pub mod dashboard;
 pub mod error;
 pub mod execute;
 pub mod feed;

@@ -30,7 +30,9 @@ use self::logins::Logins;
 pub use self::requests::LinkRequests;
 use super::browser::login::{self, Login, LoginOptions};
 use super::browser::{self, Origins, refusal};
+use super::dashboard::{self, DashboardOptions};
 use super::error::ApiFailure;
+use super::feed::Feed;
 use super::{Connection, Session, Transport};
 use crate::context::Endpoint;
 use crate::failure::Failure;
@@ -149,8 +151,8 @@ fn identity(
 
 fn router(shared: &Arc<Shared>, demo: Option<Router>) -> Router {
     let options = LoginOptions { oidc: false, demo: demo.is_some(), peers: Vec::new() };
-    let feed = super::feed::Feed::new(shared.connection.clone());
-    let pages = Router::new();
+    let feed = Feed::new(shared.connection.clone());
+    let pages = dashboard::router(feed.clone(), DashboardOptions { demo: options.demo });
     let private = super::api_router(feed)
         .merge(pages.clone())
         .merge(demo.unwrap_or_default())

@@ -24,6 +24,7 @@ mod conditions;
 mod connection;
 mod credentials;
 mod exec;
+mod idempotency;
 mod rejection;
 mod retry;
 mod snapshot;
@@ -31,6 +32,7 @@ mod stream;
 mod target;
 
 pub use connection::{Connection, Transport};
+pub use idempotency::Idempotency;
 use retry::{Again, RetryRound};
 pub use stream::{EventStream, LogStream};
 
@@ -90,6 +92,8 @@ pub struct Client {
     limit: Duration,
     deadline: Instant,
     request: RequestId,
+    /// Replaces `request` for an HTTP request with an idempotency key.
+    idempotency: Option<Idempotency>,
     conditions: Option<muster_proto::v1::Conditions>,
     plans: Vec<muster_proto::v1::PlanReply>,
     writes: Rc<Cell<WriteState>>,
@@ -119,6 +123,7 @@ impl Client {
             limit,
             deadline,
             request,
+            idempotency: None,
             conditions: None,
             plans: Vec::new(),
             writes,
@@ -135,6 +140,7 @@ impl Client {
             plans: Vec::new(),
             disconnect: self.disconnect.clone(),
             request: RequestId { client: random_client(), seq: 0 },
+            idempotency: None,
             writes: Rc::clone(&self.writes),
             ..*self
         }
@@ -176,8 +182,16 @@ impl Client {
         self.writes.get() == WriteState::Acknowledged
     }
 
+    /// Derives the IDs of writes from an idempotency key.
+    pub fn set_idempotency(&mut self, idempotency: Option<Idempotency>) {
+        self.idempotency = idempotency;
+    }
+
     /// The id of the next write. Retries of one write share it.
-    fn next_request(&mut self) -> Option<RequestId> {
+    fn next_request(&mut self, message: &impl prost::Message) -> Option<RequestId> {
+        if let Some(idempotency) = &mut self.idempotency {
+            return Some(idempotency.next_id(|| message.encode_to_vec()));
+        }
         self.request.seq += 1;
         Some(self.request)
     }

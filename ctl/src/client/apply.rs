@@ -13,7 +13,7 @@ use crate::failure::Failure;
 impl Client {
     /// Applies service specs. `level` is the feature level that they need.
     pub async fn apply(&mut self, request: pb::ApplyRequest, level: u32) -> Result<pb::ApplyReply, Failure> {
-        let request = pb::ApplyRequest { request: self.next_request(), ..request };
+        let request = pb::ApplyRequest { request: self.next_request(&request), ..request };
         // Every attempt asks again, because a retry may reach another agent.
         self.write(request, |mut grpc, request| async move {
             if level > features::LEVEL_2_AGENT_NOTES {

@@ -19,7 +19,7 @@ macro_rules! writes {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $reply:ident;)*) => { impl Client { $(
         $(#[$doc])*
         pub async fn $name(&mut self, request: pb::$request) -> Result<pb::$reply, Failure> {
-            let request = pb::$request { request: self.next_request(), ..request };
+            let request = pb::$request { request: self.next_request(&request), ..request };
             self.write(request, |mut grpc, request| async move { grpc.$name(request).await }).await
         }
     )* } };
@@ -168,13 +168,13 @@ impl Client {
 
     /// Ends a pause.
     pub async fn resume(&mut self) -> Result<pb::ActReply, Failure> {
-        let request = pb::ResumeRequest { request: self.next_request() };
+        let request = pb::ResumeRequest { request: self.next_request(&()) };
         self.write(request, |mut grpc, request| async move { grpc.resume(request).await }).await
     }
 
     /// Encrypts all secrets with another key.
     pub async fn rotate_secret_key(&mut self) -> Result<pb::ActReply, Failure> {
-        let request = pb::RotateSecretKeyRequest { request: self.next_request() };
+        let request = pb::RotateSecretKeyRequest { request: self.next_request(&()) };
         self.write(request, |mut grpc, request| async move { grpc.rotate_secret_key(request).await }).await
     }
 

@@ -30,7 +30,8 @@ const NAMED_INSTANCES: usize = 5;
 pub async fn drill(run: &mut Run, args: DrillArgs) -> Result<Exit, Failure> {
     let request = resolve(&run.client.get_status(false).await?, &args.target)?;
     let node = Some(request.node.clone()).filter(|node| !node.is_empty());
-    let planned = run.client.drill(pb::DrillRequest { dry_run: true, ..request.clone() }).await?;
+    // Through another client, so that an idempotency key is left for the drill itself.
+    let planned = run.client.another().drill(pb::DrillRequest { dry_run: true, ..request.clone() }).await?;
     // The dry run changed nothing, and an interruption from here on must say so.
     run.client.set_editing(false);
     let instances = planned.instances.into_iter().map(DrillTarget::from).collect();

@@ -9,7 +9,7 @@ use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
 
 use super::Session;
 use crate::cli::Cli;
-use crate::client::Client;
+use crate::client::{Client, Idempotency};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Printer};
@@ -25,6 +25,8 @@ pub struct Invocation {
     pub arguments: Vec<String>,
     /// The standard input.
     pub input: Bytes,
+    /// Makes the cluster recognize the writes of a repetition.
+    pub idempotency: Option<Idempotency>,
 }
 
 /// The result of a command.
@@ -48,9 +50,9 @@ where
 /// Runs a command with the identity of a session, until it ends or the session does.
 pub async fn command(session: &Session, invocation: Invocation) -> Output {
     let failed = |failure| Output { stdout: Vec::new(), result: Err(failure) };
-    let (own, Invocation { arguments, input }) = (session.clone(), invocation);
+    let (own, Invocation { arguments, input, idempotency }) = (session.clone(), invocation);
     let running = spawn(move || async move {
-        let (result, stdout) = console::capture(input, Box::pin(run(&own, arguments))).await;
+        let (result, stdout) = console::capture(input, Box::pin(run(&own, arguments, idempotency))).await;
         Output { stdout, result }
     });
     match session.ended.run_until_cancelled(running).await {
@@ -78,9 +80,14 @@ pub fn parse(arguments: Vec<String>) -> Result<Cli, Failure> {
     })
 }
 
-async fn run(session: &Session, arguments: Vec<String>) -> Result<Exit, Failure> {
+async fn run(
+    session: &Session,
+    arguments: Vec<String>,
+    idempotency: Option<Idempotency>,
+) -> Result<Exit, Failure> {
     let Cli { global, verb } = parse(arguments)?;
-    let client = Client::with_connection(&session.connection, global.timeout.unwrap_or(TIMEOUT));
+    let mut client = Client::with_connection(&session.connection, global.timeout.unwrap_or(TIMEOUT));
+    client.set_idempotency(idempotency);
     let (out, stale, timeout, yes) =
         (Printer::new(Format::Json, true, true), global.stale, global.timeout, global.yes);
     command::with_cluster(&mut Run { client, out, own: None, stale, timeout, yes }, verb).await

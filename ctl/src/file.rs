@@ -9,6 +9,7 @@ use muster_core::spec::validate::SpecError;
 use muster_core::spec::{ServiceSpec, delegate, lint};
 use muster_text::{Node, ParseError};
 
+use crate::console;
 use crate::exit::Exit;
 
 mod folder;
@@ -137,7 +138,8 @@ impl Declared {
 /// # Errors
 /// The first thing that is wrong.
 pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
-    let files = &folder::expanded(files)?;
+    // For an HTTP client, the name only selects the syntax and appears in messages.
+    let files = &if console::is_captured() { files.to_vec() } else { folder::expanded(files)? };
     let mut all: Vec<Declared> = Vec::new();
     for file in files {
         let bytes = read(file).map_err(|source| FileError::Read { file: file.to_owned(), source })?;
@@ -156,8 +158,11 @@ pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
 }
 
 fn read(file: &str) -> std::io::Result<Vec<u8>> {
-    let source: Box<dyn Read> =
-        if file == STDIN { crate::console::input() } else { Box::new(std::fs::File::open(file)?) };
+    let source: Box<dyn Read> = if file == STDIN || console::is_captured() {
+        console::input()
+    } else {
+        Box::new(std::fs::File::open(file)?)
+    };
     let mut bytes = Vec::new();
     let length = source.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
     if u64::try_from(length).is_ok_and(|length| length <= MAX_BYTES) {

@@ -86,9 +86,12 @@ fn lines(spec: &ServiceSpec, told: fn(&RunPlan) -> String) -> Vec<String> {
     spec.tasks.iter().filter_map(of_task).collect()
 }
 
-/// The unit of a task, if this host has it.
+/// The unit of a task, if this host has it. An HTTP client must not learn about the files of the server.
 fn unit_of(task: &TaskSpec) -> Option<Result<RunPlan, Unsupported>> {
     let Driver::Unit(unit) = &task.driver else { return None };
+    if crate::console::is_captured() {
+        return None;
+    }
     let found = load::find(unit.name()).ok()?;
     Some(RunPlan::read(&found, values::of_this_host()))
 }

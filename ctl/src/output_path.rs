@@ -26,8 +26,11 @@ pub enum OutputPath {
 }
 
 impl OutputPath {
-    /// Finds out where the path leads.
+    /// Finds out where the path leads. For an HTTP client, that is always the response.
     pub fn of(path: &Path) -> Self {
+        if crate::console::is_captured() {
+            return Self::Stdout;
+        }
         let found = std::fs::metadata(path).ok();
         if path == Path::new("-") || found.as_ref().is_some_and(is_stdout) {
             return Self::Stdout;

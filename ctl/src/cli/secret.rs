@@ -23,6 +23,7 @@ Examples:
     /// Change a secret's value; services receive it at their next start
     #[command(after_help = "Examples:
   musterctl secret set db-password --from-file password.txt
+  musterctl secret set db-password --from-file password.txt --create
   pwgen 32 1 | musterctl secret set db-password --restart")]
     Set {
         /// Secret name
@@ -30,6 +31,9 @@ Examples:
         /// File to read the value from [default: stdin]
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
+        /// Create the secret if it does not exist
+        #[arg(long)]
+        create: bool,
         /// Restart all services that use the secret and wait until they run
         #[arg(long)]
         restart: bool,

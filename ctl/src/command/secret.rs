@@ -31,8 +31,9 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
             let put = put(run, &name, from_file.as_deref(), true).await?;
             run.out.show(&SecretPut::new(&name, "created", put.revision, Vec::new()))?;
         }
-        SecretVerb::Set { name, from_file, restart, detach } => {
-            let put = put(run, &name, from_file.as_deref(), false).await?;
+        SecretVerb::Set { name, from_file, create, restart, detach } => {
+            let is_new = create && !exists(run, &name).await?;
+            let put = put(run, &name, from_file.as_deref(), is_new).await?;
             if !restart && !put.used_by.is_empty() {
                 let restart = |service: &String| format!("\n  musterctl service restart {service}");
                 let restarts: String = put.used_by.iter().map(restart).collect();
@@ -42,7 +43,8 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                 ));
             }
             let restarted = if restart { put.used_by } else { Vec::new() };
-            run.out.show(&SecretPut::new(&name, "changed", put.revision, restarted.clone()))?;
+            let result = if is_new { "created" } else { "changed" };
+            run.out.show(&SecretPut::new(&name, result, put.revision, restarted.clone()))?;
             restart_services(run, &restarted, detach).await?;
         }
         SecretVerb::List => {
@@ -69,6 +71,11 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
         }
     }
     Ok(Exit::Done)
+}
+
+async fn exists(run: &mut Run, name: &str) -> Result<bool, Failure> {
+    let listed = run.client.list_secrets(pb::ListSecretsRequest::default()).await?;
+    Ok(listed.secrets.iter().any(|secret| secret.name == name))
 }
 
 async fn put(

@@ -24,7 +24,7 @@ pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
 
 fn meta_data(agent: &str) -> Option<String> {
     let path = path_of(agent);
-    if !path.is_file() {
+    if crate::console::is_captured() || !path.is_file() {
         return None;
     }
     #[expect(

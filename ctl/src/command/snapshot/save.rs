@@ -9,6 +9,7 @@ use muster_proto::v1 as pb;
 use muster_view::backup::SnapshotSaved;
 
 use super::cannot_write;
+use crate::console;
 use crate::failure::Failure;
 use crate::output::View;
 use crate::output_path::OutputPath;
@@ -22,6 +23,11 @@ pub(super) async fn save(run: &mut Run, file: &Path, recipients: Vec<String>) ->
     progress.show(&["the leader to encrypt and send the backup".to_owned()]);
     let download = run.client.download_snapshot(pb::SaveSnapshotRequest { recipients }).await?;
     drop(progress);
+    if console::is_captured() {
+        // It is not recorded as a good backup, because the server cannot know whether the download is stored.
+        return console::write(&download.file)
+            .map_err(|source| Failure::Io { doing: "sending the backup", source });
+    }
     let location = write(&destination, &download.file).map_err(|error| cannot_write(file, &error))?;
     let backup = pb::SavedBackup { location, ..download.backup };
     let recorded = if download.recordable {
@@ -45,7 +51,7 @@ fn check_destination(run: &mut Run, file: &Path, destination: &OutputPath) -> Re
              surviving voter"
                 .to_owned(),
         )),
-        OutputPath::Stdout if io::stdout().is_terminal() => {
+        OutputPath::Stdout if !console::is_captured() && io::stdout().is_terminal() => {
             Err(Failure::Usage("a backup is binary; redirect stdout or name a file".to_owned()))
         }
         OutputPath::File { path, .. } if path.is_dir() => {

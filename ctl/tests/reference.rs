@@ -1,5 +1,11 @@
 //! The generated tables of `docs/reference/json.md` and `docs/reference/events.md`: what `-o json` prints, and the kinds of events. They are made of the
-//! code's own comments and compared with the pages, which `just reference` writes.
+//! code's own comments and compared with the pages, which `just reference` writes. The same holds for the HTTP
+//! reference and the OpenAPI document.
+
+#[path = "reference/http_coverage.rs"]
+mod http_coverage;
+#[path = "reference/http_page.rs"]
+mod http_page;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -169,9 +175,17 @@ fn settle(page: &str, text: &str) {
     let (before, rest) = old.split_once("<!-- generated -->\n").expect("where the generated part begins");
     let (_, after) = rest.split_once("<!-- end of generated -->\n").expect("where it ends");
     let new = format!("{before}<!-- generated -->\n{text}<!-- end of generated -->\n{after}");
+    settle_file(page, &new);
+}
+
+/// Compares a whole file with what it should be, or writes it.
+#[track_caller]
+fn settle_file(page: &str, new: &str) {
+    let path = repository().join("docs/reference").join(page);
     if std::env::var("MUSTER_WRITE_DOCS").is_ok_and(|value| value == "1") {
         fs::write(&path, new).expect("the page to be written");
     } else {
+        let old = fs::read_to_string(&path).expect("the page");
         assert!(old == new, "docs/reference/{page} is not up to date: run 'just reference'");
     }
 }
@@ -184,4 +198,23 @@ fn the_fields_of_json_are_those_of_the_page() {
 #[test]
 fn the_kinds_of_events_are_those_of_the_page() {
     settle("events.md", &kinds());
+}
+
+#[test]
+fn the_openapi_document_is_current() {
+    settle_file("openapi.json", &format!("{:#}\n", musterctl::http::api::openapi::document()));
+}
+
+#[test]
+fn the_http_reference_is_current() {
+    let commands =
+        http_coverage::COMMANDS_WITHOUT_ROUTE.iter().map(|(name, why)| format!("| `{name}` | {why} |\n"));
+    let flags = http_coverage::FLAGS_WITHOUT_PARAMETER.iter();
+    let flags = flags.map(|(name, flag, why)| format!("| `{name} --{flag}` | {why} |\n"));
+    let rows: String = commands.chain(flags).collect();
+    let routes = http_page::render(&musterctl::http::api::openapi::document());
+    settle(
+        "http-api.md",
+        &format!("{routes}\n## Commands without a route\n\n| Command | Reason |\n|---|---|\n{rows}"),
+    );
 }

@@ -1,0 +1,252 @@
+//! Generates the OpenAPI 3.1 document from the table of routes.
+
+use std::collections::BTreeMap;
+
+use muster_core::command::UserRole;
+use muster_view::status::Status;
+use muster_view::watch::{StatusChange, Tick};
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value, json};
+
+use super::body::SERVICE_FILE_TYPES;
+use super::parameter::{Parameter, Place};
+use super::request::{MAX_KEY_BYTES, MAX_NAME_BYTES, MIN_SECRET_KEY_BYTES};
+use super::route::{DryRun, Input, Output, Route};
+use super::table::GROUPS;
+
+/// The error statuses, each with its name among the components and its meaning.
+const ERRORS: [(u16, &str, &str); 12] = [
+    (400, "BadRequest", "A parameter or the service file is invalid, or a parameter is unknown."),
+    (401, "Unauthenticated", "The token or certificate is missing, expired or revoked."),
+    (403, "Forbidden", "The caller's role does not permit the operation."),
+    (404, "NotFound", "The object or the route does not exist."),
+    (
+        409,
+        "Refused",
+        "The cluster refused the operation, it needs `confirm=true`, or its goal cannot be reached.",
+    ),
+    (412, "RevisionChanged", "There was a change after `if_revision`."),
+    (413, "TooLarge", "The body is too large."),
+    (415, "UnsupportedMediaType", "The `Content-Type` is missing or not supported."),
+    (429, "TooManyRequests", "A limit on concurrent requests or streams is reached."),
+    (502, "TargetFailed", "A task, hook or backup destination failed."),
+    (503, "Unavailable", "The cluster has no quorum or no leader, or a node is unreachable."),
+    (504, "TimedOut", "The time limit has passed. A write may have been applied."),
+];
+
+/// Returns the OpenAPI document.
+#[must_use]
+pub fn document() -> Value {
+    let mut settings = SchemaSettings::draft2020_12().for_serialize();
+    settings.definitions_path = "/components/schemas".into();
+    let mut generator = settings.into_generator();
+    let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
+    let tagged = GROUPS.iter().flat_map(|(tag, routes)| routes.iter().map(move |route| (*tag, route)));
+    for (position, (tag, route)) in tagged.enumerate() {
+        let mut operation = operation(route, &mut generator);
+        operation["tags"] = json!([tag]);
+        operation["x-muster-order"] = position.into();
+        paths.entry(route.path()).or_default().insert(route.method().to_lowercase(), operation);
+    }
+    let mut schemas = generator.take_definitions(true);
+    schemas.insert("Error".to_owned(), error_schema());
+    let error = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Error" } } });
+    let responses: BTreeMap<&str, Value> = ERRORS
+        .iter()
+        .map(|(_, name, about)| (*name, json!({ "description": about, "content": error })))
+        .collect();
+    let header = |about: &str, kind: &str| json!({ "description": about, "schema": { "type": kind } });
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Muster HTTP API",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "Each operation runs a musterctl command and returns its JSON output. Responses can gain fields.",
+        },
+        "tags": GROUPS.map(|(name, _)| json!({ "name": name })),
+        "security": [{ "token": [] }, { "certificate": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "responses": responses,
+            "headers": {
+                "Muster-Command": header("The equivalent musterctl command.", "string"),
+                "Muster-Exit-Status": header("Its exit status; 2 means changes pending or attention needed.", "integer"),
+            },
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer", "description": "From 'musterctl user token create'." },
+                "certificate": { "type": "mutualTLS", "description": "From 'musterctl user create'." },
+            },
+        },
+    })
+}
+
+fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
+    let (body, query): (Vec<Parameter>, Vec<Parameter>) =
+        route.parameters().into_iter().partition(|parameter| parameter.place == Place::Body);
+    let role = match route.role {
+        UserRole::Viewer => "viewer",
+        UserRole::Operator => "operator",
+        UserRole::Admin => "admin",
+    };
+    let preview = match route.dry_run {
+        DryRun::Command(command, _) => Some(command),
+        DryRun::Flag(_) => None,
+    };
+    let commands: Vec<&str> =
+        Some(route.command).filter(|it| !it.is_empty()).into_iter().chain(preview).collect();
+    let flags: Vec<&str> =
+        route.flags.iter().copied().chain(route.fixed.iter().map(|flag| flag_name(flag))).collect();
+    let mut operation = json!({
+        "operationId": route.id,
+        "summary": route.describe(),
+        "description": format!("Requires the role {role}."),
+        "parameters": parameters(route, &query),
+        "responses": responses(route, generator),
+        "x-muster-role": role,
+        "x-muster-commands": commands,
+        "x-muster-flags": flags,
+        "x-muster-rpcs": route.rpcs,
+    });
+    if let Some(body) = request_body(route, &body) {
+        operation["requestBody"] = body;
+    }
+    operation
+}
+
+/// The name of a flag that is written as `--NAME` or `--NAME=VALUE`.
+fn flag_name(flag: &str) -> &str {
+    flag.trim_start_matches('-').split('=').next().unwrap_or_default()
+}
+
+fn parameters(route: &Route, query: &[Parameter]) -> Vec<Value> {
+    let name = route.path_parameter().map(|name| {
+        let schema = json!({ "type": "string", "minLength": 1, "maxLength": MAX_NAME_BYTES });
+        json!({ "name": name, "in": "path", "required": true, "description": format!("The {name}"), "schema": schema })
+    });
+    let query = query.iter().map(|it| {
+        let Parameter { name, required, description, .. } = it;
+        json!({ "name": name, "in": "query", "required": required, "description": description, "schema": it.schema() })
+    });
+    let key = (route.is_write() && route.deduplicated).then(|| {
+        let shortest = if route.input == Input::Secret { MIN_SECRET_KEY_BYTES } else { 1 };
+        json!({
+            "name": "Idempotency-Key", "in": "header",
+            "description": "A unique value. A retry with the same value, on any agent, is not applied again.",
+            "schema": { "type": "string", "minLength": shortest, "maxLength": MAX_KEY_BYTES },
+        })
+    });
+    let cursor = (route.command == "events").then(|| {
+        json!({
+            "name": "Last-Event-ID", "in": "header",
+            "description": "With `follow`, resume after the event with this ID.",
+            "schema": { "type": "string", "pattern": "^[0-9]+\\.[0-9]+$" },
+        })
+    });
+    name.into_iter().chain(query).chain(key).chain(cursor).collect()
+}
+
+fn request_body(route: &Route, fields: &[Parameter]) -> Option<Value> {
+    if route.input == Input::ServiceFile {
+        let content = SERVICE_FILE_TYPES.map(|(media_type, _)| {
+            let kind =
+                if media_type == "application/json" { json!(["object", "array"]) } else { json!("string") };
+            (media_type, json!({ "schema": { "type": kind } }))
+        });
+        return Some(
+            json!({ "description": "A service file.", "required": true, "content": BTreeMap::from(content) }),
+        );
+    }
+    let property = |field: &Parameter| {
+        let mut schema = field.schema();
+        schema["description"] = field.description.as_str().into();
+        (field.name.clone(), schema)
+    };
+    let properties: Map<String, Value> = fields.iter().map(property).collect();
+    let required: Vec<&str> = fields.iter().filter(|it| it.required).map(|it| it.name.as_str()).collect();
+    let schema = json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false });
+    let body =
+        json!({ "required": !required.is_empty(), "content": { "application/json": { "schema": schema } } });
+    (!fields.is_empty()).then_some(body)
+}
+
+fn responses(route: &Route, generator: &mut SchemaGenerator) -> Map<String, Value> {
+    let applies = |status: u16| match status {
+        412 => route.is_conditional(),
+        413 | 415 | 502 => route.is_write(),
+        _ => true,
+    };
+    let errors = ERRORS.iter().filter(|(status, ..)| applies(*status));
+    let mut all: Map<String, Value> = errors
+        .map(|(status, name, _)| {
+            (status.to_string(), json!({ "$ref": format!("#/components/responses/{name}") }))
+        })
+        .collect();
+    let mut success = json!({ "description": "Success.", "content": content(route, generator) });
+    if !route.command.is_empty() {
+        let names = ["Muster-Command", "Muster-Exit-Status"];
+        let headers = names.map(|name| (name, json!({ "$ref": format!("#/components/headers/{name}") })));
+        success["headers"] = json!(BTreeMap::from(headers));
+    }
+    all.insert("200".to_owned(), success);
+    all
+}
+
+fn content(route: &Route, generator: &mut SchemaGenerator) -> Value {
+    let result = match route.output {
+        Output::File(media_type) => return json!({ media_type: {} }),
+        Output::Watch => {
+            let events = [
+                ("snapshot", generator.subschema_for::<Status>().to_value()),
+                ("change", generator.subschema_for::<StatusChange>().to_value()),
+                ("tick", generator.subschema_for::<Tick>().to_value()),
+            ];
+            return json!({ "text/event-stream": event_stream(&events) });
+        }
+        Output::Document => json!({ "type": "object" }),
+        Output::Json(schema) => schema(generator).to_value(),
+        Output::OneOrMany(schema) => {
+            let one = schema(generator).to_value();
+            json!({ "anyOf": [one, { "type": "array", "items": one }] })
+        }
+        Output::Lines(key, schema) => {
+            let array = json!({ "type": "array", "items": schema(generator) });
+            json!({ "type": "object", "required": [key], "properties": { key: array } })
+        }
+    };
+    let (DryRun::Flag(plan) | DryRun::Command(_, plan)) = route.dry_run;
+    let plan = route.has_dry_run().then(|| plan(generator).to_value()).filter(|plan| *plan != result);
+    let schema = match plan {
+        Some(plan) => json!({ "anyOf": [result, plan] }),
+        None => result,
+    };
+    let mut content = json!({ "application/json": { "schema": schema } });
+    if let (Output::Lines(_, item), true) = (route.output, route.flags.contains(&"follow")) {
+        let names: &[&str] = if route.command == "events" { &["event", "missing"] } else { &["line"] };
+        let events: Vec<_> = names.iter().map(|name| (*name, item(generator).to_value())).collect();
+        content["text/event-stream"] = event_stream(&events);
+    }
+    content
+}
+
+/// Describes a stream. OpenAPI 3.1 has no keyword for events, so an extension maps their names to the schemas of their data.
+fn event_stream(events: &[(&str, Value)]) -> Value {
+    let end = ("end", json!({ "$ref": "#/components/schemas/Error" }));
+    let events: BTreeMap<&str, Value> = events.iter().cloned().chain([end]).collect();
+    json!({ "schema": { "type": "string", "description": "Server-sent events." }, "x-muster-events": events })
+}
+
+fn error_schema() -> Value {
+    let error = json!({
+        "type": "object",
+        "required": ["code", "message", "hint"],
+        "properties": {
+            "code": { "type": "string", "pattern": "^MU[0-9]{4}$", "description": "The stable error code." },
+            "message": { "type": "string", "description": "The object and the cause." },
+            "hint": { "type": ["string", "null"], "description": "The remedy." },
+        },
+    });
+    let result = json!({ "description": "The output of the command before it failed, if any." });
+    json!({ "type": "object", "required": ["error"], "properties": { "error": error, "result": result } })
+}

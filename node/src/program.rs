@@ -15,7 +15,6 @@ use crate::command::{
 use crate::node::{self, NodeError, RunOptions};
 use crate::telemetry;
 use muster_base::notify;
-use muster_config::LogFormat;
 use muster_dev::demo_service;
 use muster_runners::container::{self, Inside};
 use muster_runners::mount;
@@ -113,7 +112,7 @@ fn agent(args: &Agent) -> Result<(), CommandError> {
     muster_guard::keep_files_private();
     let variables: Vec<_> = std::env::vars().collect();
     let config = muster_config::load(args.config.config.as_deref(), &variables).map_err(NodeError::from)?;
-    telemetry::start(&config.log.level, config.log.format == LogFormat::Json);
+    telemetry::start(&config);
     telemetry::end_on_panic();
     // Keys and values of secrets are in memory. This is before anything else could have been read.
     if let Err(error) = nix::sys::prctl::set_dumpable(false) {

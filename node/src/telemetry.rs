@@ -1,15 +1,25 @@
 //! Sets up the agent's logging.
 
+mod labels;
+
 use std::io::{self, Write};
 
 use muster_config::log_filter::filter;
+use muster_config::{Config, LogFormat};
 
-/// Starts logging to stderr, from this level or filter on.
-pub fn start(level: &str, as_json: bool) {
-    let filter = filter(level);
+use self::labels::Labelled;
+
+/// Starts logging to stderr, with the configured level and format.
+pub fn start(config: &Config) {
+    let filter = filter(&config.log.level);
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| OneLine(io::stderr()));
     // Only the first call in a process counts; tests may have set a subscriber of their own.
-    let started = if as_json { builder.json().try_init() } else { builder.with_ansi(false).try_init() };
+    let started = if config.log.format == LogFormat::Json {
+        let node = config.node_name().ok().map(|name| name.to_string());
+        builder.json().map_event_format(|json| Labelled { json, node }).try_init()
+    } else {
+        builder.with_ansi(false).try_init()
+    };
     if started.is_err() {
         tracing::debug!("logging is already initialized");
     }

@@ -200,6 +200,7 @@ impl Link {
             report: Box::new(report),
         };
         let command = Command::Promotion { service: slot.service.clone(), command };
+        let instance = slot.clone();
         Box::pin(async move {
             match submit.submit(command).await {
                 Ok(reply) => {
@@ -208,7 +209,7 @@ impl Link {
                     let _is_applied = tokio::time::timeout(APPLY_TIME, applied).await;
                 }
                 Err(error) => {
-                    tracing::debug!("the report of a replica was not recorded: {error}");
+                    tracing::debug!(%instance, "the report of a replica was not recorded: {error}");
                     sleep(RETRY_PAUSE).await;
                 }
             }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use muster_core::command::{Command, Observation, Stopped};
+use muster_core::command::{Command, Observation, StopCause, Stopped};
 use muster_core::id::SlotId;
+use muster_core::state::slot::InstanceState;
 use tokio::sync::Notify;
 
 use muster_base::submit::{Submit, SubmitError};
@@ -34,6 +35,30 @@ impl Report {
             Self::Observed(observation) => (Kind::Observed, observation.slot.clone()),
             Self::Stopped(stopped) => (Kind::Stopped, stopped.slot.clone()),
             Self::PrimaryExited(slot, _) => (Kind::PrimaryExited, slot.clone()),
+        }
+    }
+
+    /// Writes the change to the agent's log.
+    fn log(&self) {
+        let (instance, generation, state, reason) = match self {
+            Self::Observed(seen) => (&seen.slot, seen.generation, seen.state, seen.message.as_deref()),
+            Self::Stopped(Stopped { slot, generation, why, .. }) => match why {
+                StopCause::Revoked => (slot, *generation, InstanceState::Stopped, None),
+                StopCause::Killed { message } => {
+                    (slot, *generation, InstanceState::Stopped, Some(message.as_str()))
+                }
+                StopCause::Failed { message } => {
+                    (slot, *generation, InstanceState::Failed, Some(message.as_str()))
+                }
+            },
+            Self::PrimaryExited(instance, _) => return tracing::info!(%instance, "the primary has exited"),
+        };
+        let is_fault = matches!(state, InstanceState::Failed | InstanceState::Unhealthy);
+        let (generation, state) = (generation.0, state.as_str());
+        if is_fault {
+            tracing::warn!(%instance, generation, state, reason, "the state of an instance has changed");
+        } else {
+            tracing::info!(%instance, generation, state, reason, "the state of an instance has changed");
         }
     }
 
@@ -104,6 +129,7 @@ pub struct Reporter {
 impl Reporter {
     /// Queues a report in place of an older one of the same slot.
     pub fn report(&self, report: Report) {
+        report.log();
         let key = report.key();
         let mut entries = self.shared.entries();
         if key.0 == Kind::Stopped
@@ -140,11 +166,11 @@ async fn send(submit: &dyn Submit, report: Report) -> (Key, Option<Report>) {
         Ok(_) => (key, None),
         Err(SubmitError::Refused(refusal)) => {
             // Mostly a placement that is gone meanwhile (MU1020): then there is nothing left to tell.
-            tracing::debug!(slot = %key.1, "a report was refused: {refusal}");
+            tracing::debug!(instance = %key.1, "a report was refused: {refusal}");
             (key, None)
         }
         Err(SubmitError::Unavailable(why)) => {
-            tracing::debug!(slot = %key.1, "a report is delayed: {why}");
+            tracing::debug!(instance = %key.1, "a report is delayed: {why}");
             tokio::time::sleep(RETRY_PAUSE).await;
             (key, Some(report))
         }
@@ -154,10 +180,8 @@ async fn send(submit: &dyn Submit, report: Report) -> (Key, Option<Report>) {
 #[cfg(test)]
 mod tests {
     use futures::future::BoxFuture;
-    use muster_core::command::StopCause;
     use muster_core::id::{Generation, NodeId, ServiceName};
     use muster_core::state::apply::Reply;
-    use muster_core::state::slot::InstanceState;
 
     use super::*;
 

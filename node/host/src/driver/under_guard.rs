@@ -101,7 +101,9 @@ impl UnderGuard {
         drop(secrets);
         match self.guard.call(Request::StartTask(Box::new(start)), START_TIME).await {
             Ok(Reply::Started { notes, .. }) => {
-                notes.iter().for_each(|note| tracing::info!(task = %order.id, "{note}"));
+                notes
+                    .iter()
+                    .for_each(|note| tracing::info!(instance = %order.id.slot, task = %order.id, "{note}"));
                 Ok(())
             }
             Ok(_) => Err(DriverError::Unknown(GuardError::Unexpected)),

@@ -125,7 +125,7 @@ async fn exec(driver: &dyn Driver, id: &TaskId, argv: &[String], timeout: Durati
 }
 
 fn without_answer(id: &TaskId, error: &DriverError) -> Option<Health> {
-    tracing::debug!(task = %id, "a health check returned no result: {error}");
+    tracing::debug!(instance = %id.slot, task = %id, "a health check returned no result: {error}");
     None
 }
 

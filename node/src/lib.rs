@@ -14,3 +14,4 @@ pub mod node;
 mod notices;
 pub mod program;
 pub mod telemetry;
+mod traces;

@@ -12,6 +12,7 @@ mod programs;
 mod restarts;
 mod services;
 mod timing;
+mod traces;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,8 @@ pub struct Monitor {
     pub name: NodeName,
     /// The directory of the Raft log.
     pub raft_dir: PathBuf,
+    /// The results of exporting traces.
+    pub traces: watch::Receiver<muster_api::trace_status::TraceStatus>,
     /// The applied state.
     pub state: watch::Receiver<Arc<State>>,
     /// Submits reports.
@@ -76,6 +79,7 @@ enum Probe {
     Mounts,
     Failover,
     Timing,
+    Traces,
     Links,
 }
 
@@ -100,6 +104,7 @@ impl Monitor {
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
                 self.watch_timing(&findings),
+                self.watch_traces(&findings),
                 self.watch_guard(&findings, &down_links),
                 self.assemble(&findings, &down_links),
                 self.submit(),

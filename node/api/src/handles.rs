@@ -75,6 +75,8 @@ pub struct Handles {
     pub live: Option<ReloadableCredentials>,
     /// The keys that secrets are encrypted with.
     pub keyring: Keyring,
+    /// The results of exporting traces.
+    pub traces: watch::Sender<crate::trace_status::TraceStatus>,
     /// What was refused at the door.
     pub rejections: Rejections,
     /// What is refused and goes to the audit trail.

@@ -16,6 +16,7 @@ pub mod handles;
 pub mod http;
 mod ops;
 pub mod subprocess;
+pub mod trace_status;
 
 pub use self::grpc::{Api, InProcess, serve};
 use self::ops::local_status;

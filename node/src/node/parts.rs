@@ -131,6 +131,7 @@ impl Parts {
             joins: muster_auth::join_rate::JoinRate::default(),
             live: node_io.live.clone(),
             keyring: self.keyring.clone(),
+            traces: watch::Sender::default(),
             rejections,
             recorder: recorder.clone(),
             superseded: self.superseded.clone(),
@@ -165,6 +166,7 @@ impl Parts {
         running: &CancellationToken,
         tasks: &TaskTracker,
     ) {
+        tasks.spawn(crate::traces::run(self.options.config.traces.clone(), handles.clone(), running.clone()));
         tasks.spawn(self.monitor(report, handles).run(running.clone()));
         tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
         tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
@@ -193,6 +195,7 @@ impl Parts {
             me: handles.me,
             name: self.origin.name.clone(),
             raft_dir: self.directory.raft(),
+            traces: handles.traces.subscribe(),
             state: handles.published.state.clone(),
             proposer: handles.proposer.clone(),
             raft: handles.raft.clone(),

@@ -246,6 +246,7 @@ impl Solo {
             agent,
             warnings: Arc::new([]),
             superseded: watch::Sender::default(),
+            traces: watch::Sender::default(),
         };
         let stop = CancellationToken::new();
         let mut servers = JoinSet::new();

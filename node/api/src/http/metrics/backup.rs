@@ -2,36 +2,27 @@
 
 use std::time::Duration;
 
-use metrics::{describe_gauge, gauge};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 
+use super::family::Gauge;
 use super::float;
 
 pub(super) fn record(state: &State) {
-    describe_gauge!(
-        "muster_backup_last_success_timestamp_seconds",
-        "Unix time of the last good backup, scheduled or manual; 0 if there has never been one."
-    );
-    describe_gauge!(
-        "muster_backup_last_failure_timestamp_seconds",
-        "Unix time of the latest scheduled backup if it failed; otherwise 0."
-    );
-    describe_gauge!(
-        "muster_backup_interval_seconds",
-        "Interval of the backup schedule; 0 without a schedule."
-    );
-    describe_gauge!(
-        "muster_backup_size_bytes",
-        "Size of the last good backup; 0 if there has never been one."
-    );
     let backups = &state.backups;
     let seconds = |time: Timestamp| Duration::from_millis(time.0).as_secs_f64();
-    gauge!("muster_backup_last_success_timestamp_seconds")
-        .set(backups.last_good.as_ref().map_or(0.0, |last| seconds(last.time)));
-    gauge!("muster_backup_last_failure_timestamp_seconds")
-        .set(backups.last_failure.as_ref().map_or(0.0, |last| seconds(last.time)));
-    gauge!("muster_backup_interval_seconds")
+    Gauge::new(
+        "muster_backup_last_success_timestamp_seconds",
+        "Unix time of the last good backup, scheduled or manual; 0 if there has never been one.",
+    )
+    .set(backups.last_good.as_ref().map_or(0.0, |last| seconds(last.time)));
+    Gauge::new(
+        "muster_backup_last_failure_timestamp_seconds",
+        "Unix time of the latest scheduled backup if it failed; otherwise 0.",
+    )
+    .set(backups.last_failure.as_ref().map_or(0.0, |last| seconds(last.time)));
+    Gauge::new("muster_backup_interval_seconds", "Interval of the backup schedule; 0 without a schedule.")
         .set(backups.schedule.as_ref().map_or(0.0, |(schedule, _)| schedule.every.as_secs_f64()));
-    gauge!("muster_backup_size_bytes").set(backups.last_good.as_ref().map_or(0.0, |last| float(last.bytes)));
+    Gauge::new("muster_backup_size_bytes", "Size of the last good backup; 0 if there has never been one.")
+        .set(backups.last_good.as_ref().map_or(0.0, |last| float(last.bytes)));
 }

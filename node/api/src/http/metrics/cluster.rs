@@ -1,0 +1,60 @@
+//! Metrics about the quorum, nodes, services and problems, from this node's view of the cluster.
+
+use muster_proto::v1::ClusterStatus;
+
+use super::family::Gauge;
+use super::{count, float};
+
+const MEBIBYTE: f64 = 1_048_576.0;
+
+pub(super) fn record(status: &ClusterStatus) {
+    Gauge::new("muster_revision", "The revision of this node's copy of the state.")
+        .set(float(status.revision));
+    Gauge::new("muster_quorum_voters", "Number of voters.").set(status.voters);
+    Gauge::new("muster_quorum_voters_alive", "Number of voters that are up.").set(status.voters_alive);
+    Gauge::new("muster_quorum_margin", "Number of further voters that can fail without losing the quorum.")
+        .set(status.margin);
+    problems(status);
+    nodes(status);
+    services(status);
+}
+
+fn problems(status: &ClusterStatus) {
+    Gauge::new("muster_problems", "The number of problems that the status lists.")
+        .set(count(status.problems.len()));
+    let by_kind = Gauge::new("muster_problem", "Problems by node, kind and service.");
+    for problem in &status.problems {
+        by_kind.increment_for(&[
+            ("node", problem.node.as_str()),
+            ("kind", problem.kind.as_str()),
+            ("service", problem.service.as_str()),
+        ]);
+    }
+}
+
+fn nodes(status: &ClusterStatus) {
+    let by_state = Gauge::new("muster_nodes", "Nodes by state.");
+    for state in ["joining", "alive", "suspect", "lost"] {
+        let matching = status.nodes.iter().filter(|node| node.state == state);
+        by_state.set_for(&[("state", state)], count(matching.count()));
+    }
+    let instances = Gauge::new("muster_node_instances", "Instances placed on a node.");
+    let memory = Gauge::new("muster_node_memory_used_bytes", "Memory reserved on a node.");
+    for node in &status.nodes {
+        let labels = [("node", node.name.as_str())];
+        instances.set_for(&labels, node.instances);
+        memory.set_for(&labels, f64::from(node.used.as_ref().map_or(0, |used| used.memory_mib)) * MEBIBYTE);
+    }
+}
+
+fn services(status: &ClusterStatus) {
+    let wanted = Gauge::new("muster_service_wanted", "Desired number of instances of a service.");
+    let running = Gauge::new("muster_service_running", "Running instances of a service.");
+    let healthy = Gauge::new("muster_service_healthy", "Running and healthy instances of a service.");
+    for service in &status.services {
+        let labels = [("service", service.name.as_str())];
+        wanted.set_for(&labels, service.wanted);
+        running.set_for(&labels, service.running);
+        healthy.set_for(&labels, service.healthy);
+    }
+}

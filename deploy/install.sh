@@ -63,6 +63,9 @@ put 644 "$here/systemd/libpod-scope.conf" /usr/lib/systemd/system/libpod-.scope.
 put 644 "$here/needrestart.conf" /etc/needrestart/conf.d/muster.conf
 put 644 "$here/agent.toml" /usr/share/doc/muster/agent.toml
 put 644 "$here/prometheus/muster.rules.yml" /usr/share/doc/muster/muster.rules.yml
+for file in prometheus/prometheus.yml alertmanager/alertmanager.yml grafana/muster.json loki/muster.alloy; do
+    put 644 "$here/$file" "/usr/share/doc/muster/${file#*/}"
+done
 # The pages keep their places to each other, so that their links lead somewhere.
 (cd "$root" && ls ./*.md LICENSE && find ./docs -name '*.md' -o -name '*.svg' -o -name '*.json') | while read -r page; do
     put 644 "$root/$page" "/usr/share/doc/muster/${page#./}"

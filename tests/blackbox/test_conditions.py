@@ -1,6 +1,7 @@
 """`--dry-run` and `--if-revision` of the operations on services and nodes."""
 
 import pytest
+
 from cluster import service_file
 
 

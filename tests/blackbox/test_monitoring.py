@@ -16,6 +16,8 @@ from support import REPOSITORY, TIMEOUT, background, free_port, require_tool, wa
 DEPLOY = REPOSITORY / "deploy"
 RULES_FILE = DEPLOY / "prometheus/muster.rules.yml"
 ALERTMANAGER_FILE = DEPLOY / "alertmanager/alertmanager.yml"
+# Seconds. Prometheus repeats an alert only once a minute.
+RESEND_TIMEOUT = 180
 RULES = [rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]]
 DASHBOARD = json.loads((DEPLOY / "grafana/muster.json").read_text())
 PANELS = {panel["title"]: panel for panel in DASHBOARD["panels"] if panel["type"] != "row"}
@@ -267,11 +269,12 @@ def test_a_lost_quorum_pages_although_another_cluster_has_a_leader(alertmanager)
         wait_for(lambda: len(prometheus.query("muster_raft_is_leader == 1")) == 2, "both leaders")
         for node in a.nodes[:2]:
             node.kill()
-        wait_for(lambda: ("pager", "a", "MusterQuorumLost") in notified(receiver), "the page")
+        wait_for(lambda: ("pager", "a", "MusterQuorumLost") in notified(receiver), "the page", RESEND_TIMEOUT)
         assert {cluster for _, cluster, _ in notified(receiver)} == {"a"}
         for node in a.nodes[:2]:
             node.start()
         wait_for(
             lambda: any(json.loads(request.body)["status"] == "resolved" for request in receiver.requests),
             "the alert to be resolved",
+            RESEND_TIMEOUT,
         )

@@ -8,7 +8,7 @@ use crate::text;
 /// The number of intervals on a time axis.
 const INTERVALS: u64 = 4;
 /// The estimated width of one character of a label, in ten-thousandths of the track.
-const CHARACTER_WIDTH: u64 = 120;
+const CHARACTER_WIDTH: u64 = 95;
 
 /// A linear scale from zero.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +26,11 @@ impl Scale {
         Self(STEPS.into_iter().find(|step| *step >= least).unwrap_or_else(hours).saturating_mul(INTERVALS))
     }
 
-    /// Returns the scale for these recoveries. It includes the targets that are at most three times the longest recovery.
+    /// Returns the scale for these recoveries. It includes the targets that are at most twice the longest recovery.
     pub fn of(recoveries: &[&Recovery]) -> Self {
         let longest = recoveries.iter().map(|recovery| elapsed(recovery)).max().unwrap_or(0);
         let targets = recoveries.iter().filter_map(|recovery| recovery.rto_ms);
-        let target = targets.filter(|target| *target <= longest.saturating_mul(3)).max().unwrap_or(0);
+        let target = targets.filter(|target| *target <= longest.saturating_mul(2)).max().unwrap_or(0);
         Self::covering(longest.saturating_add(longest / 20).max(target))
     }
 
@@ -115,10 +115,11 @@ pub fn segment(scale: Scale, class: &str, from_ms: u64, length_ms: u64, label: &
     }
 }
 
-/// The period after a recovery has ended, up to the end of the scale.
-pub fn healthy(scale: Scale, recovery: &Recovery) -> Markup {
+/// The period after a recovery has ended, up to the current time.
+pub fn healthy(scale: Scale, recovery: &Recovery, now_ms: u64) -> Markup {
+    let since_ms = now_ms.saturating_sub(recovery.began_ms).saturating_sub(elapsed(recovery));
     html! {
-        @if recovery.healthy.is_some() { (segment(scale, "healthy", elapsed(recovery), u64::MAX, "healthy")) }
+        @if recovery.healthy.is_some() { (segment(scale, "healthy", elapsed(recovery), since_ms, "healthy")) }
     }
 }
 

@@ -49,7 +49,7 @@ fn row(context: &Context<'_>, record: &Record) -> Markup {
     html! {
         tr data-key={ (record.revision) "." (record.sequence) } data-audit=(record.verb) data-outcome=(record.outcome) {
             td { (text::time(&record.time, context.now_ms)) }
-            td { (record.actor) @if record.role != record.actor { " " span.dim.wide { (record.role) } } }
+            td { (record.actor) @if matches!(record.role, "viewer" | "operator" | "admin") { " " span.dim.wide { (record.role) } } }
             td.wrap {
                 b { (record.verb) } " " (record.target.as_deref().unwrap_or_default())
                 @if record.count > 1 { " (" (number(record.count)) " times)" }

@@ -73,10 +73,19 @@ pub(super) fn brief(context: &Context<'_>, events: &[Event]) -> Markup {
                     li data-key=(event.cursor) data-event=(event.kind) {
                         (text::time(&event.time, context.now_ms))
                         span class={ "dot " (state::event(event).class()) } {}
-                        span.message title=(event.message) { (event.message) }
+                        span.message title=(event.message) { (short(&event.message)) }
                     }
                 }
             }
         }
+    }
+}
+
+/// Shortens "instance web/0 is running" to "web/0 is running", with the name in bold.
+fn short(message: &str) -> Markup {
+    let rest = ["instance ", "node ", "service "].into_iter().find_map(|noun| message.strip_prefix(noun));
+    match rest.and_then(|rest| rest.split_once(' ')) {
+        Some((name, predicate)) => html! { b { (name) } " " (predicate) },
+        None => html! { (message) },
     }
 }

@@ -40,7 +40,13 @@ pub fn latest(context: &Context<'_>, list: &RecoveryList) -> Markup {
         }
     };
     let button = html! { a.button href=(href) { "Open the recovery" } };
-    timeline(context, &all, is_partial, &button, &html! { (lanes(&all[..all.len().min(MAX_LANES)])) (more) })
+    timeline(
+        context,
+        &all,
+        is_partial,
+        &button,
+        &html! { (lanes(context, &all[..all.len().min(MAX_LANES)])) (more) },
+    )
 }
 
 /// The card of one failover. `is_partial` means that `all` may lack some of its instances.
@@ -67,7 +73,7 @@ pub fn timeline(
                 span.badge { (widget::icon(tone.icon(), "")) }
                 div {
                     h2 {
-                        (headline(first)) " " @if is_partial { "At least " }
+                        (headline(first)) ". " @if is_partial { "At least " }
                         @if open > 0 { (plural(open, "instance")) (if open == 1 { " is" } else { " are" }) " recovering." }
                         @else if healthy > 0 { (plural(healthy, "instance")) " recovered in " (duration(slowest)) "." }
                         @else { (plural(abandoned, "instance")) " did not recover." }
@@ -102,11 +108,11 @@ pub fn timeline(
 fn headline(recovery: &Recovery) -> String {
     let Recovery { from, instance, .. } = recovery;
     match recovery.cause.as_str() {
-        _ if recovery.drill.is_some() => format!("Drill on {from}."),
-        "host-lost" => format!("{from} was lost."),
-        "lease-released" => format!("{from} released its lease."),
-        "host-fenced" => format!("{from} was fenced."),
-        _ => format!("{instance} failed on {from}."),
+        _ if recovery.drill.is_some() => format!("Drill on {from}"),
+        "host-lost" => format!("{from} was lost"),
+        "lease-released" => format!("{from} released its lease"),
+        "host-fenced" => format!("{from} was fenced"),
+        _ => format!("{instance} failed on {from}"),
     }
 }
 
@@ -116,7 +122,7 @@ pub fn href(recovery: &Recovery) -> String {
 }
 
 /// One lane for each instance.
-pub fn lanes(recoveries: &[&Recovery]) -> Markup {
+pub fn lanes(context: &Context<'_>, recoveries: &[&Recovery]) -> Markup {
     let scale = Scale::of(recoveries);
     html! {
         .lanes data-key="lanes" {
@@ -128,7 +134,7 @@ pub fn lanes(recoveries: &[&Recovery]) -> Markup {
                         (widget::path(Some(&recovery.from), recovery.to.as_deref()))
                     }
                     (chart::track(&html! {
-                        (chart::healthy(scale, recovery))
+                        (chart::healthy(scale, recovery, context.now_ms))
                         @for phase in chart::phases(recovery) {
                             (chart::segment(scale, phase.name, phase.from_ms, phase.length_ms, phase.label))
                         }
@@ -176,7 +182,7 @@ pub fn phases(context: &Context<'_>, recovery: &Recovery, extra: &Markup) -> Mar
                 .lane {
                     .who { b { (title) } span { (subject) } }
                     (chart::track(&html! {
-                        @if position + 1 == phases.len() { (chart::healthy(scale, recovery)) }
+                        @if position + 1 == phases.len() { (chart::healthy(scale, recovery, context.now_ms)) }
                         (chart::segment(scale, phase.name, phase.from_ms, phase.length_ms, phase.label))
                         (chart::markers(scale, recovery))
                     }))
@@ -193,6 +199,6 @@ pub fn phases(context: &Context<'_>, recovery: &Recovery, extra: &Markup) -> Mar
             }
         }
     };
-    let subtitle = format!("{} {}", headline(recovery), text::ago(recovery.began_ms, context.now_ms));
+    let subtitle = format!("{}, {}", headline(recovery), text::ago(recovery.began_ms, context.now_ms));
     widget::card("phases", &format!("Recovery of {}", recovery.instance), &subtitle, extra, &content)
 }

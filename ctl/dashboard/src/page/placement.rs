@@ -11,7 +11,7 @@ use crate::text::plural;
 use crate::{Context, Loaded, widget};
 
 /// The number of nodes whose verdicts are listed.
-const MAX_VERDICTS: usize = 8;
+const MAX_VERDICTS: usize = 6;
 
 /// The card for the instance in the parameter `instance`, or else for the first of `instances`.
 pub(super) fn card(context: &Context<'_>, service: &Service, instances: &[&Instance]) -> Markup {
@@ -54,20 +54,24 @@ fn verdicts(item: &Item) -> Markup {
                 @let details = if verdict.reasons.is_empty() { factors(verdict) } else { verdict.reasons.join("; ") };
                 li data-key=(verdict.node) {
                     (widget::icon(icon, class)) b { (widget::node_link(&verdict.node)) }
-                    span { (label) @if !details.is_empty() { ": " (details) } }
+                    div { (label) p { (details) } }
                 }
             }
-            @if all.len() > MAX_VERDICTS { li { span { (plural(all.len() - MAX_VERDICTS, "more node")) } } }
+            @if all.len() > MAX_VERDICTS { li.dim { span { (plural(all.len() - MAX_VERDICTS, "more node")) } } }
         }
     }
 }
 
-/// The components of a score, with the sign of their points.
+/// The components of a score, each with the sign of its points.
 fn factors(verdict: &Refusal) -> String {
-    let factor = |component: &String| match component.split_once(' ') {
-        Some((points, reason)) if points.starts_with('+') => format!("{reason} (+)"),
-        Some((points, reason)) if points.starts_with('-') => format!("{reason} (−)"),
-        _ => component.clone(),
+    let factor = |component: &String| {
+        let (points, reason) = component.split_once(' ').unwrap_or_default();
+        let reason = reason.strip_prefix("for a ").or(reason.strip_prefix("for ")).unwrap_or(reason);
+        match points.parse::<i64>() {
+            Ok(0..) => format!("+\u{a0}{reason}"),
+            Ok(_) => format!("−\u{a0}{reason}"),
+            Err(_) => component.clone(),
+        }
     };
     verdict.scores.iter().map(factor).collect::<Vec<_>>().join(", ")
 }

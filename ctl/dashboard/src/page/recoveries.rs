@@ -9,7 +9,7 @@ use muster_view::recoveries::{IN_PROGRESS, Recovery, RecoveryList};
 use super::failover;
 use crate::chart::{self, Scale};
 use crate::list::{self, Filter};
-use crate::route::Page;
+use crate::route::{Page, Tab};
 use crate::text::{self, duration, number};
 use crate::widget::{self, tile};
 use crate::{Context, Loaded, state};
@@ -69,7 +69,7 @@ fn tiles(recoveries: &[&Recovery]) -> Markup {
     html! {
         (tile("Recorded", &html! { (number(recoveries.len())) }, &html! { (number(open)) " in progress" }))
         (targets_tile(recoveries))
-        (tile("Median", &time(finished.get(finished.len() / 2)), &html! { "of " (number(finished.len())) " finished" }))
+        (tile("Median", &time(finished.get(finished.len().saturating_sub(1) / 2)), &html! { "of " (number(finished.len())) " finished" }))
         (tile("Slowest", &time(finished.last()), &slowest))
     }
 }
@@ -153,9 +153,10 @@ pub fn render_one(context: &Context<'_>, revision: u64, list: Loaded<'_, Recover
         return super::not_found(context, format!("There is no failover at revision {revision}"), hint);
     };
     let (shown, pager) = list::paginate(context.route, &all);
+    let service = Page::Service(selected.service.clone(), Tab::Summary).href();
     let content = html! {
-        (failover::timeline(context, &all, false, &html! {}, &html! { (failover::lanes(shown)) (pager) }))
-        (failover::phases(context, selected, &html! { span.more { (widget::service_link(&selected.service)) } }))
+        (failover::timeline(context, &all, false, &html! {}, &html! { (failover::lanes(context, shown)) (pager) }))
+        (failover::phases(context, selected, &html! { a.more href=(service) { "Open the service" } }))
     };
     widget::page(context, "recovery", &title, &content)
 }

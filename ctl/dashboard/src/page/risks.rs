@@ -83,12 +83,14 @@ pub fn fragment(status: &Status, loaded: Loaded<'_, (Cases, Vec<Simulation>)>) -
         Ok(loaded) => loaded,
         Err(error) => return widget::error(error),
     };
-    let mut groups: BTreeMap<(Tone, String), Vec<&Loss>> = BTreeMap::new();
+    let mut groups: BTreeMap<_, Vec<&Loss>> = BTreeMap::new();
     for loss in &cases.fatal {
-        groups.entry((Tone::Bad, QUORUM_LOST.to_owned())).or_default().push(loss);
+        groups.entry((Tone::Bad, Reverse([0; 3]), QUORUM_LOST.to_owned())).or_default().push(loss);
     }
     for (loss, result) in cases.simulated.iter().zip(results) {
-        groups.entry(result.verdict()).or_default().push(loss);
+        let (tone, verdict) = result.verdict();
+        let impact = if result.quorum_lost { [0; 3] } else { result.impact() };
+        groups.entry((tone, Reverse(impact), verdict)).or_default().push(loss);
     }
     groups
         .values_mut()
@@ -97,7 +99,7 @@ pub fn fragment(status: &Status, loaded: Loaded<'_, (Cases, Vec<Simulation>)>) -
     let skipped = cases.skipped + unlisted + cases.simulated.len().saturating_sub(results.len());
     html! {
         ul.rows {
-            @for ((tone, verdict), losses) in groups.iter().take(MAX_ROWS) {
+            @for ((tone, _, verdict), losses) in groups.iter().take(MAX_ROWS) {
                 li data-verdict=(tone.class()) {
                     (widget::tone_icon(*tone))
                     div { b { (links(losses)) } p { (verdict) } }

@@ -59,22 +59,31 @@ pub struct Simulation {
 }
 
 impl Simulation {
+    fn instances(&self, action: &str) -> Vec<&str> {
+        self.plan.items.iter().filter(|item| item.action == action).map(subject).collect()
+    }
+
+    /// Orders results of the same severity: the numbers of unplaced, unreplaced and affected instances.
+    pub(super) fn impact(&self) -> [usize; 3] {
+        [self.instances("unplaced").len(), self.instances("keep").len(), self.plan.items.len()]
+    }
+
     /// The severity, and a sentence that describes it.
     pub(super) fn verdict(&self) -> (Tone, String) {
-        let with =
-            |action: &str| self.plan.items.iter().filter(|item| item.action == action).collect::<Vec<_>>();
-        let unplaced: Vec<&str> = with("unplaced").into_iter().map(subject).collect();
+        // An instance that is kept on a lost node does not run.
+        let (unplaced, kept) = (self.instances("unplaced"), self.instances("keep"));
         if self.quorum_lost {
             (Tone::Bad, QUORUM_LOST.to_owned())
         } else if !unplaced.is_empty() {
-            (Tone::Warn, format!("No eligible node for {}.", text::names(&unplaced, 3)))
+            (Tone::Warn, format!("Cannot be recovered: {}.", text::names(&unplaced, 3)))
+        } else if !kept.is_empty() {
+            (Tone::Warn, format!("Not replaced: {}.", text::names(&kept, 3)))
         } else if self.plan.incomplete.is_some() {
             (Tone::Info, "The simulation reached a limit, so its result is incomplete.".to_owned())
         } else if self.plan.items.is_empty() {
-            (Tone::Ok, "No instance is affected.".to_owned())
+            (Tone::Ok, "The quorum holds; no instance is affected.".to_owned())
         } else {
-            let affected = plural(self.plan.items.len(), "instance");
-            (Tone::Ok, format!("The quorum holds. {affected} affected, none left unplaced."))
+            (Tone::Ok, format!("The quorum holds; {} affected.", plural(self.plan.items.len(), "instance")))
         }
     }
 }
@@ -143,8 +152,7 @@ fn subject(item: &Item) -> &str {
 fn tone(item: &Item) -> Tone {
     match item.action.as_str() {
         "unplaced" => Tone::Bad,
-        "stop" | "remove" => Tone::Warn,
-        "keep" => Tone::Plain,
+        "stop" | "remove" | "keep" => Tone::Warn,
         _ => Tone::Info,
     }
 }

@@ -39,6 +39,11 @@ pub fn card(context: &Context<'_>, recoveries: &RecoveryList) -> Markup {
     zones.truncate(MAX_ZONES);
     zones.sort_by_key(|(zone, _)| *zone);
     let each = MAX_NODES / zones.len().max(1);
+    // Problems decide which nodes are shown, but not their order, so that a card stays in place when its node fails.
+    for (_, nodes) in &mut zones {
+        let shown = nodes.len().min(each);
+        nodes[..shown].sort_by_key(|node| node.name.as_str());
+    }
     let shown = zones.iter().flat_map(|(_, nodes)| nodes.iter().take(each).copied());
     let chips = chips(context, shown, recoveries);
     let content = html! {

@@ -178,7 +178,7 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         let name = user_name(&request.name)?;
-        let done = format!("user {name} was removed; its certificates are no longer valid");
+        let done = format!("user {name} was removed; its certificates and tokens are no longer valid");
         Ok(self
             .act(context, request.request, Command::RemoveUser { name }, done, "nothing to change")
             .await?)
@@ -218,8 +218,13 @@ impl Operations {
                 (CertificateHolder::Node(node.id), warnings)
             }
         };
+        let done = match holder {
+            CertificateHolder::User(_) => {
+                "its certificates and tokens were revoked; its connections are being closed"
+            }
+            CertificateHolder::Node(_) => "its certificates were revoked; its connections are being closed",
+        };
         let command = Command::RevokeCertificates(holder);
-        let done = "its certificates were revoked; its connections are being closed";
         let mut reply = self.act(context, request.request, command, done, "nothing to change").await?;
         reply.warnings.append(&mut warnings);
         Ok(reply)

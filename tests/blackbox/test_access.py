@@ -98,7 +98,7 @@ def watching(node: Node, token: str, protocol: str) -> Iterator[subprocess.Popen
 
 @contextlib.contextmanager
 def joined(cluster: Cluster, name: str, role: str) -> Iterator[Node]:
-    node = Node(cluster, name)
+    node = Node(cluster, name, "127.0.0.1")
     node.write_config()
     token = cluster.run("--quiet", "token", "create", "--role", role).stdout
     run(binary("muster"), "join", "--config", node.config, cluster.nodes[0].address, input=token)

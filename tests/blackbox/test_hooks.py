@@ -249,6 +249,7 @@ def test_invalid_hooks_are_refused_and_reruns_change_nothing(cluster: Cluster, t
     ]:
         done = cluster.run("hook", "add", "bad", *arguments, check=False)
         assert done.returncode != 0 and message in done.stderr and CREDENTIAL not in done.stderr, done.stderr
+    assert "not a valid hook name" in cluster.run("hook", "add", "Bad Name", "--", "true", check=False).stderr
     assert hooks(cluster) == {}
     assert CREDENTIAL not in cluster.run("-o", "json", "audit").stdout
 

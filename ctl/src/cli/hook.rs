@@ -46,6 +46,8 @@ Example:\n  musterctl hook test ops")]
 /// Arguments of `hook add`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("receiver").required(true).args(["url", "command"])))]
+#[command(override_usage = "musterctl hook add [OPTIONS] <NAME> --url <URL> --secret <SECRET>
+       musterctl hook add [OPTIONS] <NAME> -- <COMMAND>...")]
 pub struct AddHookArgs {
     /// Hook name
     pub name: String,

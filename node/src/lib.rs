@@ -15,3 +15,4 @@ mod notices;
 pub mod program;
 pub mod telemetry;
 mod traces;
+mod ui;

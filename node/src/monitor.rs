@@ -5,6 +5,7 @@
 
 mod clock_skew;
 mod cluster;
+mod dashboard;
 mod disk;
 mod guard;
 mod links;
@@ -62,6 +63,8 @@ pub struct Monitor {
     pub agent: AgentHandle,
     /// Refused connections.
     pub rejections: Rejections,
+    /// The problems of the dashboard.
+    pub dashboard: watch::Receiver<Vec<Problem>>,
     /// The current report. The API shows it even if it cannot be committed.
     pub report: watch::Sender<Arc<HostReport>>,
 }
@@ -81,6 +84,7 @@ enum Probe {
     Timing,
     Traces,
     Links,
+    Dashboard,
 }
 
 type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
@@ -106,6 +110,7 @@ impl Monitor {
                 self.watch_timing(&findings),
                 self.watch_traces(&findings),
                 self.watch_guard(&findings, &down_links),
+                self.watch_dashboard(&findings),
                 self.assemble(&findings, &down_links),
                 self.submit(),
             )

@@ -2,15 +2,26 @@
 
 use std::pin::pin;
 
+use muster_core::id::Revision;
 use muster_proto::v1 as pb;
+use muster_tls::ReloadableCredentials;
+use muster_tls::bearer::Secret;
+use muster_view::ui::DashboardLink;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Run;
+use super::user::unusable;
 use crate::cli::ui::UiArgs;
+use crate::client::Client;
+use crate::context::Endpoint;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::http::local::open::{self, RedirectFile};
-use crate::http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptions};
+use crate::http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptions, agents};
+use crate::time_format;
+
+/// The error code of an agent without `ui.listen`.
+const NO_DASHBOARD: &str = "MU2050";
 
 /// Runs `ui`.
 ///
@@ -18,6 +29,12 @@ use crate::http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptio
 /// If no agent accepts the context, or the address cannot be bound.
 pub async fn ui(run: &mut Run, args: UiArgs) -> Result<Exit, Failure> {
     let (endpoints, credentials) = run.client.agents();
+    if args.link {
+        let link = agent_link(run, endpoints, credentials, args.read_only).await?;
+        run.out.show(&link)?;
+        run.out.note("The link can be used once, within one minute. The login lasts up to eight hours.");
+        return Ok(Exit::Done);
+    }
     // Report a wrong context here instead of in the browser. A stale read also works without a quorum.
     run.client.get_raft(pb::GetRaftRequest { stale: true }).await?;
     let has_one_agent = credentials.is_none() && endpoints.len() == 1;
@@ -56,4 +73,49 @@ fn open_browser(run: &Run, dashboard: &LocalDashboard) -> Result<Option<Redirect
     Ok(opened
         .inspect_err(|error| run.out.warn(&format!("cannot run {browser}: {error}; open the link yourself")))
         .ok())
+}
+
+/// Asks the context's agents for a link, and then the other control plane members, until one has a dashboard.
+async fn agent_link(
+    run: &mut Run,
+    mut endpoints: Vec<Endpoint>,
+    credentials: Option<ReloadableCredentials>,
+    read_only: bool,
+) -> Result<DashboardLink, Failure> {
+    let no_dashboard = match request_link(&mut run.client, read_only).await {
+        Err(failure) if failure.code() == NO_DASHBOARD => failure,
+        result => return result,
+    };
+    if credentials.is_some() {
+        let members =
+            agents::member_addresses(&run.client.get_raft(pb::GetRaftRequest { stale: true }).await?);
+        endpoints.retain(|endpoint| !members.contains(endpoint));
+        endpoints.extend(members);
+    }
+    for endpoint in endpoints {
+        let connection = agents::connection_to(endpoint, credentials.clone());
+        match request_link(&mut Client::with_connection(&connection, run.client.limit()), read_only).await {
+            Err(failure) if failure.code() == NO_DASHBOARD => {}
+            Err(failure) if matches!(failure.exit(), Exit::NoAgent | Exit::Denied) => {}
+            result => return result,
+        }
+    }
+    Err(no_dashboard)
+}
+
+async fn request_link(client: &mut Client, read_only: bool) -> Result<DashboardLink, Failure> {
+    let secret = Secret::generate().map_err(unusable)?;
+    let request = pb::CreateLoginRequest { request: None, hash: secret.hash().to_vec().into(), read_only };
+    let reply = client.create_login(request).await?;
+    let (Some(url), Some(code)) = (reply.urls.first(), reply.token) else {
+        return Err(Failure::Unreadable("it contains no link".to_owned()));
+    };
+    let role = muster_wire::user_role_from_proto(code.role)
+        .map_err(|error| Failure::Unreadable(error.to_string()))?;
+    Ok(DashboardLink {
+        url: format!("{url}/#code={}", secret.token(Revision(reply.revision))),
+        expires: time_format::iso(code.expires_ms),
+        user: code.user,
+        role: role.as_str(),
+    })
 }

@@ -27,7 +27,7 @@ use muster_cluster::session_health::Healths;
 use muster_config::ConfigError;
 use muster_controller::planner::Planner;
 use muster_core::id::SessionId;
-use muster_core::problem::HostReport;
+use muster_core::problem::{HostReport, Problem};
 use muster_core::state::features;
 use muster_host::agent;
 use muster_host::guard_link::door::GuardDoor;
@@ -111,7 +111,7 @@ impl Parts {
             me,
             name: name.into(),
             data_dir: self.directory.path().to_owned(),
-            dashboard_urls: Arc::default(),
+            dashboard_urls: self.options.config.dashboard_urls().into(),
             published: self.published.clone(),
             is_in_touch: in_touch,
             followers,
@@ -140,12 +140,12 @@ impl Parts {
         if let Some(live) = node_io.live {
             tasks.spawn(self.renewal(live, &handles).run(running.clone()));
         }
-        if node_io.is_real_host {
-            self.start_host_tasks(report, &handles, running, tasks);
-        }
         let incoming = (node_io.incoming)(self.published.state.clone(), running);
         let api = muster_api::Api::new(handles.clone(), running.clone());
         let http_api = node_io.is_real_host.then(|| HttpApi::new(&api, &handles, running));
+        if let Some(http_api) = &http_api {
+            self.start_host_tasks(report, &handles, http_api, running, tasks);
+        }
         let api = api.serve(incoming, node_io.unix, service, http_api.as_ref().map(HttpApi::router));
         tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
@@ -163,11 +163,13 @@ impl Parts {
         &self,
         report: watch::Sender<Arc<HostReport>>,
         handles: &Handles,
+        http_api: &HttpApi,
         running: &CancellationToken,
         tasks: &TaskTracker,
     ) {
         tasks.spawn(crate::traces::run(self.options.config.traces.clone(), handles.clone(), running.clone()));
-        tasks.spawn(self.monitor(report, handles).run(running.clone()));
+        let dashboard = crate::ui::start(&self.options.config.ui, handles, http_api, running);
+        tasks.spawn(self.monitor(report, dashboard, handles).run(running.clone()));
         tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
         tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
         tasks.spawn(crate::hooks::run(handles.clone(), running.clone()));
@@ -190,7 +192,12 @@ impl Parts {
         }
     }
 
-    fn monitor(&self, report: watch::Sender<Arc<HostReport>>, handles: &Handles) -> Monitor {
+    fn monitor(
+        &self,
+        report: watch::Sender<Arc<HostReport>>,
+        dashboard: watch::Receiver<Vec<Problem>>,
+        handles: &Handles,
+    ) -> Monitor {
         Monitor {
             me: handles.me,
             name: self.origin.name.clone(),
@@ -202,6 +209,7 @@ impl Parts {
             peers: handles.peers.clone(),
             agent: handles.agent.clone(),
             rejections: handles.rejections.clone(),
+            dashboard,
             report,
         }
     }

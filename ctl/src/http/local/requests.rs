@@ -1,17 +1,19 @@
 //! Detects the operator's requests for another link: Enter at the terminal, or SIGUSR1.
 
-use std::io::{IsTerminal, Stdin};
+use std::io::IsTerminal;
+use std::time::Duration;
 
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
+/// The interval at which the terminal is checked for input.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The sources of requests for another link.
 pub struct LinkRequests {
     signal: Signal,
-    terminal: Option<AsyncFd<Stdin>>,
+    has_terminal: bool,
 }
 
 impl LinkRequests {
@@ -22,15 +24,13 @@ impl LinkRequests {
     pub fn listen() -> Result<Self, Failure> {
         let signal = signal(SignalKind::user_defined1());
         let signal = signal.map_err(|source| Failure::Io { doing: "installing a signal handler", source })?;
-        let terminal = Some(std::io::stdin()).filter(IsTerminal::is_terminal);
-        let terminal = terminal.and_then(|stdin| AsyncFd::with_interest(stdin, Interest::READABLE).ok());
-        Ok(Self { signal, terminal })
+        Ok(Self { signal, has_terminal: std::io::stdin().is_terminal() })
     }
 
     /// Returns a sentence that explains how to get another link.
     #[must_use]
     pub fn instructions(&self) -> String {
-        let how = if self.terminal.is_some() && is_in_foreground() {
+        let how = if self.has_terminal && is_in_foreground() {
             "press Enter".to_owned()
         } else {
             format!("run 'kill -USR1 {}'", std::process::id())
@@ -42,7 +42,8 @@ impl LinkRequests {
     pub async fn next(&mut self) {
         tokio::select! {
             Some(()) = self.signal.recv() => {}
-            () = next_line(self.terminal.as_ref()) => {}
+            () = next_line(), if self.has_terminal => {}
+            else => std::future::pending::<()>().await,
         }
     }
 }
@@ -53,24 +54,14 @@ fn is_in_foreground() -> bool {
     foreground.is_ok_and(|group| group.as_raw_nonzero().get() == nix::unistd::getpgrp().as_raw())
 }
 
-/// Waits for a line. The terminal stays in blocking mode, because other processes share it.
-async fn next_line(terminal: Option<&AsyncFd<Stdin>>) {
-    while let Some(terminal) = terminal {
-        let Ok(mut guard) = terminal.readable().await else { break };
-        if guard.ready().is_read_closed() {
-            break;
-        }
-        guard.clear_ready();
-        let mut has_read = false;
-        while is_in_foreground()
-            && rustix::io::ioctl_fionread(terminal).is_ok_and(|available| available > 0)
-            && rustix::io::read(terminal, &mut [0_u8; 256]).is_ok()
-        {
-            has_read = true;
-        }
-        if has_read {
+/// Waits for a line. It polls, because a blocking read cannot be cancelled, and other processes share the terminal's mode.
+async fn next_line() {
+    let stdin = std::io::stdin();
+    loop {
+        let has_line = is_in_foreground() && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
+        if has_line && rustix::io::read(&stdin, &mut [0_u8; 4096]).is_ok() {
             return;
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    std::future::pending().await
 }

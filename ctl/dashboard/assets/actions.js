@@ -81,7 +81,7 @@ async function dryRun({ url, body, type }) {
   const response = await post(`${url}?dry_run=true`, body, { "Content-Type": type });
   const command = (response.headers.get("Muster-Command") ?? "")
     .replace(" --dry-run", "")
-    .replace(/^musterctl service plan/, "musterctl service apply");
+    .replace(/^musterctl service plan .*/, "musterctl service apply --file FILE");
   return { plan: /** @type {import("./plan.js").Plan} */ (await response.json()), command };
 }
 

@@ -65,18 +65,25 @@ async function read(pane, signal) {
 function render({ time, instance, task, node, line }) {
   const source = element("b", "info", `${instance} ${task} on ${node}`);
   const clock = element("time", "", time?.slice(11, 23) ?? "");
-  if (time) clock.title = time;
-  return element("span", "", clock, "  ", source, "  ", line);
+  const row = element("span", "", clock, "  ", source, "  ", line);
+  if (time) clock.title = row.dataset.time = time;
+  return row;
 }
 
 /**
- * Appends lines, and scrolls to them unless the user has scrolled up.
+ * Inserts lines in the order of their times, because each host sends its own. Scrolls to the end unless the user has scrolled up.
  * @param {Element} pane
  * @param {Element[]} lines
  */
 function append(pane, lines) {
   const isAtEnd = pane.scrollHeight - pane.scrollTop - pane.clientHeight < 24;
-  pane.append(...lines);
+  for (const line of lines) {
+    const time = line.getAttribute("data-time");
+    let previous = pane.lastElementChild;
+    while (time && previous && (previous.getAttribute("data-time") ?? "") > time) previous = previous.previousElementSibling;
+    if (previous) previous.after(line);
+    else pane.prepend(line);
+  }
   for (let excess = pane.childElementCount - MAX_LINES; excess > 0; excess--) pane.firstElementChild?.remove();
   if (isAtEnd) pane.scrollTop = pane.scrollHeight;
 }

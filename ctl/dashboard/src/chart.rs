@@ -176,20 +176,23 @@ pub fn meter(used: u32, total: u32, label: &str) -> Markup {
     }
 }
 
-/// Lease headroom over time, from zero to the lease duration.
-pub fn sparkline(samples: &[i64], ttl_ms: u32, class: &str) -> Markup {
-    let height = |sample: &i64| 270 - (*sample).clamp(0, ttl_ms.into()) * 250 / i64::from(ttl_ms.max(1));
-    let mut heights: Vec<i64> = samples.iter().map(height).collect();
-    if let [only] = heights[..] {
-        heights.push(only);
+/// Lease headroom over time, from zero to the lease duration. Unknown samples leave a gap.
+pub fn sparkline(samples: &[Option<i64>], ttl_ms: u32, class: &str) -> Markup {
+    let height = |sample: i64| 270 - sample.clamp(0, ttl_ms.into()) * 250 / i64::from(ttl_ms.max(1));
+    let mut points: Vec<(usize, i64)> =
+        samples.iter().enumerate().filter_map(|(x, sample)| Some((x, height((*sample)?)))).collect();
+    if let [Some(only)] = samples {
+        points.push((1, height(*only)));
     }
-    let points: Vec<String> = heights.iter().enumerate().map(|(x, y)| format!("{x},{y}")).collect();
-    let (points, last) = (points.join(" "), heights.len().saturating_sub(1).max(1));
+    let width = samples.len().saturating_sub(1).max(1);
     html! {
-        svg class={ "spark " (class) } viewBox={ "0 0 " (last) " 280" } preserveAspectRatio="none" aria-hidden="true" {
-            @if !heights.is_empty() {
-                polygon points={ "0,280 " (points) " " (last) ",280" } {}
-                polyline points=(points) {}
+        svg class={ "spark " (class) } viewBox={ "0 0 " (width) " 280" } preserveAspectRatio="none" aria-hidden="true" {
+            @for run in points.chunk_by(|a, b| a.0 + 1 == b.0) {
+                @if let [(first, _), .., (last, _)] = run {
+                    @let line = run.iter().map(|(x, y)| format!("{x},{y}")).collect::<Vec<_>>().join(" ");
+                    polygon points={ (first) ",280 " (line) " " (last) ",280" } {}
+                    polyline points=(line) {}
+                }
             }
         }
     }

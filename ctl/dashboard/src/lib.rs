@@ -28,8 +28,8 @@ pub struct Context<'a> {
     pub route: &'a route::Route,
     /// The cluster status.
     pub status: &'a Status,
-    /// Returns a node's recent lease headroom in milliseconds, oldest first.
-    pub headroom: &'a dyn Fn(&str) -> Vec<i64>,
+    /// Returns a node's recent lease headroom in milliseconds, oldest first; `None` where it was unknown.
+    pub headroom: &'a dyn Fn(&str) -> Vec<Option<i64>>,
     /// The time at which the status was read, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Whether the user has at least the operator role. Agents enforce roles; this only hides buttons.

@@ -20,6 +20,16 @@ impl Filter {
         self.0.is_empty()
     }
 
+    /// Like `matches`, but a word must begin a keyword, so that part of a name does not select a whole state or mode.
+    pub fn matches_named(&self, name: &str, keywords: &[&str]) -> bool {
+        self.0.iter().all(|word| {
+            let begins = |keyword: &&str| {
+                keyword.to_lowercase().split(' ').any(|part| part.starts_with(word.as_str()))
+            };
+            name.to_lowercase().contains(word.as_str()) || keywords.iter().any(begins)
+        })
+    }
+
     pub fn matches(&self, fields: &[&str]) -> bool {
         self.0.iter().all(|word| fields.iter().any(|field| field.to_lowercase().contains(word.as_str())))
     }

@@ -105,7 +105,7 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let route = Route::parse(path, query).expect("a known page");
     let Cluster { status, events, recoveries, now_ms } = cluster;
-    let headroom = |_: &str| vec![900, -5];
+    let headroom = |_: &str| vec![Some(900), Some(-5), None, Some(800)];
     let context =
         &Context { route: &route, status, headroom: &headroom, now_ms: *now_ms, is_operator, is_demo: true };
     let spec = Spec { toml: status.cluster.name.clone(), revision: 1, annotations: BTreeMap::new() };

@@ -14,12 +14,10 @@ pub fn render(context: &Context<'_>) -> Markup {
     let matching = by_severity(context.status.nodes.iter().filter(|node| {
         let own = state::zone(node);
         (zone.is_none() || zone == own)
-            && filter.matches(&[
+            && filter.matches_named(
                 &node.name,
-                role(context, node),
-                state::node(node).1,
-                own.unwrap_or_default(),
-            ])
+                &[role(context, node), state::node(node).1, own.unwrap_or_default()],
+            )
     }));
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! {

@@ -15,7 +15,7 @@ use crate::{Context, chart};
 /// The number of services on the overview.
 const MAX_SERVICES: usize = 8;
 /// The number of problems on the overview.
-const MAX_PROBLEMS: usize = 6;
+const MAX_PROBLEMS: usize = 4;
 
 /// The newest events and recoveries.
 #[derive(Clone, Copy)]
@@ -40,12 +40,14 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
         }
     };
     let all_events = html! { a.more href=(Page::Events.href()) { "All events" } };
+    // Advisories alone do not push the nodes down the page.
+    let is_urgent = !history.is_current || !status.cluster.warnings.is_empty();
     let content = html! {
         (failover::latest(context, history.recoveries))
         dl.stats.card data-section="tiles" {
             (services_tile(status)) (nodes_tile(status)) (voters_tile(status)) (lease_tile(context))
         }
-        (problems(context, history.is_current))
+        @if is_urgent { (problems(context, history.is_current)) }
         .split data-key="nodes" {
             (zones::card(context, history.recoveries))
             (card("risks", "If one more fails", "worst first", &html! {}, &widget::include(&Page::Risks.into())))
@@ -54,6 +56,7 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
             (card("services", "Services", "problems first", &all_services, &services))
             (card("events", "Events", "times in UTC", &all_events, &events::brief(context, history.events)))
         }
+        @if !is_urgent { (problems(context, history.is_current)) }
     };
     widget::page(context, "overview", "Overview", &content)
 }

@@ -7,7 +7,7 @@ use muster_view::plan::{Item, Plan, Refusal};
 use muster_view::service::{Instance, Service};
 
 use crate::route::Page;
-use crate::text::plural;
+use crate::text::{number, plural};
 use crate::{Context, Loaded, widget};
 
 /// The number of nodes whose verdicts are listed.
@@ -31,7 +31,10 @@ pub fn fragment(service: &str, plan: Loaded<'_, Plan>) -> Markup {
         @match plan.map(|plan| (plan, plan.items.first())) {
             Err(error) => { (widget::error(error)) },
             Ok((plan, None)) => { (widget::empty("Nothing to place", &plan.summary)) },
-            Ok((_, Some(item))) => { (verdicts(item)) },
+            Ok((plan, Some(item))) => {
+                (verdicts(item))
+                p.text.computed { "Computed at revision " (number(plan.revision)) }
+            },
         }
         (widget::command(&format!("musterctl service explain {service}")))
     }

@@ -16,7 +16,7 @@ use crate::text::{number, plural};
 use crate::{Loaded, widget};
 
 /// The maximum number of simulations for one rendering.
-pub const MAX_CASES: usize = 8;
+pub const MAX_CASES: usize = 10;
 /// With more nodes than this, a simulation is expensive: no zones and fewer nodes are simulated.
 pub const LARGE_CLUSTER_NODES: usize = 50;
 /// The maximum number of simulations in a large cluster.
@@ -114,6 +114,9 @@ pub fn fragment(status: &Status, loaded: Loaded<'_, (Cases, Vec<Simulation>)>) -
                     }
                 }
             }
+        }
+        @if let Some(revision) = results.iter().map(|result| result.plan.revision).min() {
+            p.text.computed { "Simulated at revision " (number(revision)) }
         }
         (widget::command("musterctl simulate --survive 1"))
     }

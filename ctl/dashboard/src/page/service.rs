@@ -95,7 +95,11 @@ fn summary(context: &Context<'_>, service: &Service, list: Loaded<'_, RecoveryLi
     let own = recoveries::newest_first(
         list.iter().flat_map(|l| &l.recoveries).filter(|r| r.service == service.name),
     );
-    let all = html! { a.more href=(Page::Recoveries.with("service", &service.name).href()) { "All " (number(own.len())) } };
+    let all = html! {
+        @if !own.is_empty() {
+            a.more href=(Page::Recoveries.with("service", &service.name).href()) { "All " (number(own.len())) }
+        }
+    };
     let history = html! {
         @match list {
             Err(error) => { (widget::error(error)) },
@@ -203,7 +207,7 @@ pub(super) fn instances_card(context: &Context<'_>, instances: &[&Instance], is_
                 td.r.wide { (number(instance.restarts)) }
                 td.r.wide { (number(instance.generation)) }
                 td.dim.wrap.wide {
-                    @if instance.superseded { "Superseded. " } @else if instance.outdated { "Previous spec. " }
+                    @if instance.superseded { "superseded; " } @else if instance.outdated { "to be replaced; " }
                     (instance.message.as_deref().or(instance.reason.as_deref()).unwrap_or_default())
                 }
             }

@@ -48,7 +48,7 @@ impl Dashboard {
             }
         }
         let snapshot = self.feed.current().await?;
-        let headroom = |node: &str| snapshot.headroom(node).iter().flatten().copied().collect::<Vec<i64>>();
+        let headroom = |node: &str| snapshot.headroom(node).to_vec();
         let context = Context {
             route: &route,
             status: &snapshot.status,

@@ -36,8 +36,8 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 const PLAN_INTERVAL_LARGE: Duration = Duration::from_secs(30);
 /// A plan is computed again after this time even at the same revision, because it depends on the time.
 const PLAN_MAX_AGE: Duration = Duration::from_secs(60);
-/// Refreshing one plan takes at most about a tenth of an agent's time for dry runs.
-const PLAN_COST_FACTOR: u32 = 10;
+/// Refreshing one plan takes at most about a quarter of an agent's time for dry runs.
+const PLAN_COST_FACTOR: u32 = 3;
 
 /// The results of recent reads.
 #[derive(Default)]
@@ -185,8 +185,10 @@ impl Source<'_> {
             }
             Ok((cases, results))
         };
-        // The loss of a voter changes the result at once, however recent it is.
-        self.caches.risks.get(status.cluster.quorum.margin.to_string(), self.plan_validity(), read).await
+        // The loss of a voter, or of any node in a small cluster, invalidates the result however recent it is.
+        let alive = status.nodes.iter().filter(|node| node.session.is_some()).count();
+        let key = format!("{} {}", status.cluster.quorum.margin, alive.min(LARGE_CLUSTER_NODES));
+        self.caches.risks.get(key, self.plan_validity(), read).await
     }
 
     async fn simulate(&self, client: &mut Client, loss: &Loss) -> Result<Simulation, Failure> {

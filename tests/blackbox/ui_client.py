@@ -12,6 +12,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from playwright.sync_api import Page, sync_playwright
+
 from cluster import Cluster, Node, environment, run
 from support import TIMEOUT, background, free_port, require_tool, wait_for
 
@@ -130,6 +132,16 @@ def local_server(cluster: Cluster, *arguments: str, **target: Any) -> Iterator[L
         server = LocalServer(process, log)
         wait_for(server.links, "the first link")
         yield server
+
+
+@contextlib.contextmanager
+def chromium_page() -> Iterator[Page]:
+    """Opens a page in headless Chromium. It accepts the certificates that tests create."""
+    program = require_tool("chromium", "chromium-browser", "google-chrome")
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=program) as browser:
+        page = browser.new_page(ignore_https_errors=True)
+        page.set_default_timeout(TIMEOUT * 1000)
+        yield page
 
 
 def problems(cluster: Cluster, node: Node) -> str:

@@ -53,7 +53,7 @@ pub enum CertVerb {
         /// Stop trusting the old CA
         #[arg(long)]
         finish: bool,
-        /// Finish even if certificates from the old CA are still in use; their holders lose access
+        /// Finish even if certificates from the old CA are still in use; their holders lose access, and all API tokens are revoked
         #[arg(long, requires = "finish")]
         force: bool,
     },

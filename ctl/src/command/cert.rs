@@ -31,7 +31,7 @@ pub async fn cert(run: &mut Run, verb: CertVerb) -> Result<Exit, Failure> {
             let certificates = list(run).await?;
             run.out.show(&Certificates::from(certificates).without_token_users())?;
         }
-        CertVerb::Ca => pem::show_authorities(run)?,
+        CertVerb::Ca => pem::show_authorities(run).await?,
         CertVerb::Export { directory } => pem::export(run, &directory)?,
         CertVerb::Renew { out } => renew(run, out).await?,
         CertVerb::Revoke { holders } => revoke(run, &each_once(&holders)).await?,
@@ -140,7 +140,7 @@ async fn rotate(run: &mut Run, detach: bool) -> Result<(), Failure> {
 
 async fn finish(run: &mut Run, force: bool) -> Result<(), Failure> {
     if force {
-        run.confirm("nodes and users without a certificate from the new CA will lose access".to_owned())?;
+        run.confirm("nodes and users without a certificate from the new CA will lose access, and all API tokens and logins will be revoked".to_owned())?;
     }
     let request = pb::RotateAuthorityRequest { finish: true, force, ..Default::default() };
     let reply = run.client.rotate_authority(request).await?;

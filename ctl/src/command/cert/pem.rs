@@ -4,18 +4,24 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use muster_tls::to_pem;
+use muster_proto::v1 as pb;
+use muster_tls::{Certificate, to_pem};
 use muster_view::cert::{CaBundle, PemFiles};
 
 use crate::failure::Failure;
 use crate::output_path::OutputPath;
 use crate::run::Run;
 
-pub(super) fn show_authorities(run: &Run) -> Result<(), Failure> {
-    let credentials = run.client.own_credentials();
-    let credentials =
-        credentials.ok_or_else(|| Failure::Usage("specify a context with --context".to_owned()))?;
-    run.out.show(&CaBundle { pem: credentials.trust().to_pem() })
+/// Prints the CAs that the cluster trusts. The agent's local state is used, so that it also works without a quorum.
+pub(super) async fn show_authorities(run: &mut Run) -> Result<(), Failure> {
+    let reply = run.client.list_certificates(pb::ListCertificatesRequest { stale: true }).await?;
+    let pem = reply.authorities.iter().map(|it| Certificate::from_der(&it.certificate).map(|ca| to_pem(&ca)));
+    let pem = pem.collect::<Result<_, _>>().map_err(|_| {
+        Failure::Unreadable(
+            "it has no CA certificate; upgrade the agent, or use 'musterctl cert export'".to_owned(),
+        )
+    })?;
+    run.out.show(&CaBundle { pem })
 }
 
 /// Writes the credentials of the context. It contacts no agent.

@@ -81,6 +81,7 @@ impl Service {
         Ok(Response::new(pb::ListCertificatesReply {
             authorities: vec![pb::AuthorityView {
                 id: 3,
+                certificate: Default::default(),
                 pin: "ab".into(),
                 since_ms: 1,
                 ends_ms: u64::MAX / 4096,

@@ -335,6 +335,7 @@ fn list(state: &State) -> v1::ListCertificatesReply {
         let read = Certificate::from_der(&authority.certificate).ok();
         v1::AuthorityView {
             id: authority.id.0,
+            certificate: authority.certificate.to_vec().into(),
             pin: read.as_ref().map(|c| c.pin().to_string()).unwrap_or_default(),
             since_ms: authority.since.0,
             ends_ms: read.map_or(0, |c| c.ends().0),

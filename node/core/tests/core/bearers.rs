@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use muster_core::command::{CertificateHolder, Command, NewCertificate, UserRole};
+use muster_core::command::{
+    AuthorityKey, CertificateHolder, Command, NewAuthority, NewCertificate, UserRole,
+};
 use muster_core::id::UserName;
 use muster_core::refusal::Refusal;
 use muster_core::state::bearer::{
@@ -122,4 +124,21 @@ fn tokens_need_their_feature_level() {
     let mut world = World::with_features(1, 1, features::LEVEL_10_PROMOTABLE);
     assert!(world.apply(create(grant(1, BearerKind::Api, UserRole::Viewer))).reply.is_err());
     assert!(world.state.users.is_empty());
+}
+
+#[test]
+fn the_end_of_a_ca_rotation_revokes_logins_and_if_forced_all_tokens() {
+    for forced in [false, true] {
+        let mut world = World::new(1, 1);
+        while world.state.authorities.len() < 2 {
+            let (certificate, key) = ([1].into(), AuthorityKey([2].into()));
+            world.must(Command::AddAuthority(NewAuthority { certificate, introduction: None, key }));
+        }
+        let node = *world.state.nodes.keys().next().unwrap();
+        world.must(Command::IssueCertificate(NewCertificate::Node { node, token_hash: None }));
+        world.must(create(grant(1, BearerKind::Api, UserRole::Admin)));
+        world.must(create(grant(2, BearerKind::Login, UserRole::Admin)));
+        world.must(Command::RetireAuthority { forced });
+        assert_eq!([is_valid(&world, 1), is_valid(&world, 2)], [!forced, false]);
+    }
 }

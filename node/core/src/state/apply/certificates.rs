@@ -9,6 +9,7 @@ use crate::event::{Event, EventKind};
 use crate::id::{CertificateId, NodeId, UserName};
 use crate::refusal::Refusal;
 use crate::state::State;
+use crate::state::bearer::BearerKind;
 use crate::state::trust::{Authority, Certificates, User};
 use crate::time::Timestamp;
 
@@ -58,6 +59,9 @@ impl State {
             return Err(Refusal::OldCertificates { holders: holders.join(", ") });
         }
         self.authorities.remove(0);
+        // A thief of the old key could have created any of them. A routine rotation spares the tokens of programs.
+        let tokens = std::mem::take(&mut self.bearers).into_iter();
+        self.bearers = tokens.filter(|(_, token)| !forced && token.grant.kind == BearerKind::Api).collect();
         let left = if holders.is_empty() {
             String::new()
         } else {

@@ -8,7 +8,6 @@ use crate::id::{CertificateId, ClusterId, Incarnation, MembershipId, NodeId, Nod
 use crate::lease::membership::Membership;
 use crate::refusal::Refusal;
 use crate::state::backup::Backups;
-use crate::state::bearer::BearerKind;
 use crate::state::failover::Failovers;
 use crate::state::fence::{FenceDevice, Fencing};
 use crate::state::hook::Hook;
@@ -78,7 +77,7 @@ impl State {
             self.replica_sets.insert(name, Arc::new(set));
         }
         self.void_fence_tests();
-        self.reset_logins_and_hooks();
+        self.reset_hooks();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
         (self.backups.last_scheduled, self.backups.last_failure) = (None, None);
         self.restart_future_timers();
@@ -142,10 +141,8 @@ impl State {
         Ok(())
     }
 
-    /// A logout after the backup must stay in effect, and the events before the recovery are not in the new history.
-    fn reset_logins_and_hooks(&mut self) {
-        let tokens = std::mem::take(&mut self.bearers).into_iter();
-        self.bearers = tokens.filter(|(_, token)| token.grant.kind == BearerKind::Api).collect();
+    /// The events before the recovery are not in the new history.
+    fn reset_hooks(&mut self) {
         let cursor = (self.revision.0, u32::MAX);
         let hooks = std::mem::take(&mut self.hooks).into_iter();
         self.hooks = hooks.map(|(name, hook)| (name, Hook { cursor, failure: None, ..hook })).collect();
@@ -197,17 +194,20 @@ impl State {
     /// Nobody knows which certificates were revoked after the source ended, so none remains valid.
     fn replace_trust(&mut self, authority: &NewAuthority) -> Result<(), Refusal> {
         let id = CertificateId(self.revision.0);
-        let (none, own) =
-            (Certificates::first(id, self.now), Certificates::first(id, self.end_of_node_certificate()));
+        let own = Certificates::first(id, self.end_of_node_certificate());
         // The other nodes get a certificate when they follow. Until then they must not be reported as expired, because
         // the remedy for that is a plain join.
         for node in self.nodes.clone().keys() {
             self.edit_node(*node, |node| node.certificates = own);
         }
         for name in self.users.clone().keys() {
-            self.users.get_mut(name).into_iter().for_each(|user| user.certificates = none);
+            let Some(user) = self.users.get_mut(name) else { continue };
+            // A user that never had a certificate keeps the expiry time 0.
+            let ends = if user.certificates.ends == Timestamp(0) { Timestamp(0) } else { self.now };
+            user.certificates = Certificates::first(id, ends);
         }
         self.tokens.clear();
+        self.bearers.clear();
         self.authorities.clear();
         self.add_authority(authority, &mut Vec::new()).map(drop)
     }

@@ -61,7 +61,7 @@ pub fn end_on_panic() {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default();
         // The history is derived data: sled may panic, and nothing else fails with it.
-        if !muster_storage::history::survives_panics(name) {
+        if !muster_storage::history::survives_panics(name) && !musterctl::http::execute::is_shared_thread() {
             std::process::abort();
         }
     }));

@@ -1,6 +1,7 @@
 //! Runs commands for HTTP clients. All of them share one thread, so that no number of clients takes more than one CPU core
 //! from an agent.
 
+use std::cell::Cell;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -17,6 +18,17 @@ use crate::run::{Run, TIMEOUT};
 use crate::{command, console};
 
 static THREAD: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(1));
+
+thread_local! {
+    static IS_SHARED_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the caller runs on the shared thread. That thread holds no state of an agent, so a panic on it needs to fail only
+/// its request.
+#[must_use]
+pub fn is_shared_thread() -> bool {
+    IS_SHARED_THREAD.get()
+}
 
 /// A command line and its input.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +56,10 @@ where
     F: Future + 'static,
     F::Output: Send + 'static,
 {
-    AbortOnDropHandle::new(THREAD.spawn_pinned(create))
+    AbortOnDropHandle::new(THREAD.spawn_pinned(|| {
+        IS_SHARED_THREAD.set(true);
+        create()
+    }))
 }
 
 /// Runs a command with the identity of a session, until it ends or the session does.

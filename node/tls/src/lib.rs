@@ -27,6 +27,7 @@ mod request;
 mod trust;
 mod verifier;
 mod watch;
+mod write_timeout;
 
 pub use accept::{Accepted, Acceptor, Refused};
 pub use authority::{Authority, CA_LIFE};
@@ -42,6 +43,7 @@ pub use reloadable::{Pinned, ReloadableCredentials};
 pub use request::{KeyPair, Proof};
 pub use trust::{Trust, Usage, to_pem};
 pub use watch::{Disconnect, DisconnectWatch, WatchedConnector, WatchedStream};
+pub use write_timeout::WriteTimeout;
 
 /// An encrypted connection, on its client's side.
 pub type ClientStream<T> = tokio_rustls::client::TlsStream<tokio::io::BufReader<T>>;

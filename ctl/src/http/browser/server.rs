@@ -3,9 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
@@ -14,11 +12,11 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use muster_tls::BrowserAcceptor;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use muster_tls::{BrowserAcceptor, WriteTimeout};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The most connections of one listener. A browser opens up to six.
 const MAX_CONNECTIONS: usize = 512;
@@ -28,8 +26,6 @@ const MAX_CONNECTIONS_PER_ADDRESS: usize = 128;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the connection's buffer, which limits a request's header. Cookies of other servers on the host count too.
 const MAX_HEADER_BYTES: usize = 64 << 10;
-/// The time after which a client that does not read its response is disconnected.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after an error of the listener, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum interval between two warnings about the listener.
@@ -71,7 +67,7 @@ async fn serve_connection(
 ) {
     let served = async {
         tcp.set_nodelay(true)?;
-        let stream = WriteTimeout { tcp, blocked: None };
+        let stream = WriteTimeout::new(tcp);
         match tls {
             None => serve_http(stream, remote, router).await,
             Some(tls) => {
@@ -130,45 +126,6 @@ impl Drop for Slot {
         if let Some(count) = open.remove(&self.address).filter(|count| *count > 1) {
             open.insert(self.address, count - 1);
         }
-    }
-}
-
-/// A connection whose writes fail after [`WRITE_TIMEOUT`] without progress.
-struct WriteTimeout {
-    tcp: TcpStream,
-    blocked: Option<Pin<Box<Sleep>>>,
-}
-
-impl AsyncRead for WriteTimeout {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for WriteTimeout {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(written) = Pin::new(&mut self.tcp).poll_write(context, bytes) {
-            self.blocked = None;
-            return Poll::Ready(written);
-        }
-        ready!(self.blocked.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT))).as_mut().poll(context));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tcp).poll_shutdown(context)
     }
 }
 

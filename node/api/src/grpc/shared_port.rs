@@ -94,7 +94,7 @@ where
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(MAX_HEADER_BYTES)
-        .serve_connection(TokioIo::new(connection), service);
+        .serve_connection(TokioIo::new(muster_tls::WriteTimeout::new(connection)), service);
     let mut serving = pin!(serving);
     let ended = match shutdown.run_until_cancelled(serving.as_mut()).await {
         Some(ended) => ended,

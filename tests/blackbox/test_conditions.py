@@ -3,6 +3,7 @@
 import pytest
 
 from cluster import service_file
+from support import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -57,3 +58,8 @@ def test_only_the_first_operation_with_a_revision_succeeds(services, first, seco
         assert refused.returncode == 107
         assert f"has changed since revision {revision}" in refused.stderr
     assert placements(services) == before
+
+
+def test_a_refused_dry_run_is_marked_in_the_audit_trail(services):
+    services.run("service", "scale", "db", "7", "--dry-run", check=False)
+    wait_for(lambda: "db 7 dry-run" in [record["target"] for record in services.ctl_lines("audit")], "the record")

@@ -21,6 +21,12 @@ impl Client {
         self.conditions
     }
 
+    /// Whether a write may be omitted if its effect is already under way. Only the cluster can check a condition or record an
+    /// idempotency key.
+    pub fn may_skip_write(&self) -> bool {
+        self.conditions.is_none() && self.idempotency.is_none()
+    }
+
     /// Whether writes only return their plans.
     pub fn is_dry_run(&self) -> bool {
         self.conditions.is_some_and(|conditions| conditions.dry_run)

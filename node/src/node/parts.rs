@@ -95,12 +95,7 @@ impl Parts {
         let (healths, healths_rx) = watch::channel(Healths::default());
         let heartbeats =
             (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
-        let options = self.agent_options(node_io.guard, &peers);
-        let agent =
-            agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
-        if let Some((device, timeout_s)) = self.options.config.guard.watchdog_settings() {
-            agent.use_watchdog(agent::WatchdogConfig { device, timeout_s });
-        }
+        let agent = self.start_agent(self.agent_options(node_io.guard, &peers), &proposer);
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
@@ -156,6 +151,16 @@ impl Parts {
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent is listening");
         Ok(Started { agent, heartbeats })
+    }
+
+    /// Starts the reconciler of this host's instances.
+    fn start_agent(&self, options: agent::Options, proposer: &Proposer) -> agent::AgentHandle {
+        let agent =
+            agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
+        if let Some((device, timeout_s)) = self.options.config.guard.watchdog_settings() {
+            agent.use_watchdog(agent::WatchdogConfig { device, timeout_s });
+        }
+        agent
     }
 
     /// Starts the tasks that need a real disk, network and process table.

@@ -104,6 +104,10 @@ struct Member {
     address: String,
 }
 
+fn lease_voter(node: NodeId) -> LeaseVoter {
+    LeaseVoter::new(VoterIdentity { cluster: CLUSTER, incarnation: Incarnation(1), node, boot: BootId(11) })
+}
+
 fn raft_options(
     member: &Member,
     directory: &std::path::Path,
@@ -201,12 +205,11 @@ impl Solo {
         let directory = tempfile::tempdir().unwrap();
         let (http_listener, http_address) = listening().await;
         let Member { id, name, .. } = member;
-        let own = credentials(&member.authority, Subject::Node(id), id.0);
-        let live = ReloadableCredentials::new(own).unwrap();
+        let live =
+            ReloadableCredentials::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let history = History::open(&directory.path().join("history"));
-        let (cluster, incarnation, boot) = (CLUSTER, Incarnation(1), BootId(11));
-        let lease_voter = LeaseVoter::new(VoterIdentity { cluster, incarnation, node: id, boot });
+        let lease_voter = lease_voter(id);
         let (replica, published) = NodeReplica::new(lease_voter.clone(), history.clone());
         let options = raft_options(&member, directory.path(), &live, &lease_voter, replica);
         let ((raft, service), state) = (raft::start(options).await.unwrap(), published.state.clone());
@@ -248,8 +251,7 @@ impl Solo {
             superseded: watch::Sender::default(),
             traces: watch::Sender::default(),
         };
-        let stop = CancellationToken::new();
-        let mut servers = JoinSet::new();
+        let (stop, mut servers) = (CancellationToken::new(), JoinSet::new());
         servers.spawn(keeper(id, &handles).run(stop.clone()));
         let secured = Acceptor::new(live, state, rejections).open(vec![(listener, ListenerKind::Any)], &stop);
         let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();

@@ -80,10 +80,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::ApplyPlan(plan) => Wire::ApplyPlan(plan_to_proto(plan)),
         Command::Stopped(stopped) => Wire::Stopped(stopped_to_proto(stopped)),
         Command::Observe(seen) => Wire::Observe(observation_to_proto(seen)),
-        Command::MoveInstance { slot, to } => Wire::MoveInstance(v1::MoveInstance {
-            slot: Some(slot_to_proto(slot)),
-            to: to.map(|node| node.0),
-        }),
+        Command::MoveInstance { slot, to } => move_to_proto(slot, *to),
         Command::CreateToken(grant) => Wire::CreateToken(token_to_proto(grant)),
         Command::RevokeToken { id } => Wire::RevokeToken(v1::RevokeToken { id: id.clone() }),
         Command::SetTiming(timing) => Wire::SetTiming(timing_to_proto(timing)),
@@ -121,6 +118,10 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::Hook(command) => Wire::Hook(hook::command_to_proto(command)),
         Command::IfUnchanged { since, command } => condition_to_proto(*since, command),
     }
+}
+
+fn move_to_proto(slot: &muster_core::id::SlotId, to: Option<NodeId>) -> Wire {
+    Wire::MoveInstance(v1::MoveInstance { slot: Some(slot_to_proto(slot)), to: to.map(|node| node.0) })
 }
 
 fn condition_to_proto(since: Revision, command: &Command) -> Wire {

@@ -35,8 +35,7 @@ pub async fn switch(
     let status = run.client.get_status(false).await?;
     let before = find_service(&status, service)?.replication.clone().unwrap_or_default();
     let (start, target) = (Instant::now(), &before.switchover_to);
-    let reply = if run.client.conditions().is_none() && !target.is_empty() && to.is_none_or(|to| to == target)
-    {
+    let reply = if run.client.may_skip_write() && !target.is_empty() && to.is_none_or(|to| to == target) {
         let message = format!("service {service} is already switching over to {target}");
         pb::ActReply { revision: status.revision, changed: true, message, ..Default::default() }
     } else {

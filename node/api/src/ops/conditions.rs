@@ -1,6 +1,7 @@
 //! Dry runs and revision conditions of the operations on one service or node.
 
 use muster_auth::api_error::ApiError;
+use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::Revision;
 use muster_core::scheduler;
@@ -20,6 +21,9 @@ impl Operations {
         conditions: Option<v1::Conditions>,
     ) -> OpResult<CallContext> {
         let conditions = conditions.unwrap_or_default();
+        if let Some(summary) = context.note.summary().filter(|_| conditions.dry_run) {
+            context.note.summarize(CallSummary::new(summary.verb, format!("{} dry-run", summary.target)));
+        }
         if conditions != v1::Conditions::default() {
             // The plan of a dry run must include every write that was acknowledged before the call.
             let newest = Box::pin(self.newest_revision(context)).await?;

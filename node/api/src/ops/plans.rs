@@ -177,7 +177,14 @@ fn losing(names: &[String], items: &[Item], keeps_quorum: bool, budget: &Budget<
         );
     }
     let unplaced = items.iter().any(|item| item.action == ItemAction::Unplaced);
-    let verdict = if unplaced || budget.has_ended() { "" } else { "; all instances remain placed" };
+    let is_left_behind = |item: &&Item| {
+        item.action == ItemAction::Keep && item.node.as_ref().is_some_and(|node| names.contains(node))
+    };
+    let verdict = match items.iter().filter(is_left_behind).count() {
+        0 if unplaced || budget.has_ended() => String::new(),
+        0 => "; all instances remain placed".to_owned(),
+        left => format!("; not replaced: {left}"),
+    };
     format!("losing {}: {}{verdict}", names.join(", "), tally(items, "nothing moves", budget))
 }
 
@@ -348,6 +355,8 @@ mod tests {
         let running = self::state(&["web"]);
         let kept = scheduler::plan_for_services(&running, &[service("web")], Timestamp(0), &patient).unwrap();
         assert!(told(&kept, true).ends_with("all instances remain placed"));
+        let left = Item { node: Some("n2".to_owned()), ..kept[0].clone() };
+        assert!(told(&[left], true).ends_with("; not replaced: 1"));
     }
 
     #[test]

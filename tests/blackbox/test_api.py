@@ -78,8 +78,9 @@ def test_a_drain_and_a_move_wait_on_request(api, cluster):
 
 
 def test_a_wait_that_runs_out_is_504_and_a_removal_needs_confirmation(api):
-    api("POST apply", service_file("slow"), media=TOML).ok()
-    assert "slow" in api("GET wait?object=service/slow&for=stopped&wait=1500ms").error(504, "MU9005")
+    slow = service_file("slow") + '[service.update]\nmin_healthy = "5m"\n'
+    api("POST apply", slow, media=TOML).ok()
+    assert "slow" in api("POST apply?wait=2s", slow, media=TOML).error(504, "MU9005")
     assert "confirm=true" in api("DELETE services/slow").error(409, "MU9007")
     api("DELETE services/slow?confirm=true&wait=60s").ok()
     api("GET services/slow").error(404, "MU1004")
@@ -172,7 +173,7 @@ def test_a_secret_is_stored_and_never_returned(api, cluster):
 def test_a_service_file_does_not_make_the_server_read_a_unit(api, cluster):
     unit = cluster.dir / "setup.service"
     unit.write_text("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n")
-    text = f'[[service]]\nname = "setup"\n[[service.task]]\nname = "main"\n[service.task.unit]\nname = "{unit}"\n'
+    text = f'[[service]]\nname = "setup"\nmode = "exclusive"\n[[service.task]]\nname = "main"\n[service.task.unit]\nname = "{unit}"\n'
     assert "RemainAfterExit" in str(cluster.ctl("service", "plan", "-f", "-", input=text, check=False)["warnings"])
     assert "RemainAfterExit" not in str(api("POST apply?dry_run=true", text, media=TOML).ok())
 
@@ -197,6 +198,33 @@ def test_users_and_tokens_are_managed(api, cluster):
     assert api("DELETE users/dave").ok()["changed"]
     assert api(f"DELETE tokens/{api('POST tokens', {'role': 'worker'}).ok()['id']}").ok()["changed"]
     api("POST certificates/renew").error(403)
+
+
+def test_a_client_certificate_renews_itself(api, cluster):
+    pem, renewed = cluster.dir / "pem", cluster.dir / "renewed.toml"
+    cluster.run("cert", "export", pem, context=cluster.create_user("erin", "viewer"))
+    credentials = ("--cacert", pem / "ca.pem", "--cert", pem / "cert.pem", "--key", pem / "key.pem")
+    url = f"https://{cluster.nodes[0].address}/v1/certificates/renew"
+    run("curl", "-fsS", "--noproxy", "*", *credentials, "-X", "POST", "--output", renewed, url)
+    assert "erin" in cluster.ctl("user", "whoami", context=renewed)["name"]
+
+
+@pytest.mark.long
+def test_retries_are_applied_once_across_changes_of_leader(api, cluster):
+    for number in range(10):
+        leader, key = cluster.leader(), str(uuid.uuid4())
+        survivors = [node for node in cluster.nodes if node is not leader]
+
+        def annotate(value, **options):
+            return api("POST services/web/annotations?wait=60s", {"annotations": {"round": value}}, **options).ok()
+
+        first = annotate(str(number), key=key, node=leader)
+        annotate(None)
+        leader.kill_agent()
+        assert annotate(str(number), key=key, node=survivors[number % 2]) == first
+        leader.start()
+        cluster.wait_healthy()
+        assert "round" not in api("GET services/web").ok()["annotations"]
 
 
 def test_cluster_operations(api):

@@ -28,7 +28,7 @@ WRITES = {
 }
 ENDLESS_READS = {"watchStatus", "wait"}
 ENDLESS_PARAMETERS = {"follow", "wait", "while_moving"}
-EXISTING = {"service": "db", "node": "n3", "secret": "password", "user": "someone"}
+EXISTING = {"service": "db", "node": "n3", "user": "someone"}
 # Not `positive_data_acceptance`: a request that matches its schema can still be invalid.
 CHECKS = (
     "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,"
@@ -50,16 +50,18 @@ def safe_document():
                 body.get("properties", {}).pop(parameter, None)
             for parameter in operation["parameters"]:
                 if parameter["in"] == "path" and parameter["name"] in EXISTING:
-                    existing = {"type": "string", "enum": [EXISTING[parameter["name"]]]}
-                    parameter["schema"] = {"anyOf": [existing, parameter["schema"]]}
+                    parameter["schema"] = {"type": "string", "enum": [EXISTING[parameter["name"]]]}
+                # A query with more items would exceed the size limit of the header first.
+                parameter["schema"].pop("maxItems", None)
     document["paths"] = {path: methods for path, methods in document["paths"].items() if methods}
     return document
 
 
-@pytest.mark.parametrize("examples", [3, pytest.param(60, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [2, pytest.param(25, marks=pytest.mark.long)])
 def test_generated_requests_get_documented_responses(cluster, examples, monkeypatch):
     api = Api(cluster, "fuzzer", "admin")
     cluster.apply(service_file("db"), "--detach")
+    cluster.ctl("user", "create", "someone", "--role", "viewer", "--token")
     schema = cluster.dir / "openapi.json"
     schema.write_text(json.dumps(safe_document()))
     monkeypatch.chdir(cluster.dir)

@@ -16,7 +16,7 @@ use super::route::{DryRun, Input, Output, Route};
 use super::table::GROUPS;
 
 /// The error statuses, each with its name among the components and its meaning.
-const ERRORS: [(u16, &str, &str); 12] = [
+const ERRORS: [(u16, &str, &str); 15] = [
     (400, "BadRequest", "A parameter or the service file is invalid, or a parameter is unknown."),
     (401, "Unauthenticated", "The token or certificate is missing, expired or revoked."),
     (403, "Forbidden", "The caller's role does not permit the operation."),
@@ -26,10 +26,13 @@ const ERRORS: [(u16, &str, &str); 12] = [
         "Refused",
         "The cluster refused the operation, it needs `confirm=true`, or its goal cannot be reached.",
     ),
+    (408, "RequestTimeout", "The body did not arrive in time."),
     (412, "RevisionChanged", "There was a change after `if_revision`."),
     (413, "TooLarge", "The body is too large."),
     (415, "UnsupportedMediaType", "The `Content-Type` is missing or not supported."),
     (429, "TooManyRequests", "A limit on concurrent requests or streams is reached."),
+    (431, "HeaderTooLarge", "The URL and the headers are too large. The response has no body."),
+    (500, "InternalError", "An internal error, or a response that is too large."),
     (502, "TargetFailed", "A task, hook or backup destination failed."),
     (503, "Unavailable", "The cluster has no quorum or no leader, or a node is unreachable."),
     (504, "TimedOut", "The time limit has passed. A write may have been applied."),
@@ -52,10 +55,11 @@ pub fn document() -> Value {
     let mut schemas = generator.take_definitions(true);
     schemas.insert("Error".to_owned(), error_schema());
     let error = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Error" } } });
-    let responses: BTreeMap<&str, Value> = ERRORS
-        .iter()
-        .map(|(_, name, about)| (*name, json!({ "description": about, "content": error })))
-        .collect();
+    let response = |status: u16, about: &str| match status {
+        431 => json!({ "description": about }),
+        _ => json!({ "description": about, "content": error }),
+    };
+    let responses = BTreeMap::from(ERRORS.map(|(status, name, about)| (name, response(status, about))));
     let header = |about: &str, kind: &str| json!({ "description": about, "schema": { "type": kind } });
     json!({
         "openapi": "3.1.0",
@@ -174,7 +178,7 @@ fn request_body(route: &Route, fields: &[Parameter]) -> Option<Value> {
 fn responses(route: &Route, generator: &mut SchemaGenerator) -> Map<String, Value> {
     let applies = |status: u16| match status {
         412 => route.is_conditional(),
-        413 | 415 | 502 => route.is_write(),
+        408 | 413 | 415 | 502 => route.is_write(),
         _ => true,
     };
     let errors = ERRORS.iter().filter(|(status, ..)| applies(*status));

@@ -96,8 +96,9 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
         line.option("--if-revision", revision.to_owned());
     }
     // A retry may differ from the first attempt in `wait` and `confirm`, so they are added afterwards.
-    let key = if route.is_write() && !is_dry_run { idempotency_key(route, &request.headers)? } else { None };
-    let idempotency = key.map(|key| Idempotency::new(user, key, &line.arguments(), &input));
+    let key = if route.is_write() { idempotency_key(route, &request.headers)? } else { None };
+    let idempotency =
+        key.filter(|_| !is_dry_run).map(|key| Idempotency::new(user, key, &line.arguments(), &input));
     add_controls(&mut line, route, &values)?;
     Ok(Call { line, input, idempotency, follows: values.is_true("follow") })
 }

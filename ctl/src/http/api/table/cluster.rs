@@ -43,6 +43,7 @@ pub(super) const CLUSTER: &[Route] = &[
     Route::new("rebalance", "POST /v1/rebalance", "rebalance")
         .summary("Rebalance instances across nodes")
         .operator(&["Rebalance"])
+        .not_deduplicated()
         .detaches()
         .returns::<Plan>(),
     Route::new("getCluster", "GET /v1/cluster", "cluster show")

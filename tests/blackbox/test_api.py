@@ -78,7 +78,7 @@ def test_a_drain_and_a_move_wait_on_request(api, cluster):
 
 
 def test_a_wait_that_runs_out_is_504_and_a_removal_needs_confirmation(api):
-    slow = service_file("slow") + '[service.update]\nmin_healthy = "5m"\n'
+    slow = service_file("slow") + '[service.task.health]\nnotify = true\n'
     api("POST apply", slow, media=TOML).ok()
     assert "slow" in api("POST apply?wait=2s", slow, media=TOML).error(504, "MU9005")
     assert "confirm=true" in api("DELETE services/slow").error(409, "MU9007")

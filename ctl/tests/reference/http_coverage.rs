@@ -7,13 +7,13 @@ use clap::{Command, CommandFactory};
 use musterctl::cli::Cli;
 use musterctl::http::api::openapi;
 
-use super::http_page::{operations, text};
+use super::http_page::{Parameter, operations, text};
 use super::repository;
 
 /// The subcommands without a route, and why.
 pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
     ("service exec", "It is interactive."),
-    ("service edit", "It opens an editor. Use `GET /v1/export` and `POST /v1/apply` with `if_revision`."),
+    ("service edit", "It opens an editor. Read the service, and apply it with `if_revision`."),
     ("service validate", "It inspects the local host. Use `POST /v1/apply` with `dry_run`."),
     ("service init", "It needs no cluster."),
     ("service import", "It needs no cluster."),
@@ -116,7 +116,7 @@ fn no_parameter_names_a_local_file() {
         };
         for argument in arguments.filter(is_file) {
             let name = argument.get_long().unwrap_or(argument.get_id().as_str()).replace('-', "_");
-            assert!(operation.parameters().iter().all(|it| it.0 != name), "{}: {name}", operation.address);
+            assert!(operation.parameters().iter().all(|it| it.name != name), "{}: {name}", operation.address);
         }
     }
 }
@@ -166,7 +166,7 @@ fn routes_and_parameters_are_unique_and_described() {
             "{address}"
         );
         let mut names = BTreeSet::new();
-        for (name, _, about, ..) in operation.parameters() {
+        for Parameter { name, about, .. } in operation.parameters() {
             assert!(names.insert(name) && !about.is_empty(), "{address}: {name}");
         }
     }

@@ -19,24 +19,32 @@ impl<'a> Operation<'a> {
         items(&self.fields[key]).iter().map(text).collect()
     }
 
-    /// The name, place, description, schema and necessity of each parameter, except the name in the path.
-    pub fn parameters(&self) -> Vec<(&'a str, &'a str, &'a str, &'a Value, bool)> {
-        let outside = items(&self.fields["parameters"]).iter().filter(|it| it["in"] != "path").map(|it| {
-            (
-                text(&it["name"]),
-                text(&it["in"]),
-                text(&it["description"]),
-                &it["schema"],
-                it["required"] == true,
-            )
-        });
+    /// All parameters except the name in the path.
+    pub fn parameters(&self) -> Vec<Parameter<'a>> {
+        let outside =
+            items(&self.fields["parameters"]).iter().filter(|it| it["in"] != "path").map(|it| Parameter {
+                name: text(&it["name"]),
+                place: text(&it["in"]),
+                about: text(&it["description"]),
+                schema: &it["schema"],
+                is_required: it["required"] == true,
+            });
         let body = &self.fields["requestBody"]["content"]["application/json"]["schema"];
         let inside = body["properties"].as_object().into_iter().flatten().map(|(name, schema)| {
             let is_required = items(&body["required"]).iter().any(|it| it == name);
-            (name.as_str(), "body", text(&schema["description"]), schema, is_required)
+            Parameter { name, place: "body", about: text(&schema["description"]), schema, is_required }
         });
         inside.chain(outside).collect()
     }
+}
+
+/// A parameter in the query, a header or the body.
+pub struct Parameter<'a> {
+    pub name: &'a str,
+    pub about: &'a str,
+    place: &'a str,
+    schema: &'a Value,
+    is_required: bool,
 }
 
 /// Returns a string, or the empty string for any other value.
@@ -87,8 +95,8 @@ fn section(operation: &Operation) -> String {
     });
     facts.push(format!("Returns {}.", results.collect::<Vec<_>>().join(" or ")));
     let (common, own): (Vec<_>, Vec<_>) =
-        operation.parameters().into_iter().partition(|it| COMMON.contains(&it.0));
-    let name = |(name, _, about, ..): &(&str, &str, &str, &Value, bool)| {
+        operation.parameters().into_iter().partition(|it| COMMON.contains(&it.name));
+    let name = |Parameter { name, about, .. }: &Parameter| {
         format!("`{name}`{}", if about.contains("always waits") { " (always waits)" } else { "" })
     };
     if !common.is_empty() {
@@ -99,7 +107,7 @@ fn section(operation: &Operation) -> String {
     if !own.is_empty() {
         section.push_str("\n| Parameter | In | Type | Description |\n|---|---|---|---|\n");
     }
-    for (name, place, about, schema, is_required) in own {
+    for Parameter { name, place, about, schema, is_required } in own {
         let required = if is_required { ", required" } else { "" };
         let about = about.replace('|', "\\|");
         section.push_str(&format!("| `{name}` | {place} | {}{required} | {about} |\n", type_name(schema)));

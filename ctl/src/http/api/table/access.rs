@@ -78,6 +78,7 @@ pub(super) const ACCESS: &[Route] = &[
         .operands(&[Name("user/")])
         .confirms(),
     Route::new("createApiToken", "POST /v1/users/{user}/tokens", "user token create")
+        .summary("Create an API token for an existing user; it is shown only once")
         .admin(&["CreateBearerToken"])
         .named()
         .flags(&["role", "ttl", "description"])
@@ -89,6 +90,7 @@ pub(super) const ACCESS: &[Route] = &[
         .flags(&["stale"])
         .returns::<BearerTokens>(),
     Route::new("revokeApiToken", "DELETE /v1/user-tokens/{id}", "user token revoke")
+        .summary("Revoke an API token or a dashboard login, and end its streams")
         .admin(&["RevokeBearerToken"])
         .named(),
     Route::new("listJoinTokens", "GET /v1/tokens", "token list")
@@ -121,6 +123,7 @@ pub(super) const ACCESS: &[Route] = &[
         .operands(&[Name("node/")])
         .confirms(),
     Route::new("getCa", "GET /v1/ca", "cert ca")
+        .summary("Return the certificates of the cluster's CAs as PEM")
         .viewer(&["ListCertificates"])
         .flags(&["stale"])
         .returns::<CaBundle>(),

@@ -47,7 +47,7 @@ impl<'t> Reader<'t> {
             return Err(too_deep(line));
         }
         let (anchor, value) = match event {
-            Event::Alias(anchor) => return self.repeat(anchor, line),
+            Event::Alias(anchor) => return self.repeat(anchor, line, depth),
             Event::Scalar(text, style, anchor, tag) => (anchor, scalar(text, style, tag.as_deref(), line)?),
             Event::SequenceStart(anchor, tag) => {
                 known(tag.as_deref(), line)?;
@@ -67,10 +67,13 @@ impl<'t> Reader<'t> {
         Ok(node)
     }
 
-    fn repeat(&mut self, anchor: usize, line: usize) -> Result<Node, ParseError> {
+    fn repeat(&mut self, anchor: usize, line: usize, depth: usize) -> Result<Node, ParseError> {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(ParseError::at(line, "an anchor refers to itself"));
         };
+        if depth + height(&node) > MAX_DEPTH {
+            return Err(too_deep(line));
+        }
         self.count(&node, line)?;
         Ok(Node { line, ..node })
     }
@@ -145,12 +148,26 @@ fn merge(table: Value, merged: Vec<Node>) -> Result<Value, ParseError> {
     Ok(Value::Table(members))
 }
 
+/// The number of levels below a node.
+fn height(node: &Node) -> usize {
+    let deepest = match &node.value {
+        Value::Nothing(_) | Value::Plain(_) | Value::Unclear(_) | Value::Text(_) => None,
+        Value::List(items) => items.iter().map(height).max(),
+        Value::Table(members) => members.iter().map(|(_, node)| height(node)).max(),
+    };
+    deepest.map_or(0, |below| below + 1)
+}
+
+/// The approximate memory of a node, in bytes.
 fn weight(node: &Node) -> usize {
-    1 + match &node.value {
-        Value::Nothing(text) | Value::Plain(text) | Value::Unclear(text) | Value::Text(text) => text.len(),
-        Value::List(items) => items.iter().map(weight).sum(),
-        Value::Table(members) => members.iter().map(|(key, node)| key.len() + weight(node)).sum(),
-    }
+    size_of::<Node>()
+        + match &node.value {
+            Value::Nothing(text) | Value::Plain(text) | Value::Unclear(text) | Value::Text(text) => {
+                text.len()
+            }
+            Value::List(items) => items.iter().map(weight).sum(),
+            Value::Table(members) => members.iter().map(|(key, node)| key.len() + weight(node)).sum(),
+        }
 }
 
 /// A tag of YAML itself says what is there anyway. Others mean something to another program.
@@ -236,6 +253,20 @@ mod tests {
         }
         assert_eq!(parse("a: 1\nb: [c\n").unwrap_err().line, 3);
         assert!(parse(&"- ".repeat(1000)).unwrap_err().problem.contains("levels deep"));
+    }
+
+    #[test]
+    fn an_alias_adds_its_levels_to_the_depth() {
+        let nested = |inner: &str| format!("{}{inner}{}", "[".repeat(40), "]".repeat(40));
+        let first = format!("a: &a {}\n", nested("x"));
+        assert!(parse(&format!("{first}b: [*a]\n")).is_ok());
+        assert!(parse(&format!("{first}b: {}\n", nested("*a"))).unwrap_err().problem.contains("levels deep"));
+    }
+
+    #[test]
+    fn empty_values_count_towards_the_expansion() {
+        let text = format!("a: &a [{}]\nb: [{}]\n", ["[]"; 1000].join(","), ["*a"; 1000].join(", "));
+        assert!(parse(&text).unwrap_err().problem.contains("aliases expand to too much data"));
     }
 
     #[test]

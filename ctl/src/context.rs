@@ -143,9 +143,18 @@ impl ContextError {
     }
 }
 
+/// No suggestion is made for a longer name, because the cost of the comparison grows with its length.
+const MAX_SUGGESTED_NAME_BYTES: usize = 255;
+
 /// The name that was probably meant.
 pub fn nearest_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
-    let known: Vec<&str> = known.collect();
+    if name.len() > MAX_SUGGESTED_NAME_BYTES {
+        return None;
+    }
+    // The edit distance is at least the difference in length, and may be a third of the length.
+    let length = name.chars().count();
+    let known: Vec<&str> =
+        known.filter(|it| it.chars().count().abs_diff(length) <= (length / 3).max(1)).collect();
     nearest_known_key(name, &known).map(str::to_owned)
 }
 
@@ -325,6 +334,14 @@ fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, ContextError>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_very_long_name_gets_no_suggestion() {
+        let suggest =
+            |length: usize| nearest_name(&"a".repeat(length), ["a".repeat(length + 1).as_str()].into_iter());
+        assert!(suggest(1).is_some() && suggest(MAX_SUGGESTED_NAME_BYTES).is_some());
+        assert_eq!(suggest(MAX_SUGGESTED_NAME_BYTES + 1), None);
+    }
 
     fn tcp(text: &str) -> Endpoint {
         Endpoint::Tcp(text.to_owned())

@@ -17,11 +17,13 @@ tokio::task_local! {
 struct Capture {
     input: Bytes,
     output: Vec<u8>,
+    limit: usize,
 }
 
-/// Runs `work` with `input` as its standard input, and returns its standard output. Its standard error is discarded.
-pub async fn capture<T>(input: Bytes, work: impl Future<Output = T>) -> (T, Vec<u8>) {
-    let capture = Rc::new(RefCell::new(Capture { input, output: Vec::new() }));
+/// Runs `work` with `input` as its standard input, and returns its standard output of at most `limit` bytes.
+/// Its standard error is discarded.
+pub async fn capture<T>(input: Bytes, limit: usize, work: impl Future<Output = T>) -> (T, Vec<u8>) {
+    let capture = Rc::new(RefCell::new(Capture { input, output: Vec::new(), limit }));
     let result = CAPTURE.scope(Rc::clone(&capture), work).await;
     (result, capture.take().output)
 }
@@ -42,12 +44,12 @@ pub fn input() -> Box<dyn Read> {
 /// Writes to the standard output.
 ///
 /// # Errors
-/// If the write fails, or captured output exceeds [`MAX_CAPTURED_BYTES`].
+/// If the write fails, or captured output exceeds its limit.
 pub fn write(bytes: &[u8]) -> io::Result<()> {
     let captured = CAPTURE.try_with(|capture| {
-        let output = &mut capture.borrow_mut().output;
-        if output.len() + bytes.len() > MAX_CAPTURED_BYTES {
-            let why = format!("the response is larger than {} MiB; use musterctl", MAX_CAPTURED_BYTES >> 20);
+        let Capture { output, limit, .. } = &mut *capture.borrow_mut();
+        if output.len() + bytes.len() > *limit {
+            let why = format!("the response is larger than {} MiB", *limit >> 20);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
         }
         output.extend_from_slice(bytes);

@@ -10,7 +10,7 @@ import pytest
 
 from api_support import DOCUMENT, Api, operations
 from cluster import run, service_file
-from support import background, wait_for
+from support import LONG, background, wait_for
 
 TOML = "application/toml"
 
@@ -78,7 +78,7 @@ def test_a_drain_and_a_move_wait_on_request(api, cluster):
 
 
 def test_a_wait_that_runs_out_is_504_and_a_removal_needs_confirmation(api):
-    slow = service_file("slow") + '[service.task.health]\nnotify = true\n'
+    slow = service_file("slow") + "[service.task.health]\nnotify = true\n"
     api("POST apply", slow, media=TOML).ok()
     assert "slow" in api("POST apply?wait=2s", slow, media=TOML).error(504, "MU9005")
     assert "confirm=true" in api("DELETE services/slow").error(409, "MU9007")
@@ -96,6 +96,7 @@ def test_a_retry_on_another_agent_is_applied_once(api, cluster):
     assert api("GET services/db").ok()["state"] == "running"
     assert Api(cluster, "second", "operator")("POST nodes/n1/uncordon", key=key).status == 200
     api("POST tokens", key=key).error(400)
+    assert "prune" in api("POST apply?prune=true", service_file("db"), media=TOML, key=str(uuid.uuid4())).error(400)
 
 
 def test_a_retry_with_several_writes_repeats_none_of_them(api, cluster):
@@ -143,15 +144,32 @@ def test_the_size_and_the_type_of_a_body_are_checked(api):
 
 
 def test_each_role_is_refused_on_the_routes_above_it(api, cluster):
-    since = revision(api)
     for role, above in (("viewer", {"operator", "admin"}), ("operator", {"admin"})):
         caller = Api(cluster, f"only-{role}", role)
-        for method, path, operation in operations():
-            if operation["x-muster-role"] in above:
-                caller(f"{method} {re.sub('{.*}', 'absent', path)}").error(403)
-    assert any(
-        record["outcome"] == "refused" and "only-viewer" in record["actor"] for record in audited(api, since, "drain")
-    )
+        routes = [(method, path) for method, path, operation in operations() if operation["x-muster-role"] in above]
+        for method, path in routes if LONG else routes[::5]:
+            caller(f"{method} {re.sub('{.*}', 'absent', path)}").error(403)
+
+
+def test_the_service_file_of_a_viewer_is_refused_without_parsing_and_audited(api, cluster):
+    since = revision(api)
+    Api(cluster, "reader", "viewer")("POST apply", "not a service file", media=TOML).error(403, "MU2030")
+    wait_for(lambda: any("reader" in it["actor"] for it in audited(api, since, "service apply")), "the audit record")
+
+
+def test_yaml_aliases_cannot_exhaust_the_stack(api):
+    chain = "".join(f"a{n}: &a{n} {'[' * 60}{f'*a{n - 1}' if n else 'x'}{']' * 60}\n" for n in range(500))
+    assert "levels deep" in api("POST apply?dry_run=true", chain, media="application/yaml").error(400)
+
+
+def test_the_requests_of_one_user_are_limited(api, cluster):
+    busy = Api(cluster, "busy", "viewer")
+    waiting = busy.curl("wait?object=service/web&for=stopped&wait=100s")
+    parallel = [*waiting, *[waiting[-1]] * 64, "--http2", "--parallel", "--parallel-max", "65", "--fail"]
+    with background(parallel, cluster.dir / "busy.log"):
+        wait_for(lambda: "error: 429" in (cluster.dir / "busy.log").read_text(), "the limit of one user")
+        api("GET cluster").ok()
+    wait_for(lambda: busy("GET cluster").status == 200, "the abandoned requests to end")
 
 
 def test_a_secret_is_stored_and_never_returned(api, cluster):
@@ -172,8 +190,8 @@ def test_a_secret_is_stored_and_never_returned(api, cluster):
 
 def test_a_service_file_does_not_make_the_server_read_a_unit(api, cluster):
     unit = cluster.dir / "setup.service"
-    unit.write_text("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n")
-    text = f'[[service]]\nname = "setup"\nmode = "exclusive"\n[[service.task]]\nname = "main"\n[service.task.unit]\nname = "{unit}"\n'
+    unit.write_text("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/opt/set-up\n")
+    text = service_file("setup").replace("task.exec]", "task.unit]").partition("command =")[0] + f'name = "{unit}"\n'
     assert "RemainAfterExit" in str(cluster.ctl("service", "plan", "-f", "-", input=text, check=False)["warnings"])
     assert "RemainAfterExit" not in str(api("POST apply?dry_run=true", text, media=TOML).ok())
 

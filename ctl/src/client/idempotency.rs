@@ -31,7 +31,7 @@ impl Idempotency {
     /// Returns the ID of the next write, whose encoded message is `message`.
     ///
     /// The client ID of the first write depends only on the key, which lets the cluster refuse the key for another request. That
-    /// of a later write depends on its content, not its position: a retry of `apply --prune` has fewer services to remove.
+    /// of a later write depends on its content, not its position: a retry of `secret set --restart` may find fewer services.
     pub(super) fn next_id(&mut self, message: impl FnOnce() -> Vec<u8>) -> pb::RequestId {
         let is_first = !std::mem::replace(&mut self.has_written, true);
         let client = if is_first { self.key } else { hash([self.key.as_slice(), &message()]) };
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_retry_with_fewer_writes_keeps_their_ids() {
-        let (first, retry) = (ids("u", "k", "x", &["apply", "a", "b"]), ids("u", "k", "x", &["apply", "b"]));
+        let (first, retry) = (ids("u", "k", "x", &["set", "a", "b"]), ids("u", "k", "x", &["set", "b"]));
         assert_eq!(retry, [first[0], first[2]]);
         assert_ne!(first[1].client, first[2].client);
     }

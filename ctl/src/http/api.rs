@@ -20,14 +20,18 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use muster_core::command::UserRole;
+use muster_proto::v1::ApplyRequest;
 
+use self::admission::{Admitted, Class, MAX_LIST_BYTES};
 use self::body::{MAX_JSON_BYTES, MAX_SERVICE_FILE_BYTES};
 use self::request::Call;
 use self::route::{Input, Output, Route};
 use super::error::ApiFailure;
 use super::execute::{self, Invocation};
 use super::{Connection, Session, streams};
+use crate::client::Client;
 use crate::failure::Failure;
+use crate::run::TIMEOUT;
 
 /// The header with the equivalent command line.
 const COMMAND: &str = "muster-command";
@@ -78,14 +82,13 @@ async fn serve(route: &'static Route, session: &Session, request: Request) -> Re
         let message = format!("{} needs the caller's own client certificate", route.address);
         return Err(ApiFailure::forbidden(message).with_hint("send the request to the API port of an agent"));
     }
-    let is_transfer = session.role >= route.role
-        && (route.input == Input::ServiceFile || matches!(route.output, Output::File(_)));
-    let _admitted = admission::admit(&session.user, is_transfer)?;
-    let limit = if is_transfer && route.input == Input::ServiceFile {
-        MAX_SERVICE_FILE_BYTES
-    } else {
-        MAX_JSON_BYTES
-    };
+    let is_permitted = session.role >= route.role;
+    let admitted =
+        admission::admit(&session.user, if is_permitted { Class::of(route) } else { Class::Ordinary })?;
+    if route.input == Input::ServiceFile && !is_permitted {
+        return Err(refuse_apply(route, session).await);
+    }
+    let limit = if route.input == Input::ServiceFile { MAX_SERVICE_FILE_BYTES } else { MAX_JSON_BYTES };
     let (parts, content) = request.into_parts();
     let request = request::Request {
         path: parts.uri.path().to_owned(),
@@ -100,7 +103,7 @@ async fn serve(route: &'static Route, session: &Session, request: Request) -> Re
         return Ok(([(CONTENT_TYPE, "application/json")], document).into_response());
     }
     let command = call.line.display();
-    Ok(([(COMMAND, command)], run(route, session, call, &parts.headers).await?).into_response())
+    Ok(([(COMMAND, command)], run(route, session, call, &parts.headers, admitted).await?).into_response())
 }
 
 async fn run(
@@ -108,6 +111,7 @@ async fn run(
     session: &Session,
     call: Call,
     headers: &HeaderMap,
+    admitted: Admitted,
 ) -> Result<Response, ApiFailure> {
     let Call { line, input, idempotency, follows } = call;
     let arguments = line.arguments();
@@ -115,8 +119,10 @@ async fn run(
         (true, "events") => Ok(streams::events(session.clone(), arguments, headers).await),
         (true, _) => Ok(streams::logs(session.clone(), arguments).await),
         (false, _) => {
-            let output = execute::command(session, Invocation { arguments, input, idempotency }).await;
-            on_command_thread(move || response::of(route, output)).await
+            let output_limit = (Class::of(route) == Class::List).then_some(MAX_LIST_BYTES);
+            let output =
+                execute::command(session, Invocation { arguments, input, idempotency, output_limit }).await;
+            on_command_thread(move || response::of(route, output, admitted)).await
         }
     }
 }
@@ -127,6 +133,16 @@ async fn on_command_thread<T: Send + 'static>(
 ) -> Result<T, ApiFailure> {
     let result = execute::spawn(move || async move { work() }).await;
     result.map_err(|error| Failure::Io { doing: "processing the request", source: error.into() }.into())
+}
+
+/// Refuses a service file without parsing it. An empty dry run takes its place, so that the agent audits the refusal.
+async fn refuse_apply(route: &Route, session: &Session) -> ApiFailure {
+    let connection = session.connection.clone();
+    let refusal = execute::spawn(move || async move {
+        let request = ApplyRequest { dry_run: true, ..Default::default() };
+        Client::with_connection(&connection, TIMEOUT).apply(request, 0).await.err()
+    });
+    refusal.await.ok().flatten().map_or_else(|| missing_role(route, session), ApiFailure::from)
 }
 
 fn missing_role(route: &Route, session: &Session) -> ApiFailure {

@@ -3,6 +3,7 @@
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -68,15 +69,17 @@ impl ApiFailure {
         error_text(&self.message, &self.code, self.hint.as_deref(), true)
     }
 
-    /// A response that also has the field `result`, whose value is the JSON document `result`.
+    /// A JSON body that also has the field `result`, whose value is the JSON document `result`.
     #[must_use]
-    pub fn with_result(&self, result: &[u8]) -> Response {
+    pub fn body_with_result(&self, result: &[u8]) -> Vec<u8> {
         let error = self.body();
         let open = error.trim_end().strip_suffix('}').unwrap_or_default().as_bytes();
-        self.respond([open, b",\"result\":".as_slice(), result.trim_ascii_end(), b"}\n".as_slice()].concat())
+        [open, b",\"result\":".as_slice(), result.trim_ascii_end(), b"}\n".as_slice()].concat()
     }
 
-    fn respond(&self, body: Vec<u8>) -> Response {
+    /// A response with the status and headers of this error, and a JSON body.
+    #[must_use]
+    pub fn respond(&self, body: Bytes) -> Response {
         let mut response = (self.status, [(CONTENT_TYPE, "application/json")], body).into_response();
         let header = match self.status {
             StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, "Bearer")),
@@ -88,8 +91,14 @@ impl ApiFailure {
     }
 }
 
+/// Whether the output of the command exceeded its limit.
+fn is_too_large(failure: &Failure) -> bool {
+    matches!(failure, Failure::Io { source, .. } if source.kind() == std::io::ErrorKind::FileTooLarge)
+}
+
 fn status_of(failure: &Failure) -> StatusCode {
     match (failure.code(), failure.exit()) {
+        _ if is_too_large(failure) => StatusCode::BAD_REQUEST,
         ("MU1021", _) => StatusCode::PRECONDITION_FAILED,
         ("MU2031" | "MU2042" | "MU9013" | "MU9014", _) => StatusCode::UNAUTHORIZED,
         ("MU2009" | "MU2017" | "MU2037", _) => StatusCode::TOO_MANY_REQUESTS,
@@ -117,6 +126,7 @@ impl From<Failure> for ApiFailure {
             Failure::TimedOut { .. } => {
                 Some("repeat the request, with a longer 'wait' if it has one".to_owned())
             }
+            other if is_too_large(other) => Some("request fewer items, or use musterctl".to_owned()),
             other => other.hint(),
         };
         Self { hint, ..Self::new(status_of(&failure), failure.code(), failure.to_string()) }
@@ -125,6 +135,6 @@ impl From<Failure> for ApiFailure {
 
 impl IntoResponse for ApiFailure {
     fn into_response(self) -> Response {
-        self.respond(self.body().into_bytes())
+        self.respond(self.body().into())
     }
 }

@@ -39,6 +39,8 @@ pub struct Invocation {
     pub input: Bytes,
     /// Makes the cluster recognize the writes of a repetition.
     pub idempotency: Option<Idempotency>,
+    /// A lower limit than the default for the size of the output, in bytes.
+    pub output_limit: Option<usize>,
 }
 
 /// The result of a command.
@@ -65,9 +67,11 @@ where
 /// Runs a command with the identity of a session, until it ends or the session does.
 pub async fn command(session: &Session, invocation: Invocation) -> Output {
     let failed = |failure| Output { stdout: Vec::new(), result: Err(failure) };
-    let (own, Invocation { arguments, input, idempotency }) = (session.clone(), invocation);
+    let (own, Invocation { arguments, input, idempotency, output_limit }) = (session.clone(), invocation);
+    let limit = output_limit.unwrap_or(console::MAX_CAPTURED_BYTES);
     let running = spawn(move || async move {
-        let (result, stdout) = console::capture(input, Box::pin(run(&own, arguments, idempotency))).await;
+        let (result, stdout) =
+            console::capture(input, limit, Box::pin(run(&own, arguments, idempotency))).await;
         Output { stdout, result }
     });
     match session.ended.run_until_cancelled(running).await {

@@ -17,7 +17,11 @@ use super::table::GROUPS;
 
 /// The error statuses, each with its name among the components and its meaning.
 const ERRORS: [(u16, &str, &str); 15] = [
-    (400, "BadRequest", "A parameter or the service file is invalid, or a parameter is unknown."),
+    (
+        400,
+        "BadRequest",
+        "A parameter or the service file is invalid, a parameter is unknown, or the result is too large.",
+    ),
     (401, "Unauthenticated", "The token or certificate is missing, expired or revoked."),
     (403, "Forbidden", "The caller's role does not permit the operation."),
     (404, "NotFound", "The object or the route does not exist."),
@@ -32,7 +36,7 @@ const ERRORS: [(u16, &str, &str); 15] = [
     (415, "UnsupportedMediaType", "The `Content-Type` is missing or not supported."),
     (429, "TooManyRequests", "A limit on concurrent requests or streams is reached."),
     (431, "HeaderTooLarge", "The URL and the headers are too large. The response has no body."),
-    (500, "InternalError", "An internal error, or a response that is too large."),
+    (500, "InternalError", "An internal error."),
     (502, "TargetFailed", "A task, hook or backup destination failed."),
     (503, "Unavailable", "The cluster has no quorum or no leader, or a node is unreachable."),
     (504, "TimedOut", "The time limit has passed. A write may have been applied."),

@@ -97,6 +97,12 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
     }
     // A retry may differ from the first attempt in `wait` and `confirm`, so they are added afterwards.
     let key = if route.is_write() { idempotency_key(route, &request.headers)? } else { None };
+    if key.is_some() && values.is_true("prune") && !is_dry_run {
+        let failure = ApiFailure::bad_request("Idempotency-Key cannot be combined with 'prune'");
+        return Err(failure.with_hint(
+            "remove the header; a repetition also removes the services that were created meanwhile",
+        ));
+    }
     let idempotency =
         key.filter(|_| !is_dry_run).map(|key| Idempotency::new(user, key, &line.arguments(), &input));
     add_controls(&mut line, route, &values)?;

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
+use super::admission::Admitted;
 use super::route::{Output, Route};
 use crate::exit::Exit;
 use crate::http::error::ApiFailure;
@@ -14,12 +15,12 @@ pub(super) const EXIT_STATUS: &str = "muster-exit-status";
 const JSON: &str = "application/json";
 
 /// Builds the response. Exit status 2 reports a finding, not a failure of the request, so it is status 200.
-pub(super) fn of(route: &Route, output: execute::Output) -> Response {
+pub(super) fn of(route: &Route, output: execute::Output, admitted: Admitted) -> Response {
     let exit = output.result.as_ref().map_or_else(|failure| failure.exit(), |exit| *exit);
     let has_output = !output.stdout.is_empty();
     let (media_type, body) = match route.output {
         Output::File(media_type) => (media_type, output.stdout),
-        Output::Lines(key, _) => (JSON, array(key, &output.stdout)),
+        Output::Lines(key, _) => (JSON, array(key, output.stdout)),
         _ => (JSON, output.stdout),
     };
     let failure = match output.result {
@@ -33,16 +34,20 @@ pub(super) fn of(route: &Route, output: execute::Output) -> Response {
         Err(failure) => Some(failure.into()),
     };
     let response = match failure {
-        None => ([(CONTENT_TYPE, media_type)], body).into_response(),
-        Some(failure) if has_output && media_type == JSON => failure.with_result(&body),
+        None => ([(CONTENT_TYPE, media_type)], admitted.until_sent(body)).into_response(),
+        Some(failure) if has_output && media_type == JSON => {
+            failure.respond(admitted.until_sent(failure.body_with_result(&body)))
+        }
         Some(failure) => failure.into_response(),
     };
     ([(EXIT_STATUS, exit.code().to_string())], response).into_response()
 }
 
-/// Wraps one JSON object per line in `{"KEY": [...]}`.
-fn array(key: &str, lines: &[u8]) -> Vec<u8> {
-    let items: Vec<&[u8]> = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).collect();
-    [format!("{{\"{key}\":[").as_bytes(), items.join(b",\n".as_slice()).as_slice(), b"]}\n".as_slice()]
-        .concat()
+/// Turns one JSON object per line into `{"KEY": [...]}`, in place.
+fn array(key: &str, mut lines: Vec<u8>) -> Vec<u8> {
+    lines.truncate(lines.trim_ascii_end().len());
+    lines.iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b',');
+    lines.splice(..0, format!("{{\"{key}\":[").into_bytes());
+    lines.extend_from_slice(b"]}\n");
+    lines
 }

@@ -258,6 +258,32 @@ def test_cluster_operations(api):
     assert api("POST services/db/drill?confirm=true", key=str(uuid.uuid4())).ok()["complete"]
 
 
+def test_settings_reach_the_cluster_unchanged(api, cluster):
+    device = {"agent": "/bin/false", "node": ["n1=1", "n2"], "param": ["a=--b"], "action_timeout": "5s"}
+    api("PUT fence/devices/pdu", device).ok()
+    (stored,) = api("GET fence/devices").ok()["devices"]
+    assert (stored["parameters"], [it["plug"] for it in stored["nodes"]]) == ({"a": "--b"}, ["1", None])
+    assert "is off" in api("POST nodes/n1/confirm-off").error(409, "MU9007")
+    api("DELETE fence/devices/pdu").ok()
+
+    recipient = cluster.ctl("snapshot", "keygen", cluster.dir / "schedule.key")["recipient"]
+    command = ["/bin/sh", "-c", "cat >/dev/null", "--off"]
+    schedule = {"every": "1d", "keep": 2, "recipient": [recipient], "command": command}
+    api("PUT snapshots/schedule?wait=60s", schedule).ok()
+    assert api("GET snapshots").ok()["schedule"]["command"] == command
+    api("DELETE snapshots/schedule").ok()
+
+    api("PUT secrets/signing", {"value": "whsec_" + "A" * 44, "restart": True}).ok()
+    hook = {"url": f"https://{cluster.nodes[0].spare_address}/", "secret": "signing", "event": ["NodeLost"]}
+    api("PUT hooks/web", hook | {"ca_pem": "not PEM"}).error(400)
+    api("PUT hooks/web", hook | {"ca_pem": api.ca.read_text()}).ok()
+    api("DELETE hooks/web").ok()
+
+    api("POST cluster/settings", {"settings": {"timing.lease_ttl_ms": 3500}}).ok()
+    assert api("GET cluster").ok()["cluster"]["timing"]["lease_ttl_ms"] == 3500
+    api("POST ca/finish-rotation").error(409, "MU1042")
+
+
 def test_a_failed_hook_test_is_502_with_its_result(api):
     api("PUT hooks/failing", {"command": ["/bin/false", "--flag"], "event": ["NodeLost"]}).ok()
     reply = api("POST hooks/failing/test")

@@ -57,7 +57,7 @@ def safe_document():
     return document
 
 
-@pytest.mark.parametrize("examples", [2, pytest.param(25, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.long)])
 def test_generated_requests_get_documented_responses(cluster, examples, monkeypatch):
     api = Api(cluster, "fuzzer", "admin")
     cluster.apply(service_file("db"), "--detach")

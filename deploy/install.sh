@@ -67,7 +67,7 @@ for file in prometheus/prometheus.yml alertmanager/alertmanager.yml grafana/must
     put 644 "$here/$file" "/usr/share/doc/muster/${file#*/}"
 done
 # The pages keep their places to each other, so that their links lead somewhere.
-(cd "$root" && ls ./*.md LICENSE && find ./docs -name '*.md' -o -name '*.svg' -o -name '*.json') | while read -r page; do
+(cd "$root" && ls ./*.md LICENSE && find ./docs -name '*.md' -o -name '*.svg' -o -name '*.png' -o -name '*.json') | while read -r page; do
     put 644 "$root/$page" "/usr/share/doc/muster/${page#./}"
 done
 for example in "$here"/examples/*; do

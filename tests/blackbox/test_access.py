@@ -238,7 +238,7 @@ def test_a_token_never_has_more_rights_than_its_user(cluster: Cluster, operator:
 
 @pytest.mark.parametrize("cause", ["revoked", "user-removed", "role-changed", "expired"])
 def test_streams_end_with_their_token(cluster: Cluster, cause: str) -> None:
-    token = new_token(cluster, cause, "operator", "--ttl", "10s" if cause == "expired" else "1h")
+    token = new_token(cluster, cause, "operator", "--ttl", "20s" if cause == "expired" else "1h")
     with watching(cluster.nodes[0], token, "--http1.1") as first, watching(cluster.nodes[1], token, "--http2") as other:
         if cause == "revoked":
             cluster.ctl("user", "token", "revoke", token)
@@ -299,7 +299,8 @@ def test_workers_rotation_of_the_ca_and_loss_of_quorum() -> None:
 
         for node in cluster.nodes[1:]:
             node.kill()
-        assert curl(first, "/v1/status?stale=true", token=token).json["cluster"]["stale"]
+        wait_for(lambda: curl(first, "/v1/status?stale=true", token=token).status == 503, "the loss of the quorum")
+        assert curl(first, "/v1/status?stale=true", token=token).json["result"]["cluster"]["stale"]
 
 
 def test_users_have_a_listener_of_their_own() -> None:

@@ -6,7 +6,7 @@ import { byId, setText } from "./dom.js";
 /** @typedef {{version: number, revision: number, answered_by: string | null, stale: boolean, reason: string | null}} Tick */
 
 /** The page is stale after this time without a tick. A server whose data is stale for this long is left for a peer. */
-const STALE_MS = 2000;
+export const STALE_MS = 2000;
 /** The time to wait for the first tick, if a peer could be tried instead, and if not. */
 const FIRST_TICK_MS = { peers: 5000, alone: 30_000 };
 const RETRY_MS = 500;
@@ -19,10 +19,12 @@ let currentAt = 0;
 /** The reasons why the page is stale; empty if it is not. */
 const faults = { ticks: "", page: "" };
 let hasTick = false;
+/** Whether the page was loaded since the last `stop`. */
+let hasPage = false;
 
 function show() {
   const reason = faults.ticks || faults.page;
-  const state = reason ? "stale" : hasTick ? "live" : "connecting";
+  const state = reason ? "stale" : hasTick && hasPage ? "live" : "connecting";
   if (state === "live") currentAt = Date.now();
   document.documentElement.dataset.state = state;
   setText(byId("connection"), { stale: "Stale", live: "Live", connecting: "Connecting" }[state]);
@@ -38,6 +40,7 @@ function show() {
  */
 export function reportPage(reason) {
   faults.page = reason;
+  hasPage ||= !reason;
   if (running) show();
 }
 
@@ -127,6 +130,6 @@ export function stop() {
   running = undefined;
   clearTimeout(silence);
   faults.ticks = faults.page = "";
-  hasTick = false;
+  hasTick = hasPage = false;
   show();
 }

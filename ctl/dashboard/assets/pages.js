@@ -1,7 +1,7 @@
 // Loads the fragment for the address in the URL, and keeps it and its included fragments up to date.
 
 import { ApiError, get } from "./api.js";
-import { reportPage } from "./connection.js";
+import { STALE_MS, reportPage } from "./connection.js";
 import { byId, element, notice, parse, setText, update } from "./dom.js";
 
 /** The interval at which a page is refreshed even though the server reports no change, for ages and lease headroom. */
@@ -66,7 +66,9 @@ async function load(signal) {
   isLoading = true;
   isOutdated = false;
   requested = { ...requested, at: Date.now() };
+  const overdue = setTimeout(() => reportPage("the page is not being updated"), STALE_MS);
   const result = await get(`/ui${wanted}`, signal).catch(ApiError.from);
+  clearTimeout(overdue);
   if (signal.aborted) return;
   isLoading = false;
   if (typeof result === "string") show(wanted, result);

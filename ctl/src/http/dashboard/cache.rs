@@ -45,7 +45,7 @@ struct Entry<T> {
 impl<T> Entry<T> {
     fn satisfies(&self, validity: Validity) -> bool {
         let lifetime = match *self.value {
-            Err(_) => RETRY_AFTER,
+            Err(_) => return self.computed.elapsed() < RETRY_AFTER,
             Ok(_) if self.version == validity.version => validity.max_age.max(validity.min_age),
             Ok(_) => validity.min_age,
         };

@@ -69,7 +69,8 @@ fn dead_links(root: &Path) -> (Vec<String>, usize) {
             let target = if file.is_empty() { page.clone() } else { page.with_file_name("").join(file) };
             let is_there = match fs::read_to_string(&target) {
                 Ok(text) => anchor.is_empty() || anchors(&text).contains(anchor),
-                Err(_) => target.is_dir() && anchor.is_empty(),
+                // A directory or an image.
+                Err(_) => target.exists() && anchor.is_empty(),
             };
             if !is_there {
                 dead.push(format!("{}: {link}", page.display()));

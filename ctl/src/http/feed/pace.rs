@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 /// The interval between reads of a small cluster without events.
 const PERIOD: Duration = Duration::from_millis(500);
+/// The longest interval between reads without events. It bounds the age of data that is not marked stale.
+const MAX_PERIOD: Duration = Duration::from_secs(5);
 /// The shortest interval between reads. It merges the events of consecutive log entries.
 const MIN_GAP: Duration = Duration::from_millis(25);
 /// Each read is charged this multiple of its duration, which limits reading to a fifth of the time.
@@ -56,7 +58,9 @@ impl Pace {
     /// The time of the next read, if no event occurs. It is twice as far as the budget requires, which restores the burst
     /// without a long pause after one.
     pub fn periodic(&self) -> Instant {
-        self.last_read + PERIOD.max(self.cost().unwrap_or_default() * CHARGE * 2)
+        // A single sample may be that of a stalled read.
+        let cost = self.cost().filter(|_| self.durations.len() > 1).unwrap_or_default();
+        self.last_read + (cost * CHARGE * 2).clamp(PERIOD, MAX_PERIOD)
     }
 }
 
@@ -83,6 +87,15 @@ mod tests {
         read(&mut pace, 5, ms(2), Pace::periodic);
         assert_eq!(pace.periodic() - pace.last_read, PERIOD);
         assert_eq!(pace.after_event() - pace.last_read, MIN_GAP);
+    }
+
+    #[test]
+    fn stalled_reads_do_not_postpone_the_periodic_one_for_long() {
+        let mut pace = Pace::new(Instant::now());
+        read(&mut pace, 1, ms(10_000), Pace::periodic);
+        assert_eq!(pace.periodic() - pace.last_read, PERIOD);
+        read(&mut pace, 1, ms(10_000), Pace::periodic);
+        assert_eq!(pace.periodic() - pace.last_read, MAX_PERIOD);
     }
 
     #[test]

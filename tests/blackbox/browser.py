@@ -6,7 +6,7 @@ from typing import Any, Literal, Self
 
 from playwright.sync_api import APIResponse, Browser, ConsoleMessage, Locator, Request, expect, sync_playwright
 
-from support import TIMEOUT, require_node_module, require_tool
+from support import TIMEOUT, require_node_module, require_tool, wait_for
 
 DESKTOP = (1280, 900)
 PHONE = (360, 740)
@@ -18,6 +18,7 @@ addEventListener("securitypolicyviolation", (event) => {
   console.error(`CSP violation: ${event.effectiveDirective} blocked ${event.blockedURI} ${event.sample}`);
 });
 """
+LEAVE_PAGE = "(path) => { window.previousPage = document.querySelector('[data-page]'); location.hash = path; }"
 RUN_AXE = """
 async () => (await axe.run({ resultTypes: ["violations"], preload: false })).violations.flatMap((violation) =>
   violation.nodes.map((node) => `${violation.id}: ${node.html.slice(0, 200)}: ${node.failureSummary}`))
@@ -89,14 +90,10 @@ class Tab:
 
     def visit(self, path: str, page: str) -> Locator:
         """Follows an address such as `/services/web`, and returns the page's root once all its parts have loaded."""
-        fragment = "/ui" + ("/overview" if path == "/" else path.partition("?")[0])
         if self.page.url != f"{self.origin}/#{path}":
-            # Consecutive addresses may show the same kind of page, so its root alone proves nothing.
-            with self.page.expect_response(
-                lambda response: response.url.partition("?")[0].endswith(fragment)
-            ) as loaded:
-                self.page.evaluate("(path) => { location.hash = path; }", path)
-            loaded.value.finished()
+            # Consecutive addresses may show the same kind of page, but a new path always replaces the root element.
+            self.page.evaluate(LEAVE_PAGE, path)
+            wait_for(lambda: self.page.evaluate("!window.previousPage.isConnected"), f"the page {path}", interval=0.02)
         return self.wait_for_page(page)
 
     def wait_for_page(self, page: str) -> Locator:

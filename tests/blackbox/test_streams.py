@@ -80,7 +80,7 @@ def test_a_snapshot_and_its_changes_add_up_to_the_status(cluster):
         replica = Replica(stream)
         assert replica.advance_to(revision(cluster))[0].event == "snapshot"
         cluster.ctl("node", "label", "n3", "rack=r7")
-        cluster.apply(service_file("added"), "--detach")
+        cluster.apply(service_file("added"))
         cluster.ctl("service", "remove", "removed")
         wait_for(lambda: replica.equals(cluster.ctl("status")), "the stream to match the status")
         assert replica.items["nodes"]["n3"]["labels"]["rack"] == "r7"

@@ -28,6 +28,10 @@ use tonic::transport::{Channel, Endpoint};
 use super::wait::{self, Moment};
 use super::{Cluster, HarnessError, Host, network};
 
+/// A label that every simulated worker has, with the value `true`.
+pub const SIMULATED: &str = "simulated";
+/// The number of zones over which they are spread.
+const ZONES: u16 = 10;
 /// So many join, or open their sessions, at a time.
 const AT_ONCE: usize = 8;
 /// Heartbeats that are due are sent this often: those of real hosts don't come in bursts either.
@@ -121,7 +125,9 @@ fn own_address(towards: SocketAddr) -> std::io::Result<IpAddr> {
 impl Worker {
     async fn join(door: Channel, token: &str, address: SocketAddr) -> Result<Arc<Self>, Failure> {
         let key = KeyPair::generate()?;
+        let labels = [(SIMULATED, "true".to_owned()), ("zone", format!("z{}", address.port() % ZONES))];
         let description = NodeDescription {
+            labels: labels.map(|(name, value)| (name.to_owned(), value)).into(),
             addresses: vec![address.to_string()],
             features: (features::LOWEST, features::HIGHEST),
             ..NodeDescription::default()

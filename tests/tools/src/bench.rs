@@ -5,6 +5,7 @@
 //! missed target is printed, and only a broken promise (two copies at once) fails.
 
 pub mod crowd;
+pub mod dashboard;
 pub mod drivers;
 pub mod failover;
 pub mod idle;
@@ -49,13 +50,15 @@ pub enum Figure {
     Heartbeats,
     /// A host crashes in a large cluster that never rests.
     Busy,
+    /// The dashboard in a browser, with a small and a large cluster.
+    Dashboard,
     /// Crashes, drains and ended leases under one driver.
     Driver(Driver),
 }
 
 impl Figure {
     /// All of them, in the order in which they are measured.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Failover,
         Self::Fastest,
         Self::Moves,
@@ -65,6 +68,7 @@ impl Figure {
         Self::Scale,
         Self::Heartbeats,
         Self::Busy,
+        Self::Dashboard,
         Self::Driver(Driver::Exec),
         Self::Driver(Driver::Unit),
         Self::Driver(Driver::Ocf),
@@ -86,6 +90,7 @@ impl Figure {
             Self::Scale => "scale",
             Self::Heartbeats => "heartbeats",
             Self::Busy => "busy",
+            Self::Dashboard => "dashboard",
             Self::Driver(driver) => driver.name(),
         }
     }
@@ -112,6 +117,7 @@ impl Figure {
             Self::Scale => scale::measure(stop, report),
             Self::Heartbeats => crowd::heartbeats(stop, report),
             Self::Busy => crowd::busy(runs, stop, report),
+            Self::Dashboard => dashboard::measure(runs, stop, report),
             Self::Driver(driver) => drivers::measure(driver, runs, stop, report),
         }
     }

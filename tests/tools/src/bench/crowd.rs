@@ -12,7 +12,7 @@ use muster_harness::wait::{self, Moment};
 use muster_harness::{HarnessError, Host};
 
 /// With the voters, as many nodes as a cluster may have.
-const MOST: u16 = 997;
+pub(super) const MOST: u16 = 997;
 const WATCH: Duration = Duration::from_secs(15);
 /// Target, of one core.
 const CPU_PERCENT: f64 = 40.0;
@@ -95,7 +95,7 @@ fn waiting(number: usize, change: u64) -> String {
 }
 
 /// A worker of the crowd that was lost once stays so.
-fn all_alive(scene: &Scene, workers: u16) -> Result<(), HarnessError> {
+pub(super) fn all_alive(scene: &Scene, workers: u16) -> Result<(), HarnessError> {
     for host in scene.cluster.hosts() {
         wait::until(RUN_TIMEOUT, "an agent to be ready", || host.ready())?;
     }

@@ -6,7 +6,7 @@ use muster_harness::{HarnessError, binaries};
 use muster_tools::bench::{Figure, Interrupt, Report, say};
 
 const USAGE: &str = "usage: bench [FIGURE]… [--runs 20] [--json FILE] [--markdown]\n\
-                     figures: failover fastest moves restarts writes idle scale heartbeats busy drivers all\n\
+                     figures: failover fastest moves restarts writes idle scale heartbeats busy dashboard drivers all\n\
                      one of the drivers: exec unit ocf vip podman docker\n\
                      it needs root for network namespaces, and the binaries: cargo build --profile dist -p muster -p musterctl";
 /// How often each event is repeated unless told otherwise.

@@ -13,8 +13,8 @@ import pytest
 from playwright.sync_api import expect
 
 from browser import DESKTOP, PHONE, Tab, launch
-from cluster import Cluster, service_file
-from support import LONG, require_tool, wait_for
+from cluster import Cluster, environment, service_file
+from support import LONG, TIMEOUT, background, binary, require_tool, wait_for
 from ui_client import local_server, origin_of
 
 # It would create an element or an attribute wherever it was not escaped. Program names cannot contain spaces.
@@ -50,13 +50,17 @@ def cluster():
 
 
 def dev_link(cluster):
+    return new_link(cluster.dev_process, cluster.dir / "dev.log")
+
+
+def new_link(process, log):
     """Requests a new login link from `muster dev`."""
 
     def links():
-        return re.findall(r"(http://\S+#code=\S+)\s", cluster.dev_output())
+        return re.findall(r"(http://\S+#code=\S+)\s", log.read_text())
 
     known = len(wait_for(links, "the first link"))
-    cluster.dev_process.send_signal(signal.SIGUSR1)
+    process.send_signal(signal.SIGUSR1)
     return wait_for(lambda: links()[known:], "another link")[0]
 
 
@@ -192,17 +196,17 @@ def test_every_page_is_accessible(browser, cluster, tab):
 
 
 def test_the_theme_follows_the_system_until_it_is_switched(tab):
-    def background():
+    def color():
         return tab.page.evaluate("getComputedStyle(document.body).backgroundColor")
 
     tab.display("dark", DESKTOP)
-    dark = background()
+    dark = color()
     tab.display("light", DESKTOP)
-    assert background() != dark
+    assert color() != dark
     tab.page.locator("#theme").click()
     tab.page.reload()
     tab.wait_for_page("overview")
-    assert background() == dark
+    assert color() == dark
 
 
 @pytest.mark.parametrize("kind", ["viewer", pytest.param("read-only", marks=pytest.mark.long)])
@@ -358,18 +362,30 @@ def test_the_page_follows_many_failovers(browser, cluster, tab):
     assert tab.loads == 1
 
 
-@pytest.mark.long
-def test_a_database_is_switched_over(browser):
+@contextlib.contextmanager
+def postgres_example(log):
+    """Runs `muster dev --example postgres`, which needs a new cluster, and yields a login link."""
     require_tool("psql")
-    example = Cluster(dev=True, dev_arguments=("--example", "postgres"))
-    with example as cluster, logged_in(browser, dev_link(cluster)) as tab:
+    with background([binary("muster"), "dev", "--example", "postgres"], log, env=environment()) as process:
+        try:
+            wait_for(lambda: "Ctrl-C" in log.read_text() or process.poll() is not None, "the example", 3 * TIMEOUT)
+            assert process.poll() is None, log.read_text()
+            yield new_link(process, log)
+        finally:
+            process.terminate()
+            process.wait(TIMEOUT)
+
+
+@pytest.mark.long
+def test_a_database_is_switched_over(browser, tmp_path):
+    with postgres_example(tmp_path / "dev.log") as link, logged_in(browser, link) as tab:
         root = tab.visit("/services/db", "service")
         expect(root.locator("[data-replica][data-role=standby]")).to_have_count(2)
         found = violations(tab, "database")
         assert not found, "\n".join(found)
-        replicas = service(cluster, "db")["replication"]["instances"]
+        replicas = tab.request("GET", "/v1/services/db").json()["replication"]["instances"]
         standby = next(replica for replica in replicas if replica["role"] == "standby")
-        review(tab, "switchover", "db/", f"switchover .*{standby['node']}", to=standby["node"])
+        review(tab, "switchover", "db", f"switchover .*{standby['node']}", to=standby["node"])
         confirm(tab, "/v1/services/db/switchover")
         primary = root.locator("[data-replica][data-role=primary]")
         expect(primary).to_have_attribute("data-replica", standby["instance"])

@@ -249,6 +249,25 @@ fn purged_files_give_their_space_back_and_the_log_still_opens() {
     assert_eq!(log.state().unwrap().vote.unwrap().term, 4);
 }
 
+#[test]
+fn a_crash_between_a_purge_and_the_removal_of_its_file_is_not_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    let entries = two_chunks(directory.path());
+    let first = chunks(directory.path()).remove(0);
+    let purged_file = fs::read(&first).unwrap();
+    let log = Log::open(directory.path()).unwrap();
+    log.purge(at(entries - 10)).unwrap();
+    append(&log, entries..entries + 1);
+    drop(log);
+    assert!(!first.exists());
+    fs::write(&first, purged_file).unwrap();
+
+    let log = Log::open(directory.path()).unwrap();
+    assert_eq!(everything(&log), expected(entries - 9..entries + 1));
+    assert_eq!(log.torn_tail_bytes(), 0);
+    assert!(!first.exists(), "the purge is completed");
+}
+
 /// Not a test: the process that the tests below start, to kill it or to let its disk fail.
 #[test]
 #[ignore = "run by the other tests as a process of its own"]

@@ -44,12 +44,14 @@ pub(super) fn open(directory: &Path) -> Result<(RaftLog, u64), OpenError> {
     }
 
     let mut log = open_catching_panics(directory)?;
+    let failed = |source| OpenError::Io { directory: directory.to_owned(), source };
+    // Measured before the sync, which also removes the files of a purge that a crash interrupted.
+    log.wait_worker_idle().map_err(failed)?;
+    let after = chunk_sizes(directory)?;
     // Opening doesn't sync. Entries in the page cache would be read, counted for a quorum by Raft, and
     // be gone after a power cut.
-    let synced = log.flush(true, None).and_then(|()| log.wait_worker_idle());
-    synced.map_err(|source| OpenError::Io { directory: directory.to_owned(), source })?;
+    log.flush(true, None).and_then(|()| log.wait_worker_idle()).map_err(failed)?;
 
-    let after = chunk_sizes(directory)?;
     let first_survives = before.keys().next().is_none_or(|name| after.contains_key(name));
     if !first_survives && before.values().next() != Some(&0) {
         return Err(damaged("its only file has no readable first record".into()));

@@ -48,6 +48,7 @@ impl Outcome {
 /// `node label`, `service annotate`, and other operations on several objects.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
+#[schemars(inline)]
 pub struct Outcomes(pub Vec<Outcome>);
 
 /// `service apply`, `service edit`.

@@ -14,7 +14,7 @@ use muster_core::lease::{Heartbeat, ListVersion, SessionIdentity};
 use muster_core::spec::Enforcement;
 use muster_core::state::apply::ReplyValue;
 use muster_core::state::features;
-use muster_core::time::{Timestamp, Timing};
+use muster_core::time::Timestamp;
 use muster_guard::datagram::{self, FromGuard};
 use muster_guard::key::SessionKey;
 use muster_proto::v1;
@@ -65,6 +65,9 @@ impl Crowd {
     pub fn join(cluster: &Cluster, count: u16) -> Result<Self, HarnessError> {
         let token = cluster.api().create_token(Duration::from_secs(600), count.into())?;
         let leader = cluster.api().leader()?;
+        let timing =
+            cluster.api().status()?.timing.ok_or_else(|| HarnessError::broken("the status has no timing"))?;
+        let period = Duration::from_millis(timing.heartbeat_ms.into());
         let mut hosts: Vec<&Host> = cluster.hosts().iter().collect();
         hosts.sort_by_key(|host| host.name() != leader);
         let voters: Vec<SocketAddr> = hosts.iter().filter_map(|host| host.endpoint().parse().ok()).collect();
@@ -74,7 +77,7 @@ impl Crowd {
         let gathering = crowd.runtime.spawn(async move {
             // Strangers would be let in four a second.
             let door = operator.channel(&settings(), &voters[0].to_string());
-            gather(door, &token, count, voters, is_over).await
+            gather(door, &token, count, voters, period, is_over).await
         });
         let gathered = crowd.runtime.block_on(gathering).unwrap_or_else(|panic| Err(panic.into()));
         gathered.map_err(|error| HarnessError::broken(format!("a worker of the crowd: {error}")))?;
@@ -98,6 +101,7 @@ async fn gather(
     token: &str,
     count: u16,
     voters: Vec<SocketAddr>,
+    period: Duration,
     is_over: Arc<AtomicBool>,
 ) -> Result<(), Failure> {
     let socket = UdpSocket::bind((own_address(voters[0])?, 0))?;
@@ -106,7 +110,7 @@ async fn gather(
     let join = |number| Worker::join(door.clone(), token, SocketAddr::new(here, FIRST_PORT + number));
     let workers: Vec<_> = futures::stream::iter(0..count).map(join).buffered(AT_ONCE).try_collect().await?;
     let (beating, to) = (workers.clone(), voters.clone());
-    tokio::task::spawn_blocking(move || beat(&socket, &beating, &to, &is_over));
+    tokio::task::spawn_blocking(move || beat(&socket, &beating, &to, period, &is_over));
     for some in workers.chunks(AT_ONCE) {
         let opened = futures::future::try_join_all(some.iter().map(|worker| worker.open(voters[0]))).await?;
         for (worker, revision) in some.iter().zip(opened) {
@@ -196,8 +200,13 @@ impl Worker {
 }
 
 /// Each has its own moment within the period. Answers are not read: the voters count them.
-fn beat(socket: &UdpSocket, workers: &[Arc<Worker>], voters: &[SocketAddr], is_over: &AtomicBool) {
-    let period = Duration::from_millis(Timing::LAN.heartbeat_ms.into());
+fn beat(
+    socket: &UdpSocket,
+    workers: &[Arc<Worker>],
+    voters: &[SocketAddr],
+    period: Duration,
+    is_over: &AtomicBool,
+) {
     let apart = period / u32::try_from(workers.len()).unwrap_or(u32::MAX);
     // As of one that holds the newest list.
     let list = ListVersion { membership: MembershipId(u64::MAX), addresses: Revision(u64::MAX) };

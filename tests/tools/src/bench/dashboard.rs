@@ -22,7 +22,7 @@ const BATCH: usize = 500;
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of dashboards whose effect on a failover is measured.
 const DASHBOARDS: usize = 20;
-/// The most runs of each measurement; the whole benchmark then takes less than four minutes.
+/// The most runs of each measurement.
 const MAX_RUNS: usize = 6;
 /// The pause before a crash, in which the dashboards display the previous one.
 const REST: Duration = Duration::from_millis(500);
@@ -49,6 +49,8 @@ pub fn measure(runs: usize, stop: &Interrupt, report: &mut Report) -> Result<(),
     let browser = Browser::start(&python, &scene.cluster)?;
     let mut bench = Bench { scene, browser, workers: 0, runs: runs.min(MAX_RUNS), stop };
     bench.measure("3 nodes", DASHBOARDS, report)?;
+    // The simulated workers share the CPU with the browser, and would lose a lease of one second.
+    bench.scene.cluster.musterctl(&["cluster", "set", "timing.profile=cloud"])?.success()?;
     say(&format!("  {MOST} workers join"));
     let _crowd = Crowd::join(&bench.scene.cluster, MOST)?;
     bench.workers = MOST;

@@ -42,8 +42,8 @@ fn with_nodes(reason: &str, verdicts: &[NodeVerdict]) -> String {
     format!("{reason}: {}", named.join("; "))
 }
 
-/// Where an operator's wish leads, if it can come true; to nowhere in particular means to any other node, which is chosen
-/// once the old copy is gone. Where the new copy comes first, nothing would happen without a node: it is chosen now.
+/// Checks the target of a move, or chooses one. It is chosen now, because an exclusive instance that stops before the scheduler
+/// has seen the move would be free to return to its node. Only an exclusive instance that runs nowhere gets no target.
 pub(super) fn destination(
     state: &State,
     slot: &SlotId,
@@ -54,8 +54,9 @@ pub(super) fn destination(
         scheduler::check_move(state, slot, to, now)?;
         return Ok(Some(to));
     }
+    let is_held = state.slots.get(slot).and_then(|it| it.current()).is_some_and(|it| it.session.is_some());
     match scheduler::best_elsewhere(state, slot, now) {
-        Some(_) if state.is_exclusive(&slot.service) => Ok(None),
+        Some(_) if !is_held && state.is_exclusive(&slot.service) => Ok(None),
         Some(best) => Ok(Some(best)),
         None => Err(ApiError::NowhereToGo(with_refusals(state, slot, now))),
     }

@@ -422,8 +422,9 @@ fn what_is_to_be_anywhere_else_gets_there() {
     }
     let whither =
         |log: &Log, instance: &str| planner::destination(&log.state, &slot(instance), None, log.state.now);
-    // It is revoked, and placed anew once it is gone.
-    assert_eq!(whither(&log, "db/0"), Ok(None));
+    // Without a target, an instance that stops before the next plan could be placed on its old node again.
+    let (old, new) = (log.state.slots[&slot("db/0")].current().unwrap().node, whither(&log, "db/0").unwrap());
+    assert!(new.is_some_and(|node| node != old), "{new:?}");
     let before = log.state.slots[&slot("web/0")].current().unwrap().node;
     let to = whither(&log, "web/0").unwrap();
     assert!(to.is_some_and(|node| node != before), "{to:?}");

@@ -46,10 +46,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ),
     ("MU1019", "retry the command: the cluster changed in the meantime"),
     ("MU1020", "no action needed: the report was for an instance that has since been rescheduled"),
-    (
-        "MU1021",
-        "run 'musterctl service plan -f FILE' again, review the changes, and apply with the new revision",
-    ),
+    ("MU1021", "review the current state with 'service plan' or --dry-run, then retry with the new revision"),
     ("MU1022", "define each service once; search for the name in all files given with -f"),
     ("MU1023", "set mode = \"replicated\" and count in the service's file and apply it"),
     (

@@ -8,6 +8,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
+use std::time::Duration;
+
+use muster_base::clock;
 
 use super::DevError;
 
@@ -15,6 +18,8 @@ use super::DevError;
 const STEP: usize = 200;
 /// Linux assigns ports from here upwards to outgoing connections, which ignore the locks.
 const FIRST_EPHEMERAL_PORT: u16 = 32768;
+/// The time for which the port of an earlier run may still be in use.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An address that no other development cluster uses while this value exists.
 #[derive(Debug)]
@@ -36,10 +41,22 @@ impl Reservation {
         Err(DevError::io(format!("no free port on {ip}"))(last))
     }
 
-    /// Reserves an address that a node of an existing cluster is known by.
+    /// Reserves an address that a node of an existing cluster is known by. A killed agent leaves the process list shortly before
+    /// the kernel closes its sockets, so a port in use is tried again.
     pub(super) fn exactly(address: SocketAddr) -> Result<Self, DevError> {
-        Self::take(address)
-            .map_err(DevError::io(format!("the existing cluster in this directory needs {address}")))
+        let until = clock::monotonic() + RELEASE_TIMEOUT;
+        loop {
+            match Self::take(address) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && clock::monotonic() < until => {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                taken => {
+                    return taken.map_err(DevError::io(format!(
+                        "the existing cluster in this directory needs {address}"
+                    )));
+                }
+            }
+        }
     }
 
     fn take(address: SocketAddr) -> io::Result<Self> {
@@ -62,5 +79,15 @@ mod tests {
         assert_ne!(first.address, second.address);
         assert!(Reservation::exactly(first.address).is_err());
         TcpListener::bind(first.address).expect("the agent can bind a reserved port");
+    }
+
+    #[test]
+    fn the_port_of_an_exiting_agent_is_awaited() {
+        let address = Reservation::near(Ipv4Addr::LOCALHOST, 7598).unwrap().address;
+        let agent = TcpListener::bind(address).unwrap();
+        let waiting = std::thread::spawn(move || Reservation::exactly(address));
+        std::thread::sleep(Duration::from_millis(50));
+        drop(agent);
+        assert_eq!(waiting.join().unwrap().unwrap().address, address);
     }
 }

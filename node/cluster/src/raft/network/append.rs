@@ -13,7 +13,7 @@ use openraft::base::BoxStream;
 use openraft::errors::{RPCError, Timeout};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tonic::Streaming;
 
 use super::{Client, pace};
@@ -60,13 +60,16 @@ where
     let (counted, answered) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
     let matched = move || answered.matched.load(Ordering::Relaxed);
     let requests = pace::paced(input.map(wire::append_to_wire), matched, Arc::clone(&client.resting));
-    let requests = requests.inspect(move |request| counted.sent(request));
+    // The transport keeps polling the requests of an abandoned call. openraft's calls to a peer draw on one queue, so the old
+    // call would send the entries of the next one, and their acknowledgements would be lost.
+    let (open, abandoned) = oneshot::channel::<()>();
+    let requests = requests.take_until(abandoned).inspect(move |request| counted.sent(request));
     let opening = rpc.append(client.request(requests));
     // On a slow link, opening may include a new connection and take several round trips.
     let limit = option.soft_ttl().max(client.append_patience);
     match client.within(limit, RPCTypes::AppendEntries, number, opening).await {
         Ok(response) => {
-            let answers = Answers { client, number, in_flight, incoming: response.into_inner() };
+            let answers = Answers { client, number, in_flight, incoming: response.into_inner(), _open: open };
             let answers = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let answer = answers.next().await?;
@@ -77,6 +80,7 @@ where
             Ok(Box::pin(answers))
         }
         Err(error) => {
+            drop(open);
             // openraft tries again at once.
             tokio::time::sleep(client.reconnect_pause).await;
             Err(error)
@@ -108,6 +112,8 @@ struct Answers<'s> {
     number: usize,
     in_flight: Arc<InFlight>,
     incoming: Streaming<v1::AppendResponse>,
+    /// Ends the requests when it is dropped.
+    _open: oneshot::Sender<()>,
 }
 
 impl Answers<'_> {

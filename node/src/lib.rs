@@ -2,8 +2,11 @@
 
 #![forbid(unsafe_code)]
 
+mod autoscaler;
 mod backups;
+mod balancer;
 pub mod command;
+mod dns;
 mod fencer;
 mod guard_session;
 mod hooks;

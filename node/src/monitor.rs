@@ -5,6 +5,7 @@
 
 mod clock_skew;
 mod cluster;
+mod components;
 mod dashboard;
 mod disk;
 mod guard;
@@ -65,6 +66,8 @@ pub struct Monitor {
     pub rejections: Rejections,
     /// The problems of the dashboard.
     pub dashboard: watch::Receiver<Vec<Problem>>,
+    /// The problems of the load balancer, DNS, autoscaling and files.
+    pub components: muster_base::problems::Problems,
     /// The current report. The API shows it even if it cannot be committed.
     pub report: watch::Sender<Arc<HostReport>>,
 }
@@ -85,6 +88,7 @@ enum Probe {
     Traces,
     Links,
     Dashboard,
+    Components,
 }
 
 type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
@@ -111,6 +115,7 @@ impl Monitor {
                 self.watch_traces(&findings),
                 self.watch_guard(&findings, &down_links),
                 self.watch_dashboard(&findings),
+                self.watch_components(&findings),
                 self.assemble(&findings, &down_links),
                 self.submit(),
             )

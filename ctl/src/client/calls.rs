@@ -28,6 +28,10 @@ macro_rules! writes {
 reads! {
     /// The main processes of a service's tasks.
     list_processes(ListProcessesRequest) -> ListProcessesReply;
+    /// Returns the endpoints of services.
+    list_endpoints(ListEndpointsRequest) -> ListEndpointsReply;
+    /// Returns the state of the files of a service's tasks.
+    list_files(ListFilesRequest) -> ListFilesReply;
     /// The control plane.
     get_raft(GetRaftRequest) -> RaftView;
     /// Join tokens.

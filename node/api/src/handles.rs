@@ -77,6 +77,14 @@ pub struct Handles {
     pub keyring: Keyring,
     /// The results of exporting traces.
     pub traces: watch::Sender<crate::trace_status::TraceStatus>,
+    /// The autoscaler's latest samples, while this node leads.
+    pub autoscaler: watch::Sender<crate::autoscaler_status::AutoscalerStatus>,
+    /// The state of this node's load balancer.
+    pub balancer: watch::Sender<crate::balancer_status::BalancerStatus>,
+    /// The counters of this node's DNS server.
+    pub dns: crate::dns_status::DnsStatus,
+    /// The problems that the agent's components report about themselves.
+    pub problems: muster_base::problems::Problems,
     /// What was refused at the door.
     pub rejections: Rejections,
     /// What is refused and goes to the audit trail.

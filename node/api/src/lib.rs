@@ -11,6 +11,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod autoscaler_status;
+pub mod balancer_status;
+pub mod dns_status;
 mod grpc;
 pub mod handles;
 pub mod http;

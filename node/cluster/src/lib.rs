@@ -13,5 +13,6 @@ pub mod proposer;
 pub mod raft;
 pub mod renewal;
 pub mod replica;
+pub mod routers;
 pub mod secrets;
 pub mod session_health;

@@ -3,6 +3,8 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod balancer;
+pub mod dns;
 mod guard;
 pub mod log_filter;
 mod origin;
@@ -49,6 +51,10 @@ pub struct Config {
     pub http: HttpSection,
     /// The dashboard.
     pub ui: UiSection,
+    /// The load balancer.
+    pub balancer: balancer::BalancerSection,
+    /// The DNS server.
+    pub dns: dns::DnsSection,
     /// Used by `init` only; afterwards timing is the cluster's.
     pub timing: TimingSection,
     /// The guard.
@@ -382,6 +388,8 @@ impl Config {
         self.node_name()?;
         self.advertised()?;
         self.timing()?;
+        dns::validate(self)?;
+        balancer::validate(self)?;
         for (key, path) in [("node.data_dir", &self.node.data_dir), ("node.run_dir", &self.node.run_dir)] {
             if !path.is_absolute() {
                 return Err(ConfigError::Value {

@@ -1,6 +1,7 @@
 //! The replicated writes. A command in the log that an agent does not know stops that agent; none is skipped.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::state::hook::HookCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
+use crate::state::scaling::ScalingCommand;
 use crate::state::slot::InstanceState;
 use crate::state::voting::VotingCommand;
 use crate::time::{Timestamp, Timing};
@@ -159,6 +161,10 @@ pub enum Command {
     Bearer(BearerCommand),
     /// Configures a hook, or records its progress.
     Hook(HookCommand),
+    /// Changes the count of an autoscaled service, or resumes its autoscaling.
+    Scaling { service: ServiceName, command: ScalingCommand },
+    /// An agent reports that a template with `on_change = "restart"` now produces a different file than this instance has.
+    FilesChanged { node: NodeId, slot: SlotId, generation: Generation },
     /// Applies a command about one service or node only if that has not changed after the revision `since`.
     IfUnchanged { since: Revision, command: Box<Command> },
 }
@@ -311,6 +317,9 @@ pub struct NodeDescription {
     pub version: String,
     /// The lowest and highest feature level it speaks.
     pub features: (u32, u32),
+    /// The addresses at which clients reach its instances, at most one of each family. Empty below
+    /// [`LEVEL_12_ENDPOINTS`](crate::state::features::LEVEL_12_ENDPOINTS), because older agents would not store them.
+    pub service_addresses: Vec<IpAddr>,
 }
 
 /// What a node may become in the control plane.

@@ -98,6 +98,8 @@ event_kinds! {
     RolloutResumed,
     /// A service's count changed.
     ServiceScaled,
+    /// Autoscaling of a service was paused by a manual count, or resumed.
+    AutoscalingChanged,
     /// A service was rolled back to a previous version.
     ServiceRolledBack,
     /// An operator requested that an instance move.

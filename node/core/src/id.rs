@@ -256,6 +256,20 @@ pub struct SlotId {
     pub index: u64,
 }
 
+impl SlotId {
+    /// The slot under which a guard runs its node's load balancer. No service has a slot with this index.
+    #[must_use]
+    pub fn balancer() -> Self {
+        Self { service: ServiceName::new("muster-balancer").expect("a valid name"), index: u64::MAX }
+    }
+
+    /// Whether this is [`Self::balancer`].
+    #[must_use]
+    pub fn is_balancer(&self) -> bool {
+        self.index == u64::MAX && self.service.as_str() == "muster-balancer"
+    }
+}
+
 impl fmt::Display for SlotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.service, self.index)

@@ -95,6 +95,14 @@ pub mod kind {
     pub const DASHBOARD: &str = "dashboard";
     /// An agent cannot export traces.
     pub const TRACE_EXPORT: &str = "trace_export";
+    /// An agent cannot serve DNS.
+    pub const DNS: &str = "dns";
+    /// A node's load balancer is not running, cannot listen on a published port, or is refusing connections.
+    pub const BALANCER: &str = "balancer";
+    /// The load of an autoscaled service cannot be measured.
+    pub const AUTOSCALING: &str = "autoscaling";
+    /// A file of a task cannot be rendered, validated, written or reloaded.
+    pub const FILE_FAILED: &str = "file_failed";
 }
 
 /// One problem.

@@ -9,10 +9,13 @@ pub mod file;
 mod host_path;
 pub mod lint;
 pub mod mount;
+pub mod port;
 pub mod reload;
 pub mod replication;
+pub mod scale;
 pub mod selector;
 pub mod task;
+pub mod task_file;
 mod update;
 pub mod validate;
 
@@ -34,10 +37,13 @@ pub use driver::unit::UnitSpec;
 pub use driver::vip::VipSpec;
 pub use host_path::HostPath;
 pub use mount::Mount;
+pub use port::{PortSpec, ServedBy};
 pub use reload::Reload;
 pub use replication::{Replication, RoleSpec, WhenAlone};
+pub use scale::{ScaleMetric, ScaleSpec};
 use selector::Requirement;
 pub use task::{Check, HealthSpec, OnTaskFailure, Restart, TaskSpec};
+pub use task_file::{FileSpec, OnFileChange};
 pub use update::{OnUpdateFailure, UpdatePolicy};
 
 /// A service as declared.
@@ -71,6 +77,10 @@ pub struct ServiceSpec {
     pub resources: Resources,
     /// The ports of the host that each instance takes: two that want the same one are never on one node.
     pub ports: BTreeSet<u16>,
+    /// The ports at which clients reach it.
+    pub named_ports: Vec<PortSpec>,
+    /// Autoscaling, for a replicated service.
+    pub scale: Option<ScaleSpec>,
     /// What happens when a task ends by itself.
     pub restart: RestartPolicy,
     /// How its instances go over to another declaration.
@@ -269,6 +279,8 @@ impl ServiceSpec {
             placement: PlacementSpec::default(),
             resources: Resources::default(),
             ports: BTreeSet::new(),
+            named_ports: Vec::new(),
+            scale: None,
             restart: RestartPolicy::default(),
             update: UpdatePolicy::default(),
             tasks,
@@ -277,7 +289,7 @@ impl ServiceSpec {
 
     /// The secrets that its tasks name.
     pub fn secrets(&self) -> impl Iterator<Item = &SecretName> {
-        self.tasks.iter().flat_map(|task| task.driver.secrets())
+        self.tasks.iter().flat_map(TaskSpec::secrets)
     }
 
     /// Whether a host that can enforce so much has behind a placement what the service asks for. Only exclusive and promotable ones ask. `apply`
@@ -333,6 +345,8 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.scale.is_some() => features::LEVEL_12_AUTOSCALING,
+            _ if !self.named_ports.is_empty() => features::LEVEL_12_ENDPOINTS,
             _ if self.mode.is_promotable() => features::LEVEL_10_PROMOTABLE,
             _ if self.fence.is_some() => features::LEVEL_9_FENCING,
             _ if has_new_keys => features::LEVEL_4_TASK_OPTIONS,

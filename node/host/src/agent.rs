@@ -7,7 +7,9 @@
 //! **Architecture invariant:** nothing here reads or writes Raft; this module is given a state to watch and an
 //! interface for submitting commands.
 
+pub mod balancer;
 mod calls;
+mod draining;
 pub mod health;
 mod images;
 mod instance;
@@ -17,6 +19,7 @@ mod replica;
 mod report;
 mod session;
 mod unclean;
+pub mod usage;
 mod view;
 mod watchdog;
 
@@ -51,6 +54,8 @@ use crate::driver::{Driver, LookError, SecretSource};
 use crate::guard_link::door::GuardDoor;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::task_logs::{self, LogLine, LogQuery, Past};
+use muster_base::problems::Problems;
+use muster_base::routing::Routers;
 use muster_base::submit::Submit;
 
 const STATUS_TIME: Duration = Duration::from_secs(1);
@@ -76,6 +81,10 @@ pub struct Options {
     pub guard: Arc<dyn GuardDoor>,
     /// Where tasks get their secrets from.
     pub secrets: Arc<dyn SecretSource>,
+    /// The load balancers and DNS servers, for connection draining.
+    pub routers: Arc<dyn Routers>,
+    /// Receives the problems of files.
+    pub problems: Problems,
 }
 
 /// How the agent and its guard are.
@@ -115,6 +124,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let paths = HostPaths::new(guard.clone());
     let looking = paths::watch(options.node, paths.clone(), state.clone(), Arc::clone(&submit));
     let (links, replica_reports) = replica::Links::new(&keeper, &options.node_name, &health_sender);
+    let drainer = draining::Drainer::new(&options, &state);
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -135,6 +145,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         unclean,
         links,
         replica_reports,
+        drainer,
     };
     let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+pub mod connections;
 pub mod driver;
 pub mod guard_link;
 pub mod task_logs;

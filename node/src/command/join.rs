@@ -167,6 +167,7 @@ pub(super) fn description_of(config: &Config, addresses: Vec<String>) -> NodeDes
         capacity: config.capacity(),
         version: muster_guard::version::get().to_owned(),
         features: (features::LOWEST, features::HIGHEST),
+        service_addresses: Vec::new(),
     }
 }
 

@@ -20,6 +20,7 @@ use muster_cluster::proposer::Proposer;
 use muster_cluster::raft::{RaftHandle, RaftService};
 use muster_cluster::renewal::Renewal;
 use muster_cluster::replica::{NodeReplica, Published};
+use muster_cluster::routers::PeerRouters;
 use muster_cluster::secrets::Keyring;
 use muster_cluster::secrets::fetch::Fetcher;
 use muster_cluster::secrets::keeper::Keeper;
@@ -95,7 +96,9 @@ impl Parts {
         let (healths, healths_rx) = watch::channel(Healths::default());
         let heartbeats =
             (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
-        let agent = self.start_agent(self.agent_options(node_io.guard, &peers), &proposer);
+        let options = self.agent_options(node_io.guard, &peers);
+        let problems = options.problems.clone();
+        let agent = self.start_agent(options, &proposer);
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
@@ -127,6 +130,10 @@ impl Parts {
             live: node_io.live.clone(),
             keyring: self.keyring.clone(),
             traces: watch::Sender::default(),
+            autoscaler: watch::Sender::default(),
+            balancer: watch::Sender::default(),
+            dns: muster_api::dns_status::DnsStatus::default(),
+            problems,
             rejections,
             recorder: recorder.clone(),
             superseded: self.superseded.clone(),
@@ -178,6 +185,9 @@ impl Parts {
         tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
         tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
         tasks.spawn(crate::hooks::run(handles.clone(), running.clone()));
+        tasks.spawn(crate::autoscaler::run(handles.clone(), running.clone()));
+        tasks.spawn(crate::balancer::run(self.options.config.clone(), handles.clone(), running.clone()));
+        tasks.spawn(crate::dns::run(self.options.config.clone(), handles.clone(), running.clone()));
         let notifying = notices::notify_old_hosts(
             handles.me,
             self.raft.clone(),
@@ -215,6 +225,7 @@ impl Parts {
             agent: handles.agent.clone(),
             rejections: handles.rejections.clone(),
             dashboard,
+            components: handles.problems.clone(),
             report,
         }
     }
@@ -343,6 +354,8 @@ impl Parts {
             journal: self.options.config.log.tasks_in_journal,
             guard,
             secrets: Arc::new(secrets),
+            routers: Arc::new(PeerRouters::new(self.origin.me, self.published.state.clone(), peers.clone())),
+            problems: muster_base::problems::Problems::default(),
         }
     }
 
@@ -354,6 +367,7 @@ impl Parts {
             capacity: config.capacity(),
             version: muster_guard::version::get().to_owned(),
             features: (features::LOWEST, features::HIGHEST),
+            service_addresses: Vec::new(),
         };
         Ok(registration::Host { addresses: config.own_addresses()?, description })
     }

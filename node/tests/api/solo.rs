@@ -157,6 +157,8 @@ fn agent_options(
         incarnation: Incarnation(1),
         data_dir: directory.to_owned(),
         journal: false,
+        routers: Arc::new(muster_base::routing::NoRouters),
+        problems: Default::default(),
         guard: no_guard(directory),
     }
 }
@@ -250,6 +252,10 @@ impl Solo {
             warnings: Arc::new([]),
             superseded: watch::Sender::default(),
             traces: watch::Sender::default(),
+            autoscaler: watch::Sender::default(),
+            balancer: watch::Sender::default(),
+            dns: Default::default(),
+            problems: Default::default(),
         };
         let (stop, mut servers) = (CancellationToken::new(), JoinSet::new());
         servers.spawn(keeper(id, &handles).run(stop.clone()));

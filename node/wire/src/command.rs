@@ -30,7 +30,10 @@ use crate::trust::{
     holder_from_proto, holder_to_proto, new_authority_from_proto, new_authority_to_proto,
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
-use crate::{backup, bearer, failover, fence, hook, host_report, lease, promotion, restore, secret, voting};
+use crate::{
+    backup, bearer, failover, fence, hook, host_report, lease, promotion, restore, scaling, secret,
+    task_file, voting,
+};
 
 /// Agents that don't know the rules which it puts in force have to stop at it.
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
@@ -116,6 +119,10 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         }
         Command::Bearer(command) => Wire::Bearer(bearer::command_to_proto(command)),
         Command::Hook(command) => Wire::Hook(hook::command_to_proto(command)),
+        Command::Scaling { service, command } => Wire::Scaling(scaling::command_to_proto(service, command)),
+        Command::FilesChanged { node, slot, generation } => {
+            Wire::FilesChanged(task_file::changed_to_proto(*node, slot, *generation))
+        }
         Command::IfUnchanged { since, command } => condition_to_proto(*since, command),
     }
 }
@@ -285,6 +292,8 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::Promotion(command) => promotion::command_from_proto(command)?,
         Wire::Bearer(command) => Command::Bearer(bearer::command_from_proto(command)?),
         Wire::Hook(command) => Command::Hook(hook::command_from_proto(command)?),
+        Wire::Scaling(command) => scaling::command_from_proto(command)?,
+        Wire::FilesChanged(changed) => task_file::changed_from_proto(changed)?,
         Wire::IfUnchanged(condition) => condition_from_proto(*condition)?,
     })
 }

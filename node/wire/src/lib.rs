@@ -23,11 +23,13 @@ mod promotion;
 mod proposal;
 mod reply;
 mod restore;
+mod scaling;
 mod secret;
 mod session;
 mod slot;
 mod snapshot;
 mod spec;
+mod task_file;
 mod trust;
 mod voting;
 
@@ -55,12 +57,14 @@ pub use proposal::{
 };
 pub use reply::{declared_from_proto, declared_to_proto, reply_from_proto, reply_to_proto};
 pub use restore::{old_hosts_from_proto, old_hosts_to_proto, voter_sets_from_proto, voter_sets_to_proto};
+pub use scaling::scale_to_proto;
 pub use secret::{MAX_SEALED_BYTES, secret_key_id_from_bytes, secret_key_id_to_bytes};
 pub use session::{enforcement_from_proto, enforcement_to_proto};
 pub use slot::{instance_state_from_proto, instance_state_to_proto, slot_from_proto, slot_to_proto};
 pub use snapshot::read::StateReader;
 pub use snapshot::write::write_state;
 pub use snapshot::{STATE_VERSION, SessionKeys, SnapshotError};
+pub use spec::port::named_port_to_proto;
 pub use spec::{spec_from_proto, spec_to_proto};
 pub use trust::{user_role_from_proto, user_role_to_proto};
 pub use voting::pin_from_proto;

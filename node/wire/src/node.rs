@@ -58,6 +58,7 @@ pub fn description_to_proto(description: &NodeDescription) -> v1::NodeDescriptio
         version: description.version.clone(),
         feature_lowest: description.features.0,
         feature_highest: description.features.1,
+        service_addresses: description.service_addresses.iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -70,6 +71,12 @@ pub fn description_from_proto(description: v1::NodeDescription) -> NodeDescripti
         capacity: description.capacity.as_ref().map(resources_from_proto).unwrap_or_default(),
         version: description.version,
         features: (description.feature_lowest, description.feature_highest),
+        service_addresses: description
+            .service_addresses
+            .iter()
+            .filter_map(|ip| ip.parse().ok())
+            .take(2)
+            .collect(),
     }
 }
 

@@ -3,6 +3,7 @@
 mod container;
 mod exec;
 mod ocf;
+pub(crate) mod port;
 mod replication;
 pub(crate) mod task;
 mod unit;
@@ -19,7 +20,9 @@ use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required, service_name, service_names, to_ms};
 use crate::node::{resources_from_proto, resources_to_proto};
+use crate::scaling::{scale_from_proto, scale_to_proto};
 use crate::session::{enforcement_from_proto, enforcement_to_proto};
+use port::{named_port_from_proto, named_port_to_proto};
 use task::{task_from_proto, task_to_proto};
 
 /// A declaration as a message. Times have whole milliseconds.
@@ -43,6 +46,8 @@ pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
         fence: spec.fence.map(|fence| crate::fence::kind_to_proto(fence).into()),
         update: (spec.update != UpdatePolicy::default()).then(|| update_to_proto(spec.update)),
         ports: spec.ports.iter().map(|port| u32::from(*port)).collect(),
+        named_ports: spec.named_ports.iter().map(named_port_to_proto).collect(),
+        scale: spec.scale.as_ref().map(scale_to_proto),
     }
 }
 
@@ -73,6 +78,8 @@ pub fn spec_from_proto(spec: v1::ServiceSpec) -> Result<ServiceSpec, DecodeError
         restart: restart_from_proto(&required(spec.restart, "service.restart")?),
         update: spec.update.map(update_from_proto).unwrap_or_default(),
         ports: spec.ports.into_iter().map(port).collect::<Result<_, _>>()?,
+        named_ports: spec.named_ports.into_iter().map(named_port_from_proto).collect::<Result<_, _>>()?,
+        scale: spec.scale.map(scale_from_proto).transpose()?,
         tasks: spec.tasks.into_iter().map(task_from_proto).collect::<Result<_, _>>()?,
     })
 }

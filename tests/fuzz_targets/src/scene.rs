@@ -97,6 +97,7 @@ fn description(number: u64) -> NodeDescription {
         capacity: Resources { cpu_millis: 4000, memory_mib: 8192 },
         version: "test".to_owned(),
         features: (1, 1),
+        service_addresses: Vec::new(),
     }
 }
 

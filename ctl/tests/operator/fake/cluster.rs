@@ -132,6 +132,14 @@ impl Cluster for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn list_endpoints(&self, _: Request<pb::ListEndpointsRequest>) -> Reply<pb::ListEndpointsReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_files(&self, _: Request<pb::ListFilesRequest>) -> Reply<pb::ListFilesReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn list_hooks(&self, _: Request<pb::ListHooksRequest>) -> Reply<pb::ListHooksReply> {
         Err(Status::unimplemented(""))
     }

@@ -288,6 +288,17 @@ impl Cluster for Adapter {
         respond_stream(self.0.logs(&context_of(&request), request.into_inner()).await)
     }
 
+    async fn list_endpoints(
+        &self,
+        request: Request<v1::ListEndpointsRequest>,
+    ) -> GrpcResult<v1::ListEndpointsReply> {
+        respond(self.0.list_endpoints(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_files(&self, request: Request<v1::ListFilesRequest>) -> GrpcResult<v1::ListFilesReply> {
+        respond(self.0.list_files(&context_of(&request), request.into_inner()).await)
+    }
+
     async fn list_processes(
         &self,
         request: Request<v1::ListProcessesRequest>,

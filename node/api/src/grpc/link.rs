@@ -52,6 +52,17 @@ impl NodeLink for Adapter {
         respond(self.0.get_secret_key(&context_of(&request), request.into_inner()))
     }
 
+    async fn await_routing(
+        &self,
+        request: Request<v1::AwaitRoutingRequest>,
+    ) -> GrpcResult<v1::AwaitRoutingReply> {
+        respond(self.0.await_routing(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> GrpcResult<v1::GetUsageReply> {
+        respond(self.0.get_usage(&context_of(&request), request.into_inner()).await)
+    }
+
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> GrpcResult<v1::LeaveReply> {
         respond(self.0.leave(&context_of(&request), request.into_inner()).await)
     }

@@ -1,9 +1,13 @@
 //! `/metrics` for Prometheus. Values are read from the handles at each scrape, so a removed service leaves no series behind.
 
 mod agent;
+mod autoscaling;
 mod backup;
+mod balancer;
 mod cluster;
 mod control;
+mod dns;
+mod endpoints;
 mod family;
 mod fence;
 mod hooks;
@@ -34,6 +38,10 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
         backup::record(&state);
         fence::record(&state);
         hooks::record(&state);
+        autoscaling::record(&handles, &state);
+        balancer::record(&handles, &state);
+        dns::record(&handles, &state);
+        endpoints::record(&handles, &state);
         replication::record(&status);
     });
     ([(CONTENT_TYPE, TEXT_FORMAT)], recorder.handle().render() + &recoveries::render(&state))

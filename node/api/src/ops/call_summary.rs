@@ -94,6 +94,7 @@ impl Summarize for v1::ActOnServiceRequest {
             }
             Some(Act::Rollout(_)) => CallSummary::new("service rollout resume", name),
             Some(Act::RollbackTo(made)) => CallSummary::new("service rollback", format!("{name} to={made}")),
+            Some(Act::Autoscale(_)) => CallSummary::new("service scale", format!("{name} auto")),
             Some(Act::ClearFailures(_)) => CallSummary::new("service clear-failures", name),
             Some(Act::Switchover(act)) if act.to.is_empty() => CallSummary::new("service switchover", name),
             Some(Act::Switchover(act)) => {

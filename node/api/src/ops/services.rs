@@ -10,6 +10,7 @@ use muster_core::spec::selector::NODE_LABEL;
 use muster_core::spec::validate::{self, SpecError};
 use muster_core::spec::{Driver, ServiceSpec, delegate, lint};
 use muster_core::state::apply::ReplyValue;
+use muster_core::state::scaling::ScalingCommand;
 use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
@@ -55,11 +56,7 @@ impl Operations {
     /// would overwrite a newer apply.
     async fn shorten_if_unchanged(&self, context: &CallContext, command: &Command) -> Option<Command> {
         let Command::PutServices { services, .. } = command else { return None };
-        let is_known = |state: &State| {
-            services
-                .iter()
-                .all(|spec| state.services.get(&spec.name).is_some_and(|known| *known.spec == *spec))
-        };
+        let is_known = |state: &State| services.iter().all(|spec| state.has_spec(spec));
         // Only what looks so here is worth asking the leader.
         if !self.state().has_features(features::LEVEL_8_KEEP_SERVICES) || !is_known(&self.state()) {
             return None;
@@ -111,6 +108,10 @@ impl Operations {
                 format!("is being scaled to {count} instances"),
                 format!("already has {count} instances"),
             ),
+            Act::Autoscale(_) => {
+                let command = Command::Scaling { service, command: ScalingCommand::Resume };
+                (command, "is scaled automatically again".into(), "is already scaled automatically".into())
+            }
             Act::Rollback(_) => (
                 Command::RollbackService { service },
                 "was rolled back to its previous service spec".into(),
@@ -262,7 +263,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
         };
         validate::check(&spec).map_err(invalid)?;
         // What an older version accepted stays declared, and can be changed until all agents know the way out.
-        let is_new = state.services.get(&spec.name).is_none_or(|known| *known.spec != spec);
+        let is_new = !state.has_spec(&spec);
         if is_new && state.has_features(features::LEVEL_3_STRICT_APPLY) {
             delegate::check(&spec).map_err(invalid)?;
         }

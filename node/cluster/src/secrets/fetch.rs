@@ -41,7 +41,7 @@ impl SecretSource for Fetcher {
                 Err(why) => why,
             };
             let values = self.ask_members(&state, order, why).await?;
-            match order.spec.driver.secrets().into_iter().find(|name| !values.contains_key(*name)) {
+            match order.spec.secrets().into_iter().find(|name| !values.contains_key(*name)) {
                 None => Ok(values),
                 Some(name) => Err(NoSecrets(format!("secret {name} is missing from the response"))),
             }

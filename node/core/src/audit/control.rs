@@ -12,6 +12,7 @@ use crate::state::hook::HookCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
+use crate::state::scaling::ScalingCommand;
 use crate::state::voting::{Pin, VotingCommand};
 
 /// Returns `None` for steps that the cluster takes by itself. Parameters of devices and commands may be secret, and are omitted.
@@ -66,6 +67,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
         Command::Bearer(command) => describe_bearer(state, command),
         Command::Hook(HookCommand::Put(hook)) => ("hook add", hook.name.clone()),
         Command::Hook(HookCommand::Remove(name)) => ("hook remove", name.clone()),
+        Command::Scaling { service, command: ScalingCommand::Resume } => {
+            ("service scale", format!("{service} auto"))
+        }
         _ => return None,
     };
     Some(Act::new(verb, target))

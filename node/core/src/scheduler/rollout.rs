@@ -3,7 +3,7 @@
 
 use super::fit::Fit;
 use super::moves::{ask, has_looked, relocate, restartable};
-use super::placement_query::{Choice, Purpose};
+use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
@@ -43,6 +43,7 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
             continue;
         }
         let choice = less_crowded(context, service, slot, from)
+            .or_else(|| replacement_first(context, service, slot, from))
             .or_else(|| ask(context, slot, Purpose::Stay(from.node)));
         let Some(choice) = choice else { continue };
         if !has_looked(context, choice.target.node, service) {
@@ -71,6 +72,27 @@ fn less_crowded(
     let on =
         |node: NodeId| context.site(node).and_then(|site| siblings.get(site.at)).copied().unwrap_or_default();
     ask(context, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
+}
+
+/// Another node for the replacement of an instance that drains its connections, so that the service keeps its capacity. An update
+/// does not weaken the spread or the preferences, unless the only instance would otherwise be down.
+fn replacement_first(
+    context: &PlanContext<'_>,
+    service: &Service,
+    slot: &SlotId,
+    from: &Placement,
+) -> Option<Choice> {
+    let Mode::Replicated { count } = service.spec.mode else { return None };
+    if !service.spec.drains_connections() || !from.is_running() {
+        return None;
+    }
+    let query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
+    let choice = query.choose()?;
+    let (here, there) = (context.site(from.node)?.at, context.site(choice.target.node)?.at);
+    let beside = |at| query.spread.as_ref().map_or(0, |spread| spread.beside(at));
+    let is_as_good =
+        beside(there) <= beside(here) && query.preferences.weight(there) >= query.preferences.weight(here);
+    (count == 1 || is_as_good).then_some(choice)
 }
 
 /// Whether another instance may be stopped now.

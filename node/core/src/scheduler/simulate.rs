@@ -108,7 +108,7 @@ pub fn plan_for_services(
         let old = state.services.get(&spec.name);
         let (action, reason) = match old {
             None => (ItemAction::Create, "the service is new"),
-            Some(old) if *old.spec == *spec => (ItemAction::Keep, "the service spec is unchanged"),
+            Some(_) if state.has_spec(spec) => (ItemAction::Keep, "the service spec is unchanged"),
             Some(old) if old.spec.needs_rollout(spec) && spec.mode.is_promotable() => (
                 ItemAction::Change,
                 "the change affects running tasks: the standbys are restarted one at a time, then the primary",
@@ -116,6 +116,10 @@ pub fn plan_for_services(
             Some(old) if old.spec.needs_rollout(spec) => (
                 ItemAction::Change,
                 "the change affects running tasks: the instances are restarted one at a time",
+            ),
+            Some(old) if !old.spec.files().eq(spec.files()) => (
+                ItemAction::Change,
+                "files change: they are replaced on all instances at once, without a restart",
             ),
             Some(_) => (ItemAction::Change, "the service spec changes; running tasks are not affected"),
         };

@@ -71,6 +71,9 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
             Phase::Active if may_stay(context, &service, placement, last) => {
                 let generation = placement.generation;
                 let why = match last.session {
+                    Some(_) if is_obsolete(&service, last) => {
+                        "its replacement is of an obsolete version".to_owned()
+                    }
                     Some(_) => format!("{} returned in time", context.name(placement.node)),
                     None => format!("its replacement was lost with {}", context.name(last.node)),
                 };
@@ -92,8 +95,18 @@ fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, repla
     }
     // A session's id is the log index at which it was opened, as a generation is that of its placement.
     let came_back = old.session.is_some_and(|session| session.0 > replacement.generation.0);
-    let as_good = !service.is_outdated(old)
-        && context.node(old.node).is_some_and(|n| n.drain.is_none() && !n.maintenance);
+    let is_usable = context.node(old.node).is_some_and(|n| n.drain.is_none() && !n.maintenance);
+    let as_good = !service.is_outdated(old) && is_usable;
+    if is_usable && old.is_running() && is_obsolete(service, replacement) {
+        return true;
+    }
     // If it has to go all the same, it gets another replacement.
     replacement.session.is_none() || (came_back && as_good)
+}
+
+/// Whether a replacement that a rolling update started first belongs to a version that has since been reverted or superseded.
+fn is_obsolete(service: &Service, replacement: &Placement) -> bool {
+    replacement.on_trial
+        && service.is_outdated(replacement)
+        && service.declaration_of(replacement).drains_connections()
 }

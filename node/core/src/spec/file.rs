@@ -19,9 +19,12 @@ pub use super::driver::unit::UnitEntry;
 pub use super::driver::vip::VipEntry;
 use super::duration::{Time, TimeRange};
 pub use super::mount::file::MountEntry;
+pub use super::port::PortEntry;
 pub use super::replication::RoleEntry;
 use super::replication::{Only, WhenAlone};
+pub use super::scale::ScaleEntry;
 use super::selector::Requirement;
+pub use super::task_file::FileEntry;
 use super::{Enforcement, Failback, Fence, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, Restart};
 use crate::id::{ServiceName, TaskName};
 pub use amount::{Percent, Size};
@@ -46,7 +49,7 @@ table!(
         name: Option<ServiceName>,
         /// Default: exclusive.
         mode: Option<Choice<ModeName>>,
-        /// Default: 1 for a replicated service, 3 for a promotable one.
+        /// Default: `scale.min` or 1 for a replicated service, 3 for a promotable one.
         count: Option<u32>,
         /// Of a promotable service; default: 1.
         confirmed_by: Option<u32>,
@@ -80,6 +83,10 @@ table!(
         restart: RestartEntry,
         /// `[service.update]`.
         update: UpdateEntry,
+        /// `[service.scale]`.
+        scale: Option<ScaleEntry>,
+        /// `[[service.port]]`.
+        port: Vec<PortEntry>,
         /// `[[service.task]]`.
         task: Vec<TaskEntry>,
     }
@@ -251,6 +258,8 @@ table!(
         role: Option<RoleEntry>,
         /// `[service.task.health]`.
         health: Option<HealthEntry>,
+        /// `[[service.task.files]]`.
+        files: Vec<FileEntry>,
     }
 );
 

@@ -163,10 +163,11 @@ impl TaskSpec {
     /// The task without the settings that reach it while it runs.
     #[must_use]
     pub fn without_live_settings(&self) -> std::borrow::Cow<'_, Self> {
-        if !self.is_replicated() {
+        if !self.is_replicated() && !self.files.iter().any(super::FileSpec::is_live) {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut task = self.clone();
+        task.files.iter_mut().for_each(super::FileSpec::clear_live_settings);
         task.role.iter_mut().for_each(|role| role.adopt = None);
         if let Driver::Postgres(postgres) = &mut task.driver {
             (postgres.settings, postgres.adopt) = Default::default();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Driver, Enforcement, HostPath, Mount, RoleSpec};
-use crate::id::TaskName;
+use super::{Driver, Enforcement, FileSpec, HostPath, Mount, RoleSpec};
+use crate::id::{SecretName, TaskName};
 use crate::state::features;
 
 /// One task of a service.
@@ -28,6 +28,8 @@ pub struct TaskSpec {
     pub only_primary: bool,
     /// The commands that make it replicate.
     pub role: Option<Box<RoleSpec>>,
+    /// Files that are written before it is started.
+    pub files: Vec<FileSpec>,
 }
 
 impl TaskSpec {
@@ -44,7 +46,16 @@ impl TaskSpec {
             on_failure: OnTaskFailure::Restart,
             only_primary: false,
             role: None,
+            files: Vec::new(),
         }
+    }
+
+    /// The secrets that its driver and its files use, one for each use.
+    #[must_use]
+    pub fn secrets(&self) -> Vec<&SecretName> {
+        let mut secrets = self.driver.secrets();
+        secrets.extend(self.files.iter().flat_map(|file| &file.secrets));
+        secrets
     }
 
     /// What its mounts need on the host, but for what lies on one before them.
@@ -89,6 +100,9 @@ impl TaskSpec {
     /// The feature level that agents need to know all of it.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if !self.files.is_empty() {
+            return features::LEVEL_12_FILES;
+        }
         if self.lends_mounts() {
             return self.driver.features().max(features::LEVEL_7_CONTAINER_MOUNTS);
         }

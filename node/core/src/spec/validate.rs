@@ -37,6 +37,8 @@ pub(super) fn wrong(path: impl Into<String>, problem: impl Into<String>, remedy:
 /// # Errors
 /// The first thing that is wrong.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    super::port::check(spec)?;
+    super::scale::check(spec)?;
     check_mode(spec)?;
     check_times(spec)?;
     check_relations(spec)?;
@@ -69,6 +71,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         }
         check_task(task, spec.mode)?;
     }
+    super::task_file::check(spec)?;
     super::replication::check(spec)?;
     mount::check(spec)
 }

@@ -8,9 +8,11 @@ mod bearers;
 mod calls;
 mod clock;
 mod conditional;
+mod conflicts;
 mod failovers;
 mod fallback;
 mod fence;
+mod files;
 mod hooks;
 mod host_reports;
 mod images;
@@ -24,6 +26,7 @@ pub use recovered::RecoveryInputs;
 mod restore;
 mod rollback;
 mod rollouts;
+mod scaling;
 mod secrets;
 pub use secrets::MAX_SECRETS;
 mod services;
@@ -283,6 +286,10 @@ impl State {
             Command::Promotion { service, command } => self.change_promotion(service, command, events),
             Command::Bearer(command) => self.change_bearers(command, events),
             Command::Hook(command) => self.change_hooks(command, events),
+            Command::Scaling { service, command } => self.change_scaling(service, command, events),
+            Command::FilesChanged { node, slot, generation: g } => {
+                self.files_changed(*node, slot, *g, events)
+            }
             Command::IfUnchanged { since, command } => self.run_if_unchanged(*since, command, events),
         }
     }

@@ -17,6 +17,7 @@
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
 //! | 10 | [`LEVEL_10_PROMOTABLE`] |
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
+//! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`] |
 
 use super::State;
 use crate::command::Command;
@@ -25,7 +26,7 @@ use crate::refusal::Refusal;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 11;
+pub const HIGHEST: u32 = 12;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -71,6 +72,12 @@ pub const LEVEL_11_BEARER_TOKENS: u32 = 11;
 pub const LEVEL_11_HOOKS: u32 = 11;
 /// Operations on services and nodes can be dry runs, or depend on a revision.
 pub const LEVEL_11_CONDITIONS: u32 = 11;
+/// Named and published ports, connection draining, and the service addresses of nodes.
+pub const LEVEL_12_ENDPOINTS: u32 = 12;
+/// The count of a replicated service can follow its load.
+pub const LEVEL_12_AUTOSCALING: u32 = 12;
+/// Tasks can have configuration files.
+pub const LEVEL_12_FILES: u32 = 12;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -88,6 +95,8 @@ impl Command {
             Self::Bearer(_) => Some(LEVEL_11_BEARER_TOKENS),
             Self::Hook(_) => Some(LEVEL_11_HOOKS),
             Self::IfUnchanged { .. } => Some(LEVEL_11_CONDITIONS),
+            Self::Scaling { .. } => Some(LEVEL_12_AUTOSCALING),
+            Self::FilesChanged { .. } => Some(LEVEL_12_FILES),
             _ => None,
         }
     }

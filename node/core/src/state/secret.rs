@@ -90,7 +90,7 @@ impl State {
         let task =
             service.declaration_of(placed).tasks.iter().find(|t| t.name == *task).ok_or_else(refused)?;
         let mut found = Vec::new();
-        for name in task.driver.secrets() {
+        for name in task.secrets() {
             let secret = self.secrets.get(name).ok_or_else(|| Refusal::NoSuchSecret(name.clone()))?;
             if !found.iter().any(|(known, _)| *known == name) {
                 found.push((name, secret.as_ref()));

@@ -32,6 +32,8 @@ pub struct Service {
     pub progress: Progress,
     /// Whether it should run.
     pub wanted: bool,
+    /// An operator has set the count of an autoscaled service.
+    pub is_scaling_paused: bool,
     /// It is removed as soon as nothing of it is left.
     pub removing: bool,
     /// The revision that made this declaration: neither a scale nor a way back to it changes that. 0 where older agents

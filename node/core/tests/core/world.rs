@@ -215,6 +215,7 @@ fn description(id: u64, level: u32) -> NodeDescription {
         capacity: Resources { cpu_millis: 4000, memory_mib: 8192 },
         version: "test".to_owned(),
         features: (features::LOWEST, level),
+        service_addresses: Vec::new(),
     }
 }
 

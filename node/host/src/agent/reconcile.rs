@@ -62,6 +62,7 @@ pub(super) struct Reconciler {
     pub unclean: mpsc::Receiver<Unclean>,
     pub links: Links,
     pub replica_reports: mpsc::Receiver<(Runner, promotion::Report)>,
+    pub drainer: super::draining::Drainer,
 }
 
 impl Reconciler {
@@ -155,7 +156,7 @@ impl Reconciler {
     fn take_welcome(&mut self, welcome: &Welcome) -> BTreeSet<SlotId> {
         self.view.send_replace(GuardView::of(welcome));
         let mut by_slot: BTreeMap<SlotId, Vec<TaskReport>> = BTreeMap::new();
-        for report in &welcome.tasks {
+        for report in welcome.tasks.iter().filter(|report| !report.slot.is_balancer()) {
             by_slot.entry(report.slot.clone()).or_default().push(report.clone());
         }
         for slot in self.instances.keys() {

@@ -59,6 +59,8 @@ impl World {
             incarnation: Incarnation(1),
             data_dir: self.dir.path().join("data"),
             journal: false,
+            routers: Arc::new(muster_base::routing::NoRouters),
+            problems: Default::default(),
             guard,
         };
         start(options, self.cluster.watch(), Arc::clone(&self.cluster) as Arc<dyn Submit>)

@@ -14,6 +14,7 @@ use super::replication::{postgres_from_proto, postgres_to_proto, role_from_proto
 use super::unit::{unit_from_proto, unit_to_proto};
 use super::vip::{vip_from_proto, vip_to_proto};
 use crate::error::{DecodeError, known, required, task_name, to_ms};
+use crate::task_file::{file_from_proto, file_to_proto};
 
 pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
     let driver = match &task.driver {
@@ -39,6 +40,7 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         on_failure: on_failure_to_proto(task.on_failure).into(),
         only_primary: task.only_primary,
         role: task.role.as_deref().map(role_to_proto),
+        files: task.files.iter().map(file_to_proto).collect(),
     }
 }
 
@@ -165,6 +167,7 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
         on_failure: on_failure_from_proto(task.on_failure)?,
         only_primary: task.only_primary,
         role: task.role.map(role_from_proto).transpose()?,
+        files: task.files.into_iter().map(file_from_proto).collect::<Result<_, _>>()?,
     })
 }
 

@@ -72,6 +72,7 @@ pub fn description() -> impl Strategy<Value = NodeDescription> {
             capacity,
             version,
             features,
+            service_addresses: Vec::new(),
         },
     )
 }

@@ -83,6 +83,7 @@ fn description() -> NodeDescription {
         capacity: Resources { cpu_millis: 4000, memory_mib: 8192 },
         version: "0.1.0".to_owned(),
         features: (1, 2),
+        service_addresses: Vec::new(),
     }
 }
 

@@ -12,6 +12,7 @@ use muster_core::state::fence::FenceCommand;
 use muster_core::state::hook::HookCommand;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::state::scaling::ScalingCommand;
 
 use crate::ops::{CallContext, Operations};
 use muster_auth::admission::may_be_member;
@@ -40,6 +41,9 @@ fn origin(command: &Command) -> Origin {
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
         Command::Hook(HookCommand::Progress { .. }) => Origin::Leader,
+        Command::FilesChanged { node, .. } => Origin::Node(*node),
+        Command::Scaling { command: ScalingCommand::Set { .. }, .. } => Origin::Leader,
+        Command::Scaling { command: ScalingCommand::Resume, .. } => Origin::Caller,
         // The wrapper must not let a node propose a command that it could not propose alone.
         Command::IfUnchanged { command, .. } if origin(command) == Origin::Leader => Origin::Leader,
         Command::IfUnchanged { .. } | Command::Bearer(_) | Command::Hook(_) => Origin::Caller,

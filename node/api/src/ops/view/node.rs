@@ -40,6 +40,7 @@ impl View<'_> {
             agent: session.map_or("unknown", |s| agent_of(s, health)).to_owned(),
             labels: self.labels.get(&node.id).cloned().unwrap_or_default().into_iter().collect(),
             addresses: node.description.addresses.clone(),
+            service_addresses: node.service_addresses().iter().map(ToString::to_string).collect(),
             version: node.description.version.clone(),
             guard_version: self.report_of(node).guard_version.clone(),
             lease_ttl_ms: timing.map(|t| t.ttl_ms).unwrap_or_default(),

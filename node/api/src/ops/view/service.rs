@@ -54,6 +54,8 @@ impl View<'_> {
             rollout: service.rollout.0,
             rollout_status: Some(rollout(service, &slots, self.live_status.now)),
             replication: self.replication(service),
+            ports: service.spec.named_ports.iter().map(muster_wire::named_port_to_proto).collect(),
+            autoscaling: None,
         };
         if service.wanted && !service.removing && left {
             self.consider_primary(name, &mut status);

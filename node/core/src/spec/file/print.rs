@@ -54,10 +54,12 @@ impl From<&ServiceSpec> for ServiceEntry {
             resources: ResourcesEntry {
                 cpu_millis: spec.resources.cpu_millis,
                 memory_mib: spec.resources.memory_mib,
-                ports: spec.ports.clone(),
+                ports: &spec.ports - &spec.named_ports.iter().map(|named| named.port).collect(),
             },
             restart: restart(&spec.restart),
             update: update(&spec.update),
+            scale: spec.scale.as_ref().map(Into::into),
+            port: spec.named_ports.iter().map(Into::into).collect(),
             task: spec.tasks.iter().map(task).collect(),
         }
     }
@@ -115,6 +117,7 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         only: spec.only_primary.then_some(Choice(Only::Primary)),
         role: spec.role.as_deref().map(Into::into),
         health: spec.health.as_ref().map(health),
+        files: spec.files.iter().map(Into::into).collect(),
         ..TaskEntry::default()
     };
     spec.driver.print(&mut entry);

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{
-    HealthEntry, ModeName, PlacementEntry, PreferEntry, RestartEntry, ServiceEntry, ServiceFile, TaskEntry,
-    UpdateEntry,
+    HealthEntry, ModeName, PlacementEntry, PortEntry, PreferEntry, RestartEntry, ScaleEntry, ServiceEntry,
+    ServiceFile, TaskEntry, UpdateEntry,
 };
 use crate::spec::replication::{DEFAULT_COUNT, Replication};
 use crate::spec::validate::{SpecError, check, wrong};
@@ -49,6 +49,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
         let tasks =
             entry.task.into_iter().enumerate().map(|(at, t)| task(at, t)).collect::<Result<_, _>>()?;
         let base = Self::with_defaults(name, mode, tasks);
+        let named_ports: Vec<_> = entry.port.into_iter().map(PortEntry::read).collect::<Result<_, _>>()?;
         let spec = Self {
             priority: entry.priority.unwrap_or(base.priority),
             stop_timeout: entry.stop_timeout.map_or(base.stop_timeout, |t| t.0),
@@ -64,7 +65,14 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
                 cpu_millis: entry.resources.cpu_millis,
                 memory_mib: entry.resources.memory_mib,
             },
-            ports: entry.resources.ports,
+            ports: entry
+                .resources
+                .ports
+                .into_iter()
+                .chain(named_ports.iter().map(|named| named.port))
+                .collect(),
+            named_ports,
+            scale: entry.scale.map(ScaleEntry::read).transpose()?,
             restart: restart(&entry.restart),
             update: update(&entry.update),
             ..base
@@ -78,7 +86,9 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
 fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
     let mode = match (entry.mode.map_or_else(ModeName::default, |c| c.0), entry.count) {
         (ModeName::Exclusive, None | Some(1)) => Mode::Exclusive,
-        (ModeName::Replicated, count) => Mode::Replicated { count: count.unwrap_or(1) },
+        (ModeName::Replicated, count) => {
+            Mode::Replicated { count: count.or_else(|| entry.scale.as_ref()?.min).unwrap_or(1) }
+        }
         (ModeName::Everywhere, None) => Mode::Everywhere,
         (ModeName::Promotable, count) => {
             let base = Replication::new(count.unwrap_or(DEFAULT_COUNT));
@@ -184,7 +194,9 @@ fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
     let on_failure = entry.on_failure.map_or_else(OnTaskFailure::default, |choice| choice.0);
     let role = entry.role.map(|role| role.read(&format!("task.{name}.role")).map(Box::new)).transpose()?;
     let only_primary = entry.only.is_some();
-    Ok(TaskSpec { name, driver, health, needs, mounts, restart, on_failure, only_primary, role })
+    let at = format!("task.{name}.files");
+    let files = entry.files.into_iter().map(|file| file.read(&at)).collect::<Result<_, _>>()?;
+    Ok(TaskSpec { name, driver, health, needs, mounts, restart, on_failure, only_primary, role, files })
 }
 
 fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec, SpecError> {

@@ -36,6 +36,7 @@ impl State {
             | Command::DecideRollout { service, .. }
             | Command::RollbackTo { service, .. }
             | Command::ClearFailures { service }
+            | Command::Scaling { service, .. }
             | Command::Promotion { service, .. } => service,
             _ => {
                 let why = "this operation cannot depend on a revision".to_owned();

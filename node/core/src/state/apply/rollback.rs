@@ -65,6 +65,7 @@ impl State {
         };
         self.check_mode_change(&target.spec)?;
         self.check_secrets(&target.spec)?;
+        self.check_conflicts(std::slice::from_ref(&target.spec))?;
         let runs_since = self.runs_since(&target.spec);
         self.existing_service_mut(name)?.former.remove(place);
         self.declare((*target.spec).clone(), runs_since);

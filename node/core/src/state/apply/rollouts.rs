@@ -161,6 +161,8 @@ impl State {
         let restored = ServiceSpec { mode: service.spec.mode, ..(*former[at].spec).clone() };
         crate::spec::validate::check(&restored).map_err(|_| nothing())?;
         self.check_secrets(&restored)?;
+        self.check_conflicts(std::slice::from_ref(&restored))?;
+        let restored = self.with_present_count(&restored).into_owned();
         let restart = self.restart_of(service, &restored);
         let rollout = self.oldest_of(name, former[at].made).map_or(leaves, |oldest| oldest.max(restart));
         let now = self.revision;
@@ -168,6 +170,7 @@ impl State {
         let made = service.made();
         let Former { made: restored_made, pins, .. } = service.former.remove(at);
         let pins = std::mem::replace(&mut service.pins, pins);
+        service.is_scaling_paused &= restored.scale.is_some();
         let bad = std::mem::replace(&mut service.spec, Arc::new(restored));
         service.former.push(Former { spec: bad, pins, made, left: false });
         service.former.iter_mut().skip(at).for_each(|former| former.left = true);

@@ -60,6 +60,7 @@ impl State {
                 return Err(Refusal::RevisionMismatch { expected, actual, service });
             }
         }
+        self.check_conflicts(specs)?;
         self.check_promotable(specs)?;
         let new = names.iter().filter(|n| !self.services.contains_key(**n)).count();
         if self.services.len() + new > MAX_SERVICES {
@@ -81,7 +82,7 @@ impl State {
 
     fn put_service(&mut self, spec: &ServiceSpec, events: &mut Vec<Event>) -> Declared {
         let declared = match self.services.get(&spec.name) {
-            Some(service) if *service.spec == *spec => return Declared::Unchanged,
+            Some(_) if self.has_spec(spec) => return Declared::Unchanged,
             Some(_) => Declared::Changed,
             None => Declared::Created,
         };
@@ -94,6 +95,7 @@ impl State {
     /// Makes `spec` the declaration of its service; what ran under the former one is started anew if it must. `runs_since`: see
     /// there.
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
+        let spec = ServiceSpec { mode: self.with_present_count(&spec).mode, ..spec };
         self.declare_replica_set(&spec);
         let (at, now) = (self.revision, self.now);
         // Agents that don't know who made a declaration keep the same state without it.
@@ -114,6 +116,7 @@ impl State {
                 progress: Progress::default(),
                 wanted: true,
                 removing: false,
+                is_scaling_paused: false,
                 made,
                 former: Vec::new(),
                 annotations: imbl::OrdMap::new(),
@@ -131,6 +134,7 @@ impl State {
             made: made_before.unwrap_or_default(),
             left: false,
         });
+        service.is_scaling_paused &= spec.scale.is_some();
         service.spec = Arc::new(spec);
         service.declared = at;
         service.made = made;
@@ -272,10 +276,11 @@ impl State {
         if count > MAX_COUNT {
             return Err(Refusal::Limit { what: "instances of a service", limit: MAX_COUNT as usize });
         }
-        if old == count {
-            return Ok(Effect::NONE);
-        }
         let spec = ServiceSpec { mode, ..(*service.spec).clone() };
+        let is_paused_now = self.pause_scaling(name, true, events);
+        if old == count {
+            return Ok(if is_paused_now { Effect::TOPOLOGY } else { Effect::NONE });
+        }
         if mode.is_promotable() {
             let invalid = |error: crate::spec::validate::SpecError| Refusal::InvalidService {
                 service: name.clone(),

@@ -137,5 +137,6 @@ fn description(number: u64) -> NodeDescription {
         capacity: Resources { cpu_millis: 64_000, memory_mib: 262_144 },
         version: "scale".to_owned(),
         features: (features::LOWEST, features::HIGHEST),
+        service_addresses: Vec::new(),
     }
 }

@@ -32,7 +32,13 @@ impl State {
                 self.remember_failure(stopped, message, events);
                 let outage =
                     Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
-                self.open_failover(&stopped.slot, stopped.node, outage);
+                // A replacement that fails while its predecessor still runs causes no outage.
+                let remaining = self.slots.get(&stopped.slot).map_or(&[][..], |slot| &slot.placements);
+                if !self.has_features(features::LEVEL_12_ENDPOINTS)
+                    || !remaining.iter().any(Placement::is_running)
+                {
+                    self.open_failover(&stopped.slot, stopped.node, outage);
+                }
                 self.evaluate_rollout(&stopped.slot, &placement, message, events);
                 self.forget_failure_of_other_version(&stopped.slot, &placement);
                 None

@@ -1,0 +1,7 @@
+//! Metrics of this node's DNS server.
+
+use muster_core::state::State;
+
+use crate::handles::Handles;
+
+pub(super) fn record(_handles: &Handles, _state: &State) {}

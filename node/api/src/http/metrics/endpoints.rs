@@ -1,0 +1,7 @@
+//! Metrics of the endpoints of services.
+
+use muster_core::state::State;
+
+use crate::handles::Handles;
+
+pub(super) fn record(_handles: &Handles, _state: &State) {}

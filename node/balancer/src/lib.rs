@@ -1,0 +1,3 @@
+//! The TCP load balancer for published ports.
+
+#![forbid(unsafe_code)]

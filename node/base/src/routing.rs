@@ -1,0 +1,20 @@
+//! The interface through which a node that drains connections waits for the load balancers and DNS servers.
+
+use futures::future::BoxFuture;
+use muster_core::id::Revision;
+
+/// The load balancers and DNS servers of all nodes.
+pub trait Routers: Send + Sync {
+    /// Returns when all that respond have seen this revision.
+    fn await_revision(&self, revision: Revision) -> BoxFuture<'_, ()>;
+}
+
+/// For an agent without a cluster around it.
+#[derive(Clone, Copy, Debug)]
+pub struct NoRouters;
+
+impl Routers for NoRouters {
+    fn await_revision(&self, _revision: Revision) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}

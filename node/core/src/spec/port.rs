@@ -1,0 +1,188 @@
+//! Named ports: `[[service.port]]`.
+
+use std::time::Duration;
+
+use super::duration::Time;
+use super::file::read::missing;
+use super::file::table::table;
+use super::file::{Choice, Named};
+use super::validate::{SpecError, wrong};
+use super::{Mode, ServiceSpec};
+
+/// The maximum number of named ports of a service.
+pub const MAX_NAMED_PORTS: usize = 16;
+/// The longest wait for open connections of replicated and `everywhere` services, unless `drain` is set.
+pub const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
+/// The maximum value of `drain`.
+pub const MAX_DRAIN: Duration = Duration::from_secs(3600);
+/// A DNS label has 63 bytes, and an SRV name puts an underscore before the port's name.
+const MAX_NAME_BYTES: usize = 62;
+
+/// A TCP port that each instance opens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PortSpec {
+    /// Unique in its service.
+    pub name: String,
+    /// The port on the instance's host. It is also in [`ServiceSpec::ports`].
+    pub port: u16,
+    /// The port on which the load balancer of every node accepts connections for it.
+    pub publish: Option<u16>,
+    /// The longest wait for open connections before a planned stop; see [`Self::drain_time`].
+    pub drain: Option<Duration>,
+    /// Whether the load balancer sends a PROXY protocol version 2 header.
+    pub proxy_protocol: bool,
+    /// The instances of a promotable service that serve it.
+    pub served_by: ServedBy,
+}
+
+/// The instances of a promotable service that serve a port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServedBy {
+    /// The primary. In the other modes, all instances.
+    #[default]
+    Primary,
+    /// The standbys.
+    Replica,
+}
+
+impl Named for ServedBy {
+    const KEY: &'static str = "role";
+    const NAMES: &'static [&'static str] = &["primary", "replica"];
+    const VALUES: &'static [Self] = &[Self::Primary, Self::Replica];
+}
+
+impl PortSpec {
+    /// A port that is not published.
+    #[must_use]
+    pub fn new(name: &str, port: u16) -> Self {
+        let (name, served_by) = (name.to_owned(), ServedBy::default());
+        Self { name, port, publish: None, drain: None, proxy_protocol: false, served_by }
+    }
+
+    /// The longest wait for open connections; zero: no draining. Exclusive and promotable services drain only on request,
+    /// because no other instance serves their clients meanwhile.
+    #[must_use]
+    pub fn drain_time(&self, mode: Mode) -> Duration {
+        self.drain.unwrap_or(if mode.needs_lease() { Duration::ZERO } else { DEFAULT_DRAIN })
+    }
+}
+
+impl ServiceSpec {
+    /// Whether connections are drained before a planned stop.
+    #[must_use]
+    pub fn drains_connections(&self) -> bool {
+        self.named_ports.iter().any(|port| !port.drain_time(self.mode).is_zero())
+    }
+
+    /// The ports on which the load balancers accept connections for this service.
+    pub fn published_ports(&self) -> impl Iterator<Item = u16> {
+        self.named_ports.iter().filter_map(|port| port.publish)
+    }
+}
+
+table!(
+    /// `[[service.port]]`.
+    PortEntry, "port" {
+        /// Required.
+        name: Option<String>,
+        /// Required.
+        port: Option<u16>,
+        /// Default: not published.
+        publish: Option<u16>,
+        /// Default: 10s; 0s for exclusive and promotable services.
+        drain: Option<Time>,
+        /// Of a published port.
+        proxy_protocol: bool,
+        /// Of a promotable service; default: primary.
+        role: Option<Choice<ServedBy>>,
+    }
+);
+
+impl PortEntry {
+    pub(super) fn read(self) -> Result<PortSpec, SpecError> {
+        let name = self.name.ok_or_else(|| missing("port.name", "add name = \"http\""))?;
+        let port = self.port.ok_or_else(|| missing("port.port", "add port = 8080"))?;
+        Ok(PortSpec {
+            name,
+            port,
+            publish: self.publish,
+            drain: self.drain.map(|time| time.0),
+            proxy_protocol: self.proxy_protocol,
+            served_by: self.role.map(|choice| choice.0).unwrap_or_default(),
+        })
+    }
+}
+
+impl From<&PortSpec> for PortEntry {
+    fn from(port: &PortSpec) -> Self {
+        Self {
+            name: Some(port.name.clone()),
+            port: Some(port.port),
+            publish: port.publish,
+            drain: port.drain.map(Time),
+            proxy_protocol: port.proxy_protocol,
+            role: (port.served_by != ServedBy::default()).then_some(Choice(port.served_by)),
+        }
+    }
+}
+
+fn is_dns_label(label: &str) -> bool {
+    label.starts_with(|c: char| c.is_ascii_alphanumeric()) && !label.ends_with('-')
+}
+
+pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    if spec.named_ports.len() > MAX_NAMED_PORTS {
+        return Err(wrong("port", format!("{} ports", spec.named_ports.len()), "declare at most 16 ports"));
+    }
+    if !spec.named_ports.is_empty() && !spec.name.as_str().split('.').all(is_dns_label) {
+        let remedy =
+            "rename it: each part between dots must start with a letter or digit, and not end with '-'";
+        return Err(wrong("port", format!("the service name '{}' is not valid in DNS", spec.name), remedy));
+    }
+    for (index, port) in spec.named_ports.iter().enumerate() {
+        check_port(spec, port, &spec.named_ports[..index])?;
+    }
+    Ok(())
+}
+
+fn check_port(spec: &ServiceSpec, port: &PortSpec, earlier: &[PortSpec]) -> Result<(), SpecError> {
+    let name = &port.name;
+    let is_legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if !is_dns_label(name) || !name.chars().all(is_legal) || name.len() > MAX_NAME_BYTES {
+        let remedy = "use 1 to 62 of the characters a-z, 0-9 and '-', with no '-' at either end";
+        return Err(wrong("port.name", format!("{name:?} is not a valid port name"), remedy));
+    }
+    if earlier.iter().any(|other| other.name == *name) {
+        return Err(wrong("port.name", format!("'{name}' appears twice"), "give each port a unique name"));
+    }
+    let fail = |key: &str, problem: &str, remedy| Err(wrong(format!("port.{name}.{key}"), problem, remedy));
+    if port.port == 0 {
+        return fail("port", "is 0", "use 1 to 65535");
+    }
+    if !spec.ports.contains(&port.port) {
+        return fail("port", "is not reserved", "add it to resources.ports");
+    }
+    if port.drain.is_some_and(|drain| drain > MAX_DRAIN) {
+        return fail("drain", "is longer than 1 hour", "use a shorter duration");
+    }
+    if port.served_by == ServedBy::Replica && !spec.mode.is_promotable() {
+        return fail("role", "applies only to promotable services", "remove it");
+    }
+    match port.publish {
+        None if port.proxy_protocol => {
+            fail("proxy_protocol", "applies only to a published port", "add publish, or remove it")
+        }
+        Some(0) => fail("publish", "is 0", "use 1 to 65535"),
+        Some(publish) if spec.ports.contains(&publish) => fail(
+            "publish",
+            &format!(
+                "{publish} is also opened by the instances, but the load balancer needs it on every node"
+            ),
+            "use different numbers for port and publish",
+        ),
+        Some(publish) if earlier.iter().any(|other| other.publish == Some(publish)) => {
+            fail("publish", &format!("{publish} is published twice"), "use another port")
+        }
+        None | Some(_) => Ok(()),
+    }
+}

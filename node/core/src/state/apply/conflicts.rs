@@ -1,0 +1,96 @@
+//! Rules between services: published ports, the total size of files, and restart cycles.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::ServiceName;
+use crate::refusal::Refusal;
+use crate::spec::ServiceSpec;
+use crate::state::State;
+
+/// The maximum number of published ports. Each is a listening socket on every node.
+pub const MAX_PUBLISHED_PORTS: usize = 1000;
+/// The maximum size of the files in the current versions of all services.
+pub const MAX_CLUSTER_FILES_BYTES: usize = 16 << 20;
+
+type Specs<'a> = BTreeMap<&'a ServiceName, &'a ServiceSpec>;
+
+impl State {
+    /// Checks these specs against each other and against the other services.
+    pub(super) fn check_conflicts(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
+        let matters = |spec: &&ServiceSpec| !spec.ports.is_empty() || spec.files().next().is_some();
+        if !new.iter().any(|spec| matters(&spec)) {
+            return Ok(());
+        }
+        let mut all: Specs<'_> =
+            self.services.values().map(|s| &*s.spec).filter(matters).map(|spec| (&spec.name, spec)).collect();
+        all.extend(new.iter().map(|spec| (&spec.name, spec)));
+        if all.values().map(|spec| spec.files_bytes()).sum::<usize>() > MAX_CLUSTER_FILES_BYTES {
+            return Err(Refusal::Limit {
+                what: "bytes in the files of all services",
+                limit: MAX_CLUSTER_FILES_BYTES,
+            });
+        }
+        check_published_ports(&all, new)?;
+        check_restart_cycles(&all, new)
+    }
+}
+
+/// The load balancer listens on every node, so no other service can use a published port.
+fn check_published_ports(all: &Specs<'_>, new: &[ServiceSpec]) -> Result<(), Refusal> {
+    let published: Vec<(u16, &ServiceName)> =
+        all.values().flat_map(|spec| spec.published_ports().map(|port| (port, &spec.name))).collect();
+    if published.len() > MAX_PUBLISHED_PORTS {
+        return Err(Refusal::Limit { what: "published ports", limit: MAX_PUBLISHED_PORTS });
+    }
+    let new: BTreeSet<&ServiceName> = new.iter().map(|spec| &spec.name).collect();
+    let mut publishers: BTreeMap<u16, Vec<&ServiceName>> = BTreeMap::new();
+    for (port, name) in published {
+        publishers.entry(port).or_default().push(name);
+    }
+    for spec in all.values() {
+        for port in spec.ports.iter().copied().chain(spec.published_ports()) {
+            let mut others = publishers.get(&port).into_iter().flatten().filter(|name| ***name != spec.name);
+            let Some(publisher) = others.find(|name| new.contains(**name) || new.contains(&spec.name)) else {
+                continue;
+            };
+            let service = if new.contains(&spec.name) { &spec.name } else { publisher };
+            let why = format!(
+                "port {port} is published by service {publisher} on every node, and is also used by service {}; \
+                 use another port",
+                spec.name
+            );
+            return Err(Refusal::InvalidService { service: service.clone(), why });
+        }
+    }
+    Ok(())
+}
+
+/// A restart can change a service's endpoints, so services that restart each other would never come to rest.
+fn check_restart_cycles(all: &Specs<'_>, new: &[ServiceSpec]) -> Result<(), Refusal> {
+    // Depth-first search. A service is `true` while it is on the path, and `false` once it is known to reach no cycle.
+    let mut visited: BTreeMap<&ServiceName, bool> = BTreeMap::new();
+    for spec in new {
+        let mut stack = vec![(&spec.name, false)];
+        while let Some((name, is_finished)) = stack.pop() {
+            match visited.get(name) {
+                _ if is_finished => drop(visited.insert(name, false)),
+                Some(false) => {}
+                Some(true) => {
+                    let why = format!(
+                        "files: service {name} would be restarted by changes of its own endpoints, directly or through \
+                         other services; use on_change = \"reload\" or \"none\" in one of their files"
+                    );
+                    return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+                }
+                None => {
+                    visited.insert(name, true);
+                    stack.push((name, true));
+                    let sources: BTreeSet<_> =
+                        all.get(name).into_iter().flat_map(|s| s.restarted_by()).collect();
+                    stack.extend(sources.into_iter().map(|source| (source, false)));
+                }
+            }
+        }
+    }
+    Ok(())
+}

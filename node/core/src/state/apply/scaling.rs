@@ -1,0 +1,74 @@
+//! Decisions of the autoscaler, and its pause.
+
+use super::{Applied, Effect};
+use crate::event::{Event, EventKind};
+use crate::id::ServiceName;
+use crate::refusal::Refusal;
+use crate::spec::{Mode, ServiceSpec};
+use crate::state::State;
+use crate::state::scaling::{MAX_REASON_BYTES, ScalingCommand};
+
+impl State {
+    pub(super) fn change_scaling(
+        &mut self,
+        name: &ServiceName,
+        command: &ScalingCommand,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        let service = self.existing_service(name)?;
+        let (Some(scale), Mode::Replicated { count }) = (&service.spec.scale, service.spec.mode) else {
+            let why =
+                format!("service {name} has no [service.scale]; add it to the service file and apply that");
+            return Err(Refusal::InvalidSetting { object: "autoscaling request", why });
+        };
+        let bounded = |count: u32| count.max(scale.min).min(scale.max);
+        match command {
+            ScalingCommand::Set { reason, .. } if reason.len() > MAX_REASON_BYTES => {
+                Err(Refusal::Limit { what: "bytes in the reason for scaling", limit: MAX_REASON_BYTES })
+            }
+            ScalingCommand::Set { from, to, reason } => {
+                let is_current =
+                    *from == count && bounded(*to) == *to && service.wanted && !service.is_scaling_paused;
+                Ok(if is_current { self.autoscale(name, count, *to, reason, events) } else { Effect::NONE })
+            }
+            ScalingCommand::Resume => {
+                let to = bounded(count);
+                if !self.pause_scaling(name, false, events) {
+                    return Ok(Effect::NONE);
+                }
+                self.autoscale(name, count, to, "the count was outside its bounds", events);
+                Ok(Effect::TOPOLOGY)
+            }
+        }
+    }
+
+    fn autoscale(
+        &mut self,
+        name: &ServiceName,
+        from: u32,
+        to: u32,
+        reason: &str,
+        events: &mut Vec<Event>,
+    ) -> Effect {
+        let Some(service) = self.services.get(name).filter(|_| from != to) else { return Effect::NONE };
+        self.declare_count(ServiceSpec { mode: Mode::Replicated { count: to }, ..(*service.spec).clone() });
+        let message = format!("service {name} was scaled automatically from {from} to {to}: {reason}");
+        let event = self.service_event(EventKind::ServiceScaled, name, message);
+        events.push(event.with("from", from).with("to", to).with("reason", reason));
+        Effect::TOPOLOGY
+    }
+
+    /// Pauses or resumes autoscaling, if the service has it. Returns whether that changed anything.
+    pub(super) fn pause_scaling(&mut self, name: &ServiceName, pause: bool, events: &mut Vec<Event>) -> bool {
+        if self.services.get(name).is_none_or(|s| s.spec.scale.is_none() || s.is_scaling_paused == pause) {
+            return false;
+        }
+        if let Ok(service) = self.existing_service_mut(name) {
+            service.is_scaling_paused = pause;
+        }
+        let message =
+            format!("autoscaling of service {name} was {}", if pause { "paused" } else { "resumed" });
+        events.push(self.service_event(EventKind::AutoscalingChanged, name, message).with("paused", pause));
+        true
+    }
+}

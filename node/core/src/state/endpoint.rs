@@ -1,0 +1,146 @@
+//! Endpoints: the addresses of a service's instances, and whether clients may be sent to them.
+//!
+//! The API, DNS, the load balancer, file templates and autoscaling all use [`State::endpoints`], so they agree on readiness.
+
+use std::net::IpAddr;
+
+use super::State;
+use super::node::Node;
+use super::slot::{InstanceState, Phase, Placement};
+use crate::id::{Generation, ServiceName, SlotId};
+use crate::promotion::{Activity, ReplicaSet};
+use crate::spec::{PortSpec, ServedBy};
+
+/// One placement, as its clients see it. While a replacement starts, a slot has two.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint<'a> {
+    /// The instance.
+    pub slot: &'a SlotId,
+    /// Its placement.
+    pub generation: Generation,
+    /// Its node.
+    pub node: &'a Node,
+    /// See [`Node::service_addresses`].
+    pub addresses: Vec<IpAddr>,
+    /// The named ports of the version that it runs.
+    pub ports: &'a [PortSpec],
+    /// Its role, if the service is promotable.
+    pub role: Option<ServedBy>,
+    /// Whether it is ready, or why not.
+    pub readiness: Readiness,
+}
+
+/// Whether clients may be sent to an instance, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// It runs, is healthy and is not leaving, and its node's session is open.
+    Ready,
+    /// It is not running yet, or is being restarted.
+    Starting,
+    /// A health check fails, or a task has exited.
+    Unhealthy,
+    /// Its connections are being drained, or it is being stopped.
+    Leaving,
+    /// Its node's session was closed.
+    Lost,
+    /// Promotable: it is neither a primary that accepts writes nor a standby that replicates.
+    NotServing,
+    /// Its node has no IP address for clients.
+    NoAddress,
+}
+
+impl Readiness {
+    /// The stable name in output.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Starting => "starting",
+            Self::Unhealthy => "unhealthy",
+            Self::Leaving => "leaving",
+            Self::Lost => "lost",
+            Self::NotServing => "not_serving",
+            Self::NoAddress => "no_address",
+        }
+    }
+}
+
+impl Endpoint<'_> {
+    /// Whether clients may be sent to it.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.readiness == Readiness::Ready
+    }
+
+    /// Whether it is among the instances that serve this role. Without a role of its own, it serves the default one.
+    #[must_use]
+    pub fn serves(&self, role: ServedBy) -> bool {
+        self.role.unwrap_or_default() == role
+    }
+
+    /// The number of the named port, if this instance has it and serves its role.
+    #[must_use]
+    pub fn port(&self, name: &str) -> Option<u16> {
+        self.ports.iter().find(|port| port.name == name && self.serves(port.served_by)).map(|port| port.port)
+    }
+}
+
+impl Node {
+    /// The addresses at which clients reach its instances: the configured ones, or else the agent's first.
+    #[must_use]
+    pub fn service_addresses(&self) -> Vec<IpAddr> {
+        if self.description.service_addresses.is_empty() {
+            self.socket_addresses().iter().take(1).map(std::net::SocketAddr::ip).collect()
+        } else {
+            self.description.service_addresses.clone()
+        }
+    }
+}
+
+impl State {
+    /// All placements of a service, ready or not, in the order of their slots.
+    pub fn endpoints<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
+        let (service, set) = (self.services.get(name), self.replica_sets.get(name));
+        let placements =
+            self.slots_of(name).flat_map(|(id, slot)| slot.placements.iter().map(move |p| (id, p)));
+        placements.filter_map(move |(slot, placement)| {
+            let node = self.nodes.get(&placement.node)?;
+            let addresses = node.service_addresses();
+            let readiness = self.readiness(slot, placement, &addresses);
+            let role =
+                set.map(|set| if set.is_primary(slot.index) { ServedBy::Primary } else { ServedBy::Replica });
+            let ports = &service?.declaration_of(placement).named_ports;
+            Some(Endpoint { slot, generation: placement.generation, node, addresses, ports, role, readiness })
+        })
+    }
+
+    fn readiness(&self, slot: &SlotId, placement: &Placement, addresses: &[IpAddr]) -> Readiness {
+        if !placement.session.is_some_and(|session| self.sessions.contains_key(&session)) {
+            return Readiness::Lost;
+        }
+        let is_serving =
+            self.replica_sets.get(&slot.service).is_none_or(|set| is_serving(set, slot, placement));
+        match (placement.phase, placement.observed.state) {
+            (Phase::Orphaned { .. }, _) => Readiness::Lost,
+            (Phase::Revoking { .. }, _) | (_, InstanceState::Stopping) => Readiness::Leaving,
+            (_, InstanceState::Running) if !is_serving => Readiness::NotServing,
+            (_, InstanceState::Running) if addresses.is_empty() => Readiness::NoAddress,
+            (_, InstanceState::Running) => Readiness::Ready,
+            // A lost instance whose node has returned waits for its agent's next report.
+            (_, InstanceState::Placed | InstanceState::Starting | InstanceState::Lost) => Readiness::Starting,
+            (_, InstanceState::Unhealthy | InstanceState::Stopped | InstanceState::Failed) => {
+                Readiness::Unhealthy
+            }
+        }
+    }
+}
+
+/// A primary serves once it is open (PROMOTION.md P9). A standby serves while it replicates.
+fn is_serving(set: &ReplicaSet, slot: &SlotId, placement: &Placement) -> bool {
+    if let Some(primary) = set.primary().filter(|primary| primary.member == slot.index) {
+        return primary.is_open && !primary.is_stopping && primary.generation == placement.generation;
+    }
+    set.members.get(&slot.index).is_some_and(|member| {
+        member.generation == placement.generation && member.report.activity == Activity::Streaming
+    })
+}

@@ -1,0 +1,54 @@
+//! The replicated part of autoscaling. Samples stay on the leader, and only decisions enter the log.
+
+use std::borrow::Cow;
+
+use super::State;
+use crate::spec::{Mode, ServiceSpec};
+
+/// The maximum length of the reason for a decision.
+pub const MAX_REASON_BYTES: usize = 256;
+
+/// See [`Command::Scaling`](crate::command::Command::Scaling).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScalingCommand {
+    /// The leader's decision. It has no effect if the count, the bounds or the pause have changed since it was made.
+    Set {
+        /// The count on which it is based.
+        from: u32,
+        /// The new count.
+        to: u32,
+        /// The figures behind it, for the event.
+        reason: String,
+    },
+    /// Ends the pause that a manual `service scale` began.
+    Resume,
+}
+
+impl State {
+    /// The spec as it would be stored: an autoscaled service keeps its present count, within the new bounds unless an operator
+    /// has set it.
+    #[must_use]
+    pub fn with_present_count<'a>(&self, spec: &'a ServiceSpec) -> Cow<'a, ServiceSpec> {
+        let (Some(scale), Mode::Replicated { count: declared }) = (&spec.scale, spec.mode) else {
+            return Cow::Borrowed(spec);
+        };
+        let known =
+            self.services.get(&spec.name).map(|service| (service.spec.mode, service.is_scaling_paused));
+        let count = match known {
+            Some((Mode::Replicated { count }, true)) => count,
+            Some((Mode::Replicated { count }, false)) => count.max(scale.min).min(scale.max),
+            Some(_) | None => declared.max(scale.min).min(scale.max),
+        };
+        if count == declared {
+            Cow::Borrowed(spec)
+        } else {
+            Cow::Owned(ServiceSpec { mode: Mode::Replicated { count }, ..spec.clone() })
+        }
+    }
+
+    /// Whether applying this spec would change nothing.
+    #[must_use]
+    pub fn has_spec(&self, spec: &ServiceSpec) -> bool {
+        self.services.get(&spec.name).is_some_and(|known| *known.spec == *self.with_present_count(spec))
+    }
+}

@@ -1,0 +1,3 @@
+//! The DNS server for service discovery.
+
+#![forbid(unsafe_code)]

@@ -1,0 +1,1 @@
+//! Runs this node's load balancer under the guard.

@@ -1,0 +1,1 @@
+//! Measures the load of this node's instances.

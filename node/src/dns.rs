@@ -1,0 +1,7 @@
+//! Serves DNS on `dns.listen`.
+
+use muster_api::handles::Handles;
+use muster_config::Config;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) async fn run(_config: Config, _handles: Handles, _stop: CancellationToken) {}

@@ -1,0 +1,3 @@
+//! Templates for the configuration files of tasks.
+
+#![forbid(unsafe_code)]

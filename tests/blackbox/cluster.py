@@ -8,7 +8,7 @@ import signal
 import subprocess
 import tempfile
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
@@ -44,11 +44,13 @@ def run(*command: str | Path, input: str = "", check: bool = True) -> subprocess
 
 
 class Node:
-    """One host: an agent, its guard and its tasks. Its label `zone` is its name."""
+    """One host: an agent, its guard and its tasks. Its label `zone` is its name by default."""
 
     def __init__(self, cluster: "Cluster", name: str, ip: str) -> None:
         self.cluster = cluster
         self.name = name
+        self.ip = ip
+        self.zone = name
         self.dir = cluster.dir / name
         self.config = self.dir / "agent.toml"
         self.log = self.dir / "agent.log"
@@ -65,9 +67,14 @@ class Node:
         self.dir.mkdir(exist_ok=True)
         self.config.write_text(
             f'[node]\nname = "{self.name}"\ndata_dir = "{self.data_dir}"\nrun_dir = "{self.socket.parent}"\n'
-            f'listen = ["{self.address}"]\n\n[node.labels]\nzone = "{self.name}"\n\n'
+            f'listen = ["{self.address}"]\n{self.cluster.node_settings(self)}\n\n'
+            f'[node.labels]\nzone = "{self.zone}"\n\n'
             f'[http]\nlisten = ["{self.http_address}"]\n\n[timing]\nprofile = "{self.cluster.profile}"\n\n{extra}\n'
         )
+
+    def run(self, *command: str | Path, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a program to its end on this host."""
+        return run(*command, input=input, check=check)
 
     def get(self, path: str) -> str:
         """Reads a path of the unauthenticated HTTP listener, such as `/metrics`."""
@@ -147,9 +154,10 @@ class Node:
 class Cluster:
     """The nodes n1, n2, ... on free ports. It is a context manager: on exit, no process or file remains.
 
-    `config` is appended to each `agent.toml`; it may be a function of the node. With `dev`, the agents are children of
-    `muster dev`, and the administrator is the user `dev` instead of `admin`. With `distinct_ips`, node nN has the
-    address 127.0.0.N, so that the instances of a promotable service can use the same port.
+    `config` is appended to each `agent.toml`; it may be a function of the node. `node_settings` returns further keys of
+    the table `[node]`. With `dev`, the agents are children of `muster dev`, and the administrator is the user `dev`
+    instead of `admin`. With `distinct_ips`, node nN has the address 127.0.0.N, so that the instances of a promotable
+    service can use the same port.
     """
 
     running: ClassVar[list["Cluster"]] = []
@@ -161,6 +169,7 @@ class Cluster:
         profile: str = "cloud",
         name: str = "test",
         config: str | Callable[[Node], str] = "",
+        node_settings: Callable[[Node], str] = lambda node: "",
         distinct_ips: bool = False,
         dev: bool = False,
         dev_arguments: tuple[str, ...] = (),
@@ -170,7 +179,10 @@ class Cluster:
         self.context = self.dir / "context.toml"
         self.profile = profile
         self.name = "dev" if dev else name
-        self.nodes = [Node(self, f"n{n}", f"127.0.0.{n if distinct_ips else 1}") for n in range(1, nodes + 1)]
+        self.node_settings = node_settings
+        self.nodes: Sequence[Node] = [
+            Node(self, f"n{n}", f"127.0.0.{n if distinct_ips else 1}") for n in range(1, nodes + 1)
+        ]
         self.dev_process: subprocess.Popen[bytes] | None = None
         self._dev_arguments = dev_arguments if dev else None
         self._config = config
@@ -179,6 +191,7 @@ class Cluster:
     def __enter__(self) -> Self:
         Cluster.running.append(self)
         try:
+            self._create_network()
             for node in self.nodes:
                 node.write_config(self._config(node) if callable(self._config) else self._config)
             self._enroll()
@@ -208,14 +221,17 @@ class Cluster:
             for node in self.nodes:
                 steps.callback(node.kill)
 
+    def _create_network(self) -> None:
+        """Does nothing: the nodes use loopback."""
+
     def _enroll(self) -> None:
         """Creates the cluster and joins all nodes, which leaves the first node running."""
         first, *others = self.nodes
-        run(binary("muster"), "init", "--config", first.config, "--name", self.name)
+        first.run(binary("muster"), "init", "--config", first.config, "--name", self.name)
         first.start()
         token = self.run("--quiet", "token", "create", "--uses", str(len(self.nodes)), node=first).stdout
         for node in others:
-            run(binary("muster"), "join", "--config", node.config, first.address, input=token)
+            node.run(binary("muster"), "join", "--config", node.config, first.address, input=token)
 
     def _start_agents(self) -> None:
         first, *others = self.nodes

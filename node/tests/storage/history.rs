@@ -64,6 +64,21 @@ async fn events_are_found_by_revision_time_and_service() {
 }
 
 #[tokio::test]
+async fn a_store_that_is_still_locked_is_awaited_and_not_discarded() {
+    let parent = tempfile::tempdir().unwrap();
+    let path = parent.path().join("history");
+    let closing = History::open(&path);
+    closing.append(event(1, None));
+    assert_eq!(revisions(&closing, Query::default()).await, [1]);
+    let history = History::open(&path);
+    let early = tokio::time::timeout(Duration::from_millis(200), history.query(Query::default())).await;
+    assert!(early.is_err(), "it answered from another store: {early:?}");
+    drop(closing);
+    assert_eq!(revisions(&history, Query::default()).await, [1]);
+    assert_eq!(broken(&path), 0);
+}
+
+#[tokio::test]
 async fn several_subjects_are_found_in_order_and_together() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("history");

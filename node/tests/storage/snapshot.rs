@@ -189,36 +189,44 @@ fn a_snapshot_arrives_whole_or_not_at_all() {
     assert_eq!(store.newest_usable(Some(at(10))).unwrap().unwrap().position(), Some(at(10)));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_starts_from_what_is_left_or_refuses() {
+/// Dropping the runtime waits for a snapshot that is still being written, as the exit of a process would end it.
+fn in_own_runtime<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Runtime::new().unwrap().block_on(work)
+}
+
+#[test]
+fn a_node_starts_from_what_is_left_or_refuses() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::start(1, directory.path(), None, 20).await.unwrap();
-    node.raft.initialize_single(node.peer()).await.unwrap();
-    for number in 0..200_u32 {
-        node.raft.propose(Bytes::from(number.to_string())).await.unwrap();
-    }
     let snapshots = directory.path().join("snapshots");
-    until("the log was shortened", || {
-        node.raft.status().purged.is_some() && files(&snapshots, "snap").len() == KEPT
-    })
-    .await;
-    node.stop().await;
+    in_own_runtime(async {
+        let node = Node::start(1, directory.path(), None, 20).await.unwrap();
+        node.raft.initialize_single(node.peer()).await.unwrap();
+        for number in 0..200_u32 {
+            node.raft.propose(Bytes::from(number.to_string())).await.unwrap();
+        }
+        until("the log was shortened", || {
+            node.raft.status().purged.is_some() && files(&snapshots, "snap").len() == KEPT
+        })
+        .await;
+        node.stop().await;
+    });
 
     let damage = |path: &Path| {
         let mut bytes = fs::read(path).unwrap();
         let middle = bytes.len() / 2;
-        bytes[middle] ^= 4;
+        // Not an XOR: a second call must not repair the file.
+        bytes[middle] = bytes[middle].wrapping_add(4);
         fs::write(path, &bytes).unwrap();
     };
     damage(files(&snapshots, "snap").last().unwrap());
-    let node = Node::start(1, directory.path(), None, 20).await.unwrap();
-    node.raft.recovered().await;
-    assert_eq!(node.published().commands.len(), 200);
-    node.stop().await;
-    // One that was being written at the end still gets its name.
-    until("no snapshot to be written", || files(&snapshots, "partial").is_empty()).await;
+    in_own_runtime(async {
+        let node = Node::start(1, directory.path(), None, 20).await.unwrap();
+        node.raft.recovered().await;
+        assert_eq!(node.published().commands.len(), 200);
+        node.stop().await;
+    });
 
     files(&snapshots, "snap").iter().for_each(|path| damage(path));
-    let refused = Node::start(1, directory.path(), None, 20).await.map(|_| ());
+    let refused = in_own_runtime(async { Node::start(1, directory.path(), None, 20).await.map(|_| ()) });
     assert!(matches!(refused, Err(StartError::Snapshot(SnapshotError::Lost { .. }))), "{refused:?}");
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::audit::Audit;
 use super::gaps::{Coverage, Gap};
@@ -18,6 +19,9 @@ const CACHE_BYTES: u64 = 1 << 20;
 const FLUSH_EVERY_MS: u64 = 2_000;
 /// How many broken stores are kept for someone to look at; the next one replaces the last of them.
 const BROKEN_KEPT: u32 = 3;
+/// A locked store is waited for for five seconds. Events queue up meanwhile.
+const LOCK_ATTEMPTS: u32 = 250;
+const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// sled fails with values of 64 KiB; an event is far smaller unless something is wrong with it.
 const MAX_EVENT_BYTES: usize = 48 << 10;
@@ -46,6 +50,11 @@ pub(super) enum StoreError {
 }
 
 impl StoreError {
+    /// sled reports a held lock only in its message.
+    fn is_locked(&self) -> bool {
+        matches!(self, Self::Sled(sled::Error::Io(error)) if error.to_string().starts_with("could not acquire lock"))
+    }
+
     /// Whether the store itself is sound, but has no room.
     pub(super) fn is_no_space(&self) -> bool {
         matches!(self, Self::Sled(sled::Error::Io(error)) if error.kind() == io::ErrorKind::StorageFull)
@@ -68,7 +77,7 @@ impl Store {
     /// Opens the store; one that can't be opened is set aside. None when a new one can't be made either.
     pub(super) fn open(directory: &Path, kept: u64) -> Option<Self> {
         for _ in 0..2 {
-            match survive(|| Self::try_open(directory, kept)) {
+            match Self::open_when_unlocked(directory, kept) {
                 Ok(store) => return Some(store),
                 Err(error) if error.is_no_space() => {
                     tracing::warn!(%error, "no history is stored until the agent is restarted with more free disk space");
@@ -82,6 +91,17 @@ impl Store {
         }
         tracing::error!(directory = %directory.display(), "the history cannot be stored");
         None
+    }
+
+    /// sled's threads can hold the lock for a moment after a store was closed. That is no reason to discard it.
+    fn open_when_unlocked(directory: &Path, kept: u64) -> Result<Self, StoreError> {
+        for _ in 0..LOCK_ATTEMPTS {
+            match survive(|| Self::try_open(directory, kept)) {
+                Err(error) if error.is_locked() => std::thread::sleep(LOCK_RETRY),
+                result => return result,
+            }
+        }
+        survive(|| Self::try_open(directory, kept))
     }
 
     fn try_open(directory: &Path, kept: u64) -> Result<Self, StoreError> {

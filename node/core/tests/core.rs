@@ -14,6 +14,8 @@ mod bearers;
 mod conditions;
 #[path = "core/control_plane.rs"]
 mod control_plane;
+#[path = "core/endpoints.rs"]
+mod endpoints;
 #[path = "core/failovers.rs"]
 mod failovers;
 #[path = "core/features.rs"]
@@ -38,8 +40,12 @@ mod promotable;
 mod quorum;
 #[path = "core/restore.rs"]
 mod restore;
+#[path = "core/scaling.rs"]
+mod scaling;
 #[path = "core/secrets.rs"]
 mod secrets;
+#[path = "core/task_files.rs"]
+mod task_files;
 #[path = "core/trust.rs"]
 mod trust;
 #[path = "core/updates.rs"]

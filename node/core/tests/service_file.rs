@@ -3,6 +3,8 @@
 
 #[path = "service_file/drivers.rs"]
 mod drivers;
+#[path = "service_file/endpoints.rs"]
+mod endpoints;
 #[path = "service_file/promotable.rs"]
 mod promotable;
 #[path = "service_file/strategy.rs"]
@@ -171,6 +173,8 @@ fn every_key_is_read() {
         },
         resources: Resources { cpu_millis: 500, memory_mib: 512 },
         ports: [6379].into(),
+        named_ports: Vec::new(),
+        scale: None,
         update: UpdatePolicy {
             max_parallel: 2,
             min_healthy: Duration::from_secs(10),
@@ -193,6 +197,7 @@ fn every_key_is_read() {
             on_failure: OnTaskFailure::Restart,
             only_primary: false,
             role: None,
+            files: Vec::new(),
         }],
         fence: None,
     };

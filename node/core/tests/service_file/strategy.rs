@@ -229,6 +229,8 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
                 placement: PlacementSpec { max_per_node: max_per_node.filter(|_| shares), ..placement },
                 resources,
                 ports,
+                named_ports: Vec::new(),
+                scale: None,
                 restart,
                 update: UpdatePolicy { canary, ..update },
                 tasks: tasks.into_iter().map(task).collect(),

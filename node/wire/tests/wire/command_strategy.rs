@@ -65,16 +65,15 @@ pub fn timing() -> impl Strategy<Value = Timing> {
 }
 
 pub fn description() -> impl Strategy<Value = NodeDescription> {
-    (texts(), text_map(), resources(), text(), any::<(u32, u32)>()).prop_map(
-        |(addresses, labels, capacity, version, features)| NodeDescription {
+    (texts(), text_map(), resources(), text(), any::<(u32, u32)>(), any::<Option<std::net::IpAddr>>())
+        .prop_map(|(addresses, labels, capacity, version, features, ip)| NodeDescription {
             addresses,
             labels,
             capacity,
             version,
             features,
-            service_addresses: Vec::new(),
-        },
-    )
+            service_addresses: ip.into_iter().collect(),
+        })
 }
 
 pub fn drain_options() -> impl Strategy<Value = DrainOptions> {

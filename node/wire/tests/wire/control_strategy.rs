@@ -309,6 +309,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         fence_command().prop_map(Command::Fence).boxed(),
         crate::promotion_strategy::promotion_command(),
         crate::access_strategy::access_command(),
+        crate::endpoint_strategy::command(),
     ]
     .boxed()
 }

@@ -3,6 +3,7 @@
 
 mod access;
 mod control;
+mod endpoints;
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -427,6 +428,8 @@ fn kind(command: &Command) -> &'static str {
         Command::Promotion { .. } => "promotion",
         Command::Bearer(_) => "bearer",
         Command::Hook(_) => "hook",
+        Command::Scaling { .. } => "scaling",
+        Command::FilesChanged { .. } => "files_changed",
         Command::IfUnchanged { .. } => "if_unchanged",
     }
 }
@@ -463,7 +466,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
     }
     let with_actor = Proposal { actor: actor(), ..proposed(Command::RemoveUser { name: user() }) };
     record(&mut actual, "with_actor", &with_actor);
-    for command in control::commands().into_iter().chain(access::commands()) {
+    for command in control::commands().into_iter().chain(access::commands()).chain(endpoints::commands()) {
         record(&mut actual, kind(&command), &proposed(command));
     }
     for (actual, recorded) in actual.lines().zip(GOLDEN.lines()) {

@@ -3,6 +3,7 @@
 mod access_strategy;
 mod command_strategy;
 mod control_strategy;
+mod endpoint_strategy;
 mod golden;
 mod promotion_strategy;
 mod proposals;

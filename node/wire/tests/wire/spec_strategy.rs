@@ -252,9 +252,11 @@ fn task() -> impl Strategy<Value = TaskSpec> {
         on_failure,
         any::<bool>(),
         option::of(crate::promotion_strategy::role().prop_map(Box::new)),
-    );
+        crate::endpoint_strategy::files(),
+    )
+        .boxed();
     ("[a-z]{1,3}", driver, option::of(health()).boxed(), needs, mounts, means).prop_map(
-        |(name, driver, health, needs, mounts, (restart, on_failure, only_primary, role))| TaskSpec {
+        |(name, driver, health, needs, mounts, (restart, on_failure, only_primary, role, files))| TaskSpec {
             name: TaskName::new(&name).expect("legal by construction"),
             driver,
             health,
@@ -264,6 +266,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
             on_failure,
             only_primary,
             role,
+            files,
         },
     )
 }
@@ -308,13 +311,15 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
         any::<bool>(),
     );
     // On the heap: unoptimised, all of it together is too large for a test's stack.
-    let tasks = prop::collection::vec(task(), 0..3).boxed();
+    let tasks = prop::collection::vec(task().boxed(), 0..3).boxed();
     let ports = prop::collection::btree_set(any::<u16>(), 0..3);
+    let ports = (ports, crate::endpoint_strategy::named_ports(), crate::endpoint_strategy::scale()).boxed();
     let needs = (resources(), ports, option::of(crate::control_strategy::fence()));
     (service_name(), mode(), policy, placement(), needs, restart(), update(), tasks)
         .prop_map(|(name, mode, policy, placement, (resources, ports, fence), restart, update, tasks)| {
             let (priority, stop_timeout, on_quorum_loss, enforcement, replace_after, failback, rto, fenced) =
                 policy;
+            let (ports, named_ports, scale) = ports;
             ServiceSpec {
                 name,
                 mode,
@@ -330,6 +335,8 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 placement,
                 resources,
                 ports,
+                named_ports,
+                scale,
                 restart,
                 update,
                 tasks,

@@ -147,6 +147,8 @@ fn shaped(pick: usize, shape: &Shape) -> ServiceSpec {
     spec.resources.cpu_millis = shape.cpu;
     spec.ports =
         (0..2_u16).filter(|bit| shape.ports < 4 && shape.ports >> bit & 1 == 1).map(|bit| 80 + bit).collect();
+    // With both ports it drains connections, so its replacements start first.
+    spec.named_ports.extend((shape.ports == 3).then(|| muster_core::spec::PortSpec::new("http", 80)));
     let most = Some(shape.max_per_node).filter(|most| (1..3).contains(most));
     spec.placement.max_per_node = most.filter(|_| matches!(spec.mode, Mode::Replicated { .. }));
     let others = SERVICES.iter().zip(shape.relations).filter(|(other, _)| **other != SERVICES[own]);

@@ -1,0 +1,178 @@
+//! Readiness, published ports, and rolling updates that start each replacement first.
+
+use std::time::Duration;
+
+use muster_core::command::{Command, RolloutDecision, StopCause, Stopped};
+use muster_core::scheduler;
+use muster_core::spec::{Mode, OnUpdateFailure, PortSpec, ServiceSpec};
+use muster_core::state::endpoint::Readiness::{self, Leaving, Lost, Ready, Starting, Unhealthy};
+use muster_core::state::features;
+use muster_core::state::slot::InstanceState;
+
+use super::late::current;
+use super::updates::observe;
+use super::world::{GUARD, World, name, slot, spec};
+
+fn with_port(mut spec: ServiceSpec, port: u16, publish: Option<u16>) -> ServiceSpec {
+    spec.ports.insert(port);
+    spec.named_ports.push(PortSpec { publish, ..PortSpec::new("http", port) });
+    spec
+}
+
+fn web(count: u32, version: u32) -> ServiceSpec {
+    let mut web = with_port(spec("web", Mode::Replicated { count }), 8080, Some(80));
+    web.tasks[0].driver.as_exec_mut().unwrap().command.push(version.to_string());
+    web.update.min_healthy = Duration::ZERO;
+    web
+}
+
+fn running(nodes: u64, spec: ServiceSpec) -> World {
+    let mut world = World::new(nodes, 1);
+    world.put(spec).reply.unwrap();
+    world.come_to_rest();
+    world
+}
+
+fn readiness(world: &World) -> Vec<Readiness> {
+    world.state.endpoints(&name("web")).map(|endpoint| endpoint.readiness).collect()
+}
+
+/// Finishes a rollout one log entry at a time, and returns the lowest number of ready instances.
+fn fewest_ready(world: &mut World) -> usize {
+    let ready = |world: &World| readiness(world).into_iter().filter(|state| *state == Ready).count();
+    let mut fewest = usize::MAX;
+    loop {
+        world.schedule();
+        fewest = fewest.min(ready(world));
+        let Some(report) = scheduler::reports(&world.state).pop() else { break };
+        world.must(report);
+        fewest = fewest.min(ready(world));
+    }
+    let service = &world.state.services[&name("web")];
+    let mut placements = world.state.slots.values().flat_map(|slot| &slot.placements);
+    assert!(placements.all(|placement| !service.is_outdated(placement)), "the rollout is not finished");
+    fewest
+}
+
+#[test]
+fn only_a_running_instance_on_a_live_node_is_ready() {
+    let mut world = World::new(3, 1);
+    world.put(web(3, 1)).reply.unwrap();
+    world.schedule();
+    assert_eq!(readiness(&world), [Starting; 3]);
+    world.come_to_rest();
+    assert_eq!(readiness(&world), [Ready; 3]);
+    let service = name("web");
+    let first = world.state.endpoints(&service).next().unwrap();
+    assert_eq!((first.port("http"), first.port("https")), (Some(8080), None));
+    assert_eq!(first.addresses[0].to_string(), format!("10.0.0.{}", first.node.id));
+
+    observe(&mut world, 0, InstanceState::Unhealthy);
+    world.close(current(&world, &slot("web", 1)).session.unwrap());
+    world.must(Command::ScaleService { service, count: 2 });
+    world.schedule();
+    assert_eq!(readiness(&world), [Unhealthy, Lost, Leaving]);
+}
+
+#[test]
+fn an_update_keeps_all_instances_ready_if_a_node_has_room() {
+    for (nodes, count, fewest) in [(2, 1, 1), (4, 3, 3), (3, 3, 2)] {
+        let mut world = running(nodes, web(count, 1));
+        world.put(web(count, 2)).reply.unwrap();
+        assert_eq!(fewest_ready(&mut world), fewest, "{count} instances on {nodes} nodes");
+    }
+}
+
+#[test]
+fn a_service_that_does_not_drain_is_updated_in_place() {
+    let version = |number| {
+        let mut spec = web(2, number);
+        spec.named_ports[0].drain = Some(Duration::ZERO);
+        spec
+    };
+    let mut world = running(3, version(1));
+    world.put(version(2)).reply.unwrap();
+    assert_eq!(fewest_ready(&mut world), 1);
+}
+
+#[test]
+fn an_update_does_not_weaken_the_spread() {
+    let version = |number| {
+        let mut spec = web(3, number);
+        spec.placement.spread = Some("zone".to_owned());
+        spec
+    };
+    let mut world = running(5, version(1));
+    world.put(version(2)).reply.unwrap();
+    fewest_ready(&mut world);
+    let service = name("web");
+    let zones = world.state.endpoints(&service).map(|endpoint| endpoint.node.all_labels()["zone"].clone());
+    assert_eq!(zones.collect::<std::collections::BTreeSet<_>>().len(), 3);
+}
+
+/// Version 1 runs, and the replacement of version 2 is starting beside it.
+fn with_starting_replacement(on_failure: OnUpdateFailure) -> World {
+    let mut world = running(2, web(1, 1));
+    let mut next = web(1, 2);
+    (next.update.on_failure, next.update.min_healthy) = (on_failure, Duration::from_secs(5));
+    world.put(next).reply.unwrap();
+    while readiness(&world).len() < 2 {
+        scheduler::reports(&world.state).into_iter().for_each(|report| drop(world.must(report)));
+        world.schedule();
+    }
+    assert_eq!(readiness(&world), [Ready, Starting]);
+    world
+}
+
+#[test]
+fn a_failed_replacement_leaves_the_old_instance_running() {
+    let mut world = with_starting_replacement(OnUpdateFailure::Pause);
+    let new = current(&world, &slot("web", 0));
+    world.must(Command::Stopped(Stopped {
+        slot: slot("web", 0),
+        node: new.node,
+        session: new.session,
+        generation: new.generation,
+        guard_boot: Some(GUARD),
+        why: StopCause::Failed { message: "exit status 1".to_owned() },
+    }));
+    world.come_to_rest();
+    assert_eq!(readiness(&world), [Ready]);
+    assert!(world.state.services[&name("web")].is_paused());
+    assert!(world.state.failovers.open.is_empty(), "nothing was down");
+}
+
+#[test]
+fn a_reverted_or_superseded_replacement_is_stopped_and_the_old_instance_stays() {
+    let revert = Command::DecideRollout { service: name("web"), decision: RolloutDecision::Revert };
+    let fix = Command::PutServices { services: vec![web(1, 3)], if_revision: None };
+    for command in [revert, fix] {
+        let mut world = with_starting_replacement(OnUpdateFailure::Pause);
+        observe(&mut world, 0, InstanceState::Unhealthy);
+        world.must(command);
+        world.schedule();
+        assert_eq!(readiness(&world), [Leaving, Ready]);
+        assert_eq!(fewest_ready(&mut world), 1);
+    }
+}
+
+#[test]
+fn a_published_port_belongs_to_one_service() {
+    let mut world = running(2, web(1, 1));
+    let api = |port, publish| with_port(spec("api", Mode::Exclusive), port, publish);
+    let reserving = ServiceSpec { ports: [80].into(), ..spec("api", Mode::Exclusive) };
+    for conflicting in [api(9000, Some(80)), api(80, None), api(9000, Some(8080)), reserving] {
+        let refusal = world.put(conflicting).reply.unwrap_err().to_string();
+        assert!(refusal.contains("is published by service") && refusal.contains("web"), "{refusal}");
+    }
+    // One file can move a port from one service to another, and the way back is then refused.
+    let unpublished = with_port(spec("web", Mode::Replicated { count: 1 }), 8080, None);
+    world.must(Command::PutServices { services: vec![api(9000, Some(80)), unpublished], if_revision: None });
+    assert!(world.apply(Command::RollbackService { service: name("web") }).reply.is_err());
+}
+
+#[test]
+fn named_ports_wait_for_all_agents_to_be_upgraded() {
+    let mut world = World::with_features(2, 1, features::LEVEL_11_HOOKS);
+    assert!(world.put(web(1, 1)).reply.is_err());
+}

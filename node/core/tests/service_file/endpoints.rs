@@ -1,0 +1,99 @@
+//! Named ports, autoscaling and files in a service file.
+
+use muster_core::spec::file::ServiceFile;
+use muster_core::spec::{Mode, ServiceSpec};
+use proptest::prelude::*;
+
+use super::read;
+
+const WEB: &str = r#"
+[[service]]
+name = "web"
+mode = "replicated"
+
+[service.scale]
+min = 2
+max = 6
+metric = "connections"
+target = 60
+interval = "5s"
+
+[[service.port]]
+name = "http"
+port = 8080
+publish = 80
+drain = "20s"
+proxy_protocol = true
+
+[[service.task]]
+name = "nginx"
+exec = { command = ["/usr/sbin/nginx"] }
+
+[[service.task.files]]
+path = "nginx.conf"
+content = "text"
+secrets = ["password"]
+endpoints = ["app"]
+mode = "0640"
+owner = "root:www-data"
+validate = ["/usr/sbin/nginx", "-t"]
+on_change = "reload"
+signal = "HUP"
+"#;
+
+fn printed(specs: &[ServiceSpec]) -> String {
+    toml::to_string(&specs.iter().collect::<ServiceFile>()).expect("a spec can be printed")
+}
+
+#[test]
+fn defaults_follow_from_the_other_keys() {
+    let specs = read(WEB).unwrap();
+    let (web, file) = (&specs[0], &specs[0].tasks[0].files[0]);
+    assert_eq!((web.mode, &web.ports), (Mode::Replicated { count: 2 }, &[8080].into()));
+    assert_eq!((file.is_template, file.permissions()), (true, 0o640));
+    assert_eq!(read(&WEB.replace("mode = \"0640\"", "")).unwrap()[0].tasks[0].files[0].permissions(), 0o600);
+    assert!(!printed(&specs).contains("resources"), "a named port is reserved without being listed");
+}
+
+#[test]
+fn mistakes_are_named() {
+    for (right, wrong, expected) in [
+        ("\"web\"", "\"web..a\"", "'web..a' is not valid in DNS"),
+        ("\"http\"", "\"HTTP\"", "port.name: \"HTTP\" is not a valid port name"),
+        ("port = 8080", "", "port.port: is missing"),
+        ("publish = 80", "publish = 8080", "port.http.publish: 8080 is also opened by the instances"),
+        ("publish = 80", "", "port.http.proxy_protocol: applies only to a published port"),
+        ("publish = 80", "role = 'replica'", "port.http.role: applies only to promotable"),
+        ("\"20s\"", "\"2h\"", "port.http.drain: is longer than 1 hour"),
+        ("\"replicated\"", "\"everywhere\"", "scale: applies only to replicated"),
+        ("max = 6", "max = 1", "min = 2 and max = 1 are out of range"),
+        ("\"connections\"", "\"cpu\"", "resources.cpu_millis, which is not set"),
+        ("metric = \"connections\"", "query = 'up'", "scale.prometheus: is missing"),
+        ("metric = \"connections\"", "query = 'up'\nprometheus = 'http://a:b@c'", "without a user"),
+        ("\"nginx.conf\"", "\"../nginx.conf\"", "is not a valid path"),
+        ("content = \"text\"", "", "has no content"),
+        ("content = \"text\"", "source = '/etc/shadow'", "files.source: cannot be read here"),
+        ("\"0640\"", "\"4755\"", "files.mode: is out of range"),
+        ("\"root:www-data\"", "\"a b\"", "files.owner"),
+        ("signal = \"HUP\"", "", "does not declare how it is reloaded"),
+        ("on_change = \"reload\"", "", "files.signal: has no effect"),
+    ] {
+        let error = read(&WEB.replace(right, wrong)).unwrap_err();
+        assert!(error.contains(expected), "{wrong}: {error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn any_content_is_printed_and_read_unchanged(content in "[\\PC\\x00-\\x1f'\"]{0,40}") {
+        let mut specs = read(WEB).unwrap();
+        specs[0].tasks[0].files[0].content = content.into();
+        prop_assert_eq!(read(&printed(&specs)).unwrap(), specs);
+    }
+}

@@ -1,0 +1,90 @@
+//! Arbitrary named ports, autoscaling settings and files, and their commands.
+
+use muster_core::command::Command;
+use muster_core::id::{Generation, NodeId, SlotId};
+use muster_core::spec::{FileSpec, OnFileChange, PortSpec, ScaleMetric, ScaleSpec, ServedBy};
+use muster_core::state::scaling::ScalingCommand;
+use proptest::collection::{btree_set, vec};
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::spec_strategy::{secret_name, service_name, text, texts, time};
+
+pub fn named_ports() -> BoxedStrategy<Vec<PortSpec>> {
+    let role = select(vec![ServedBy::Primary, ServedBy::Replica]);
+    let port = (text(), any::<(u16, Option<u16>, bool)>(), option::of(time()), role).prop_map(
+        |(name, (port, publish, proxy_protocol), drain, served_by)| PortSpec {
+            name,
+            port,
+            publish,
+            drain,
+            proxy_protocol,
+            served_by,
+        },
+    );
+    vec(port, 0..2).boxed()
+}
+
+pub fn scale() -> BoxedStrategy<Option<ScaleSpec>> {
+    let query = (text(), text()).prop_map(|(prometheus, query)| ScaleMetric::Query { prometheus, query });
+    let metric = prop_oneof![Just(ScaleMetric::Cpu), Just(ScaleMetric::Connections), query];
+    let scale = (any::<[u32; 3]>(), metric, time(), time()).prop_map(
+        |([min, max, target], metric, interval, down_after)| ScaleSpec {
+            min,
+            max,
+            metric,
+            target,
+            interval,
+            down_after,
+        },
+    );
+    option::of(scale).boxed()
+}
+
+pub fn files() -> BoxedStrategy<Vec<FileSpec>> {
+    let inputs = (any::<bool>(), btree_set(secret_name(), 0..2), btree_set(service_name(), 0..2));
+    let on_change = select(vec![OnFileChange::Restart, OnFileChange::Reload, OnFileChange::None]);
+    let file = (
+        text(),
+        text(),
+        inputs,
+        any::<Option<u32>>(),
+        option::of(text()),
+        texts(),
+        on_change,
+        option::of(text()),
+    )
+        .prop_map(
+            |(path, content, (is_template, secrets, endpoints), mode, owner, validate, on_change, signal)| {
+                FileSpec {
+                    path,
+                    content: content.into(),
+                    is_template,
+                    secrets,
+                    endpoints,
+                    mode,
+                    owner,
+                    validate,
+                    on_change,
+                    signal,
+                }
+            },
+        );
+    vec(file, 0..2).boxed()
+}
+
+pub fn command() -> BoxedStrategy<Command> {
+    let set =
+        (any::<[u32; 2]>(), text()).prop_map(|([from, to], reason)| ScalingCommand::Set { from, to, reason });
+    let scaling = (service_name(), prop_oneof![set, Just(ScalingCommand::Resume)])
+        .prop_map(|(service, command)| Command::Scaling { service, command });
+    let changed = (service_name(), any::<[u64; 3]>()).prop_map(|(service, [node, index, generation])| {
+        Command::FilesChanged {
+            node: NodeId(node),
+            slot: SlotId { service, index },
+            generation: Generation(generation),
+        }
+    });
+    prop_oneof![scaling, changed].boxed()
+}

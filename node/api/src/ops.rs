@@ -90,14 +90,26 @@ pub(crate) struct Operations {
     voter_probe: tokio::sync::Mutex<Option<quorum::VoterProbe>>,
     /// Since when this agent knows that no majority of the voters from before a disaster recovery exists.
     restore_wait: restore::LeaseWait,
+    /// Coalesces the calls to all nodes while this node is the coordinator of connection draining.
+    routing_rounds: muster_cluster::routers::Rounds,
 }
 
 impl Operations {
     pub(crate) fn new(handles: Handles, stop: CancellationToken) -> Self {
         let streams = Arc::new(Semaphore::new(MAX_STREAMS));
         let followers = Arc::new(Semaphore::new(MAX_FOLLOWERS));
-        let (dry_runs, secret_key_turn, voter_probe, restore_wait) = Default::default();
-        Self { handles, stop, streams, followers, dry_runs, secret_key_turn, voter_probe, restore_wait }
+        let (dry_runs, secret_key_turn, voter_probe, restore_wait, routing_rounds) = Default::default();
+        Self {
+            handles,
+            stop,
+            streams,
+            followers,
+            dry_runs,
+            secret_key_turn,
+            voter_probe,
+            restore_wait,
+            routing_rounds,
+        }
     }
 
     /// The newest state that this node has applied.

@@ -1,11 +1,16 @@
 //! The interface through which a node that drains connections waits for the load balancers and DNS servers.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use muster_core::id::Revision;
 
+/// The longest wait for the other nodes. A healthy cluster needs milliseconds.
+pub const ROUTING_TIME: Duration = Duration::from_secs(3);
+
 /// The load balancers and DNS servers of all nodes.
 pub trait Routers: Send + Sync {
-    /// Returns when all that respond have seen this revision.
+    /// Returns when all that respond have seen this revision, and after [`ROUTING_TIME`] at the latest.
     fn await_revision(&self, revision: Revision) -> BoxFuture<'_, ()>;
 }
 

@@ -2,10 +2,13 @@
 //! reads no clock and performs no I/O; the reconcile loop supplies the inputs and executes the steps. The core's life
 //! cycle makes the decisions, and this module combines them with the guard, its lease and the state.
 
+mod drain;
 mod life;
 mod role;
 mod steps;
 mod wanted;
+
+use std::net::IpAddr;
 
 use muster_core::command::{Observation, StopCause, Stopped};
 use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId, TaskName};
@@ -46,6 +49,8 @@ pub struct LocalInstance {
     pub primary_session: Option<SessionId>,
     /// Promotable: whether it is a standby that replicates from a primary.
     pub is_streaming: bool,
+    /// The node's address, if it is a loopback address. Other nodes may then run on this machine and use the same ports.
+    pub loopback_address: Option<IpAddr>,
 }
 
 /// One slot.
@@ -275,7 +280,8 @@ impl Instance {
             if self.told_stopped.replace(placed.generation) == Some(placed.generation) {
                 return None;
             }
-            let why = match (&life.given_up, life.killed()) {
+            let late = [life.drain.timeout_message(), life.killed()].into_iter().flatten();
+            let why = match (&life.given_up, late.reduce(|first, second| format!("{first}; {second}"))) {
                 (Some(message), _) if !placed.is_revoked => StopCause::Failed { message: message.clone() },
                 (_, Some(message)) => StopCause::Killed { message },
                 (_, None) => StopCause::Revoked,
@@ -325,6 +331,7 @@ impl Instance {
             primary_session: self.open_primary(),
             is_streaming: !placed.is_revoked
                 && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming),
+            loopback_address: self.wanted.loopback_address,
         })
     }
 }

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::draining::Drainer;
 use super::health::{HealthChecks, HealthReport};
 use super::instance::{Instance, LocalInstance, Next, Step, StepResult, Wanted};
 use super::paths::HostPaths;
@@ -62,7 +63,7 @@ pub(super) struct Reconciler {
     pub unclean: mpsc::Receiver<Unclean>,
     pub links: Links,
     pub replica_reports: mpsc::Receiver<(Runner, promotion::Report)>,
-    pub drainer: super::draining::Drainer,
+    pub drainer: Drainer,
 }
 
 impl Reconciler {
@@ -100,6 +101,12 @@ impl Reconciler {
                     if let Some(instance) = self.instances.get_mut(&runner.id.slot) {
                         concerned.insert(runner.id.slot.clone());
                         instance.take_replica_report(runner, report);
+                    }
+                }
+                Some((slot, progress)) = self.drainer.next() => {
+                    if let Some(instance) = self.instances.get_mut(&slot) {
+                        instance.take_drain_progress(progress, clock::monotonic());
+                        concerned.insert(slot);
                     }
                 }
                 Some(unclean) = self.unclean.recv() => {
@@ -156,7 +163,8 @@ impl Reconciler {
     fn take_welcome(&mut self, welcome: &Welcome) -> BTreeSet<SlotId> {
         self.view.send_replace(GuardView::of(welcome));
         let mut by_slot: BTreeMap<SlotId, Vec<TaskReport>> = BTreeMap::new();
-        for report in welcome.tasks.iter().filter(|report| !report.slot.is_balancer()) {
+        // The load balancer and the writers of files run in slots of their own.
+        for report in welcome.tasks.iter().filter(|report| report.slot.index != u64::MAX) {
             by_slot.entry(report.slot.clone()).or_default().push(report.clone());
         }
         for slot in self.instances.keys() {
@@ -211,6 +219,7 @@ impl Reconciler {
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
             instance.watch_health(&mut self.health);
             self.links.keep(slot, instance.runner());
+            self.drainer.keep(slot, instance.drain_subject());
             if let Some(command) = instance.primary_exit(self.node, &view) {
                 self.reporter.report(Report::PrimaryExited(slot.clone(), Box::new(command)));
             }

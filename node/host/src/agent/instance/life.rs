@@ -11,6 +11,7 @@ use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
 use tokio::time::Instant;
 
+use super::drain::Drain;
 use crate::driver::under_guard::reason;
 
 /// Who ends with status 0 so soon, and leaves itself running, has gone to the background.
@@ -39,6 +40,8 @@ pub(super) struct Life {
     pub given_up: Option<String>,
     /// The guard has ended everything of it and remembers that for good (R10).
     pub is_revoked: bool,
+    /// The draining of its connections before a planned stop.
+    pub drain: Drain,
     /// `spec` is made up: the guard was heard before the state that declares and places it.
     is_leftover: bool,
     /// Where the life cycle's clock begins.
@@ -81,6 +84,7 @@ impl Life {
             restarted_for: None,
             given_up: None,
             is_revoked: false,
+            drain: Drain::NotStarted,
             is_leftover: false,
             origin: now,
         }

@@ -96,6 +96,11 @@ impl Instance {
             None if life.generation.0 > self.wanted.judged_at.0 => return Next::Wait,
             Some(_) | None => false,
         };
+        if !run && let Some(at) = self.drain(now, view) {
+            self.wake = Some(at);
+            return Next::Wait;
+        }
+        let Some(life) = &mut self.life else { return Next::Wait };
         if !run && self.wanted.is_drilled {
             // The guard kills all tasks at once, and replies when their clean-up commands have succeeded.
             (0..life.tasks.len()).for_each(|task| life.expect_end(task, now));

@@ -1,6 +1,7 @@
 //! Tests of a slot's reconciliation, and their shared fixtures.
 
 mod control;
+mod drain;
 mod found;
 mod life;
 mod role;

@@ -1,11 +1,13 @@
 //! The desired state of a slot on this node, derived from the replicated state.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_core::id::{Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
 use muster_core::state::State;
-use muster_core::state::slot::{InstanceState, Observed, Placement};
+use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
 use muster_guard::protocol::Binding;
 
 use crate::agent::view::GuardView;
@@ -25,6 +27,10 @@ pub(in crate::agent) struct Wanted {
     pub is_held: bool,
     /// A drill ends the placement: it is killed instead of being stopped gracefully.
     pub is_drilled: bool,
+    /// How long the placement had been revoked at `judged_at`, by the cluster's clock.
+    pub revoked_for: Duration,
+    /// See [`super::LocalInstance::loopback_address`]. Set only for a service with named ports.
+    pub loopback_address: Option<IpAddr>,
 }
 
 /// A placement on this node.
@@ -79,8 +85,16 @@ impl Wanted {
                 })
             }),
         });
+        let has_ports = placed.as_ref().is_some_and(|placed| !placed.spec.named_ports.is_empty());
+        let node = placement.filter(|_| has_ports).and_then(|placement| state.nodes.get(&placement.node));
         Self {
             judged_at: state.revision,
+            revoked_for: match placement.map(|placement| placement.phase) {
+                Some(Phase::Revoking { since, .. }) => state.now.since(since),
+                Some(Phase::Active | Phase::Orphaned { .. }) | None => Duration::ZERO,
+            },
+            loopback_address: node
+                .and_then(|node| node.service_addresses().into_iter().find(IpAddr::is_loopback)),
             is_paused: state.pause.is_some(),
             is_held: state.is_held(),
             is_drilled: placed

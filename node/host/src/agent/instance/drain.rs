@@ -1,0 +1,204 @@
+//! Decides whether a revoked instance drains its connections, and when the drain ends.
+//!
+//! ```text
+//!   revoked ──▶ all nodes have seen it ──▶ clients have dropped it ──▶ no connections are left ──▶ stop
+//!           ≤ ROUTING_TIME              SETTLE_TIME                 ≤ the longest `drain`
+//! ```
+//!
+//! Nothing is stored. A restarted agent begins again, and deducts the time since the revocation from `drain`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_base::routing::ROUTING_TIME;
+use muster_core::lifecycle::{Report as Seen, TaskState};
+use muster_core::spec::ServedBy;
+use muster_core::spec::duration::Time;
+use muster_core::state::slot::InstanceState;
+use tokio::time::Instant;
+
+use super::life::Life;
+use super::{Instance, Placed};
+use crate::agent::draining::{Progress, Subject};
+use crate::agent::view::GuardView;
+use crate::connections::Counts;
+
+/// The time for clients to drop an endpoint: the TTL of DNS answers (1 s), HAProxy's interval between queries (1 s) and a
+/// margin. Rendering a file and reloading its task fit into it too.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The status message of a draining instance. It is constant, because each change is a log entry.
+const DRAINING: &str = "draining connections";
+
+/// The longest wait for connections, by host port.
+type Limits = BTreeMap<u16, Duration>;
+
+/// The drain of one placement.
+#[derive(Debug, Default)]
+pub(super) enum Drain {
+    /// The placement has not been revoked.
+    #[default]
+    NotStarted,
+    Waiting(Wait),
+    /// Finished or skipped, with a message if a time limit ended it.
+    Ended(Option<String>),
+}
+
+/// A drain in progress.
+#[derive(Debug)]
+pub(super) struct Wait {
+    /// When all nodes had seen the revocation. Until that is reported, the time at which the wait for them ends.
+    routed_at: Instant,
+    /// The time between the revocation and the start of this wait.
+    elapsed: Duration,
+    /// The latest count, or the reason why there is none.
+    counts: Result<Counts, String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    WaitUntil(Instant),
+    Stop(Option<String>),
+}
+
+impl Drain {
+    /// Describes the connections that were left when a time limit ended the drain.
+    pub fn timeout_message(&self) -> Option<String> {
+        match self {
+            Self::Ended(message) => message.clone(),
+            Self::NotStarted | Self::Waiting(_) => None,
+        }
+    }
+}
+
+impl Wait {
+    fn new(now: Instant, elapsed: Duration) -> Self {
+        let counts = Err("the first count has not finished".to_owned());
+        Self { routed_at: now + ROUTING_TIME, elapsed, counts }
+    }
+
+    fn take(&mut self, progress: Progress, now: Instant) {
+        match progress {
+            Progress::Routed => self.routed_at = self.routed_at.min(now),
+            Progress::Counted(counts) => self.counts = counts,
+        }
+    }
+
+    fn decide(&self, limits: &Limits, now: Instant) -> Decision {
+        let settled_at = self.routed_at + SETTLE_TIME;
+        if now < settled_at {
+            return Decision::WaitUntil(settled_at);
+        }
+        // A port that cannot be counted may have connections.
+        let open =
+            |port: &u16| self.counts.as_ref().map_or(1, |counts| counts.get(port).copied().unwrap_or(0));
+        let busy = || limits.iter().filter(|(port, _)| open(port) > 0);
+        let Some(limit) = busy().map(|(_, limit)| *limit).max() else { return Decision::Stop(None) };
+        let deadline = settled_at + limit.saturating_sub(self.elapsed);
+        if now < deadline {
+            return Decision::WaitUntil(deadline);
+        }
+        let left = match (&self.counts, busy().map(|(port, _)| open(port)).sum::<u64>()) {
+            (Err(why), _) => format!("; its connections could not be counted: {why}"),
+            (Ok(_), 1) => " with 1 connection still open".to_owned(),
+            (Ok(_), count) => format!(" with {count} connections still open"),
+        };
+        Decision::Stop(Some(format!("draining timed out after {}{left}", Time(limit))))
+    }
+}
+
+/// The ports that the instance serves in its role, and that drain.
+fn limits(placed: &Placed) -> Limits {
+    let mode = placed.spec.mode;
+    let is_standby = mode.is_promotable() && placed.primary.is_none();
+    let mut limits = Limits::new();
+    for port in &placed.spec.named_ports {
+        let time = port.drain_time(mode);
+        if !time.is_zero() && (port.served_by == ServedBy::Replica) == is_standby {
+            let limit = limits.entry(port.port).or_default();
+            *limit = time.max(*limit);
+        }
+    }
+    limits
+}
+
+/// Whether some task is running, and none has been signalled.
+fn can_serve(life: &Life) -> bool {
+    let tasks = life.cycle.tasks();
+    life.given_up.is_none()
+        && tasks.iter().any(|task| matches!(task, TaskState::Running { .. }))
+        && !tasks.iter().any(|task| matches!(task, TaskState::Stopping { .. }))
+}
+
+impl Instance {
+    /// Starts, continues or ends the drain of a placement that is to stop. Returns when to look again, or `None` once its tasks
+    /// may be stopped. The life cycle takes no step meanwhile, so a task that exits is not restarted.
+    pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
+        let limits = self.drain_limits(view);
+        let is_ready = self.was_ready();
+        let life = self.life.as_mut()?;
+        if matches!(life.drain, Drain::NotStarted) && is_ready && !limits.is_empty() {
+            life.drain = Drain::Waiting(Wait::new(now, self.wanted.revoked_for));
+            let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
+            self.seen = Some(Seen { state: InstanceState::Stopping, restarts, message });
+        }
+        let decision = match &life.drain {
+            Drain::Ended(_) => return None,
+            Drain::Waiting(wait) if !limits.is_empty() => wait.decide(&limits, now),
+            Drain::NotStarted | Drain::Waiting(_) => Decision::Stop(None),
+        };
+        match decision {
+            Decision::WaitUntil(at) => Some(at),
+            Decision::Stop(message) => {
+                if let Some(message) = &message {
+                    tracing::warn!(instance = %self.slot, "{message}");
+                }
+                life.drain = Drain::Ended(message);
+                None
+            }
+        }
+    }
+
+    /// The limits that apply now. They are empty unless this is a planned stop of an instance that can still serve.
+    fn drain_limits(&self, view: &GuardView) -> Limits {
+        let may_drain = |placed: &&Placed| {
+            let has_lease =
+                if placed.may_end_with_lease() { placed.has_lease(view) } else { placed.session.is_some() };
+            placed.is_revoked
+                && has_lease
+                && !self.wanted.is_drilled
+                && self.life.as_ref().is_some_and(can_serve)
+        };
+        self.placed_now().filter(may_drain).map(limits).unwrap_or_default()
+    }
+
+    /// Whether clients were sent to it. After a restart of the agent, only the state may know that.
+    fn was_ready(&self) -> bool {
+        let recorded = self.placed_now().and_then(|placed| placed.recorded.as_ref());
+        if recorded.is_some_and(|recorded| recorded.message.as_deref() == Some(DRAINING)) {
+            return true;
+        }
+        let has_failed =
+            |life: &Life| (0..life.tasks.len()).any(|task| life.cycle.failure_of(task).is_some());
+        let states = [self.seen().map(|seen| seen.state), recorded.map(|recorded| recorded.state)];
+        states.contains(&Some(InstanceState::Running)) && !self.life.as_ref().is_some_and(has_failed)
+    }
+
+    /// The connections to observe, while it is draining.
+    pub fn drain_subject(&self) -> Option<Subject> {
+        self.life.as_ref().filter(|life| matches!(life.drain, Drain::Waiting(_)))?;
+        let placed = self.placed_now()?;
+        Some(Subject {
+            generation: placed.generation,
+            spec: placed.spec.clone(),
+            ports: limits(placed).into_keys().collect(),
+            loopback_address: self.wanted.loopback_address,
+        })
+    }
+
+    /// Takes in an observation of its drain.
+    pub fn take_drain_progress(&mut self, progress: Progress, now: Instant) {
+        if let Some(Life { drain: Drain::Waiting(wait), .. }) = &mut self.life {
+            wait.take(progress, now);
+        }
+    }
+}

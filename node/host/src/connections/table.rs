@@ -1,0 +1,229 @@
+//! Reads and parses `/proc/PID/net/tcp` and `tcp6`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::IpAddr;
+use std::path::Path;
+
+// From include/net/tcp_states.h.
+const ESTABLISHED: u8 = 1;
+const SYN_RECV: u8 = 3;
+const FIN_WAIT1: u8 = 4;
+const FIN_WAIT2: u8 = 5;
+const CLOSE_WAIT: u8 = 8;
+const LAST_ACK: u8 = 9;
+const CLOSING: u8 = 11;
+
+/// A network namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Namespace {
+    /// The agent's own.
+    Host,
+    /// That of a process.
+    Process(u32),
+}
+
+/// The unfinished TCP connections of a network namespace, by local port and address.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Table(BTreeMap<u16, BTreeMap<IpAddr, u64>>);
+
+impl Table {
+    /// Reads the table. The kernel does not take a snapshot, so a connection can be missed while others open and close.
+    pub fn read(namespace: Namespace) -> io::Result<Self> {
+        let directory = match namespace {
+            Namespace::Host => "/proc/self/net".to_owned(),
+            Namespace::Process(pid) => format!("/proc/{pid}/net"),
+        };
+        let mut table = Self::default();
+        for name in ["tcp6", "tcp"] {
+            let path = Path::new(&directory).join(name);
+            match File::open(&path).and_then(|file| table.add(BufReader::new(file))) {
+                // A kernel without IPv6.
+                Err(error) if name == "tcp6" && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("cannot read {}: {error}", path.display()),
+                    ));
+                }
+                Ok(()) => {}
+            }
+        }
+        Ok(table)
+    }
+
+    /// Counts the connections to a port whose local address passes the filter.
+    pub fn count(&self, port: u16, filter: impl Fn(IpAddr) -> bool) -> u64 {
+        let by_address = self.0.get(&port).into_iter().flatten();
+        by_address.filter(|(address, _)| filter(**address)).map(|(_, count)| count).sum()
+    }
+
+    /// A line that cannot be parsed is an error, because skipping it could end a drain early.
+    fn add(&mut self, file: impl BufRead) -> io::Result<()> {
+        for line in file.lines().skip(1) {
+            let line = line?;
+            let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("malformed line {line:?}"));
+            let socket = Socket::parse(&line).ok_or_else(malformed)?;
+            if socket.is_unfinished() {
+                *self.0.entry(socket.port).or_default().entry(socket.address).or_default() += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One line of a table.
+struct Socket {
+    address: IpAddr,
+    port: u16,
+    state: u8,
+    /// Bytes that the peer has not acknowledged. A FIN counts as one.
+    unacknowledged: u32,
+    /// Whether a process has it open.
+    has_owner: bool,
+}
+
+impl Socket {
+    /// The fields are `sl local remote st tx_queue:rx_queue tr:when retrnsmt uid timeout inode`, and more.
+    fn parse(line: &str) -> Option<Self> {
+        let mut fields = line.split_ascii_whitespace();
+        let (address, port) = fields.nth(1)?.split_once(':')?;
+        Some(Self {
+            address: parse_address(address)?,
+            port: u16::from_str_radix(port, 16).ok()?,
+            state: u8::from_str_radix(fields.nth(1)?, 16).ok()?,
+            unacknowledged: u32::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()?,
+            has_owner: fields.nth(4)?.parse::<u64>().ok()? != 0,
+        })
+    }
+
+    /// Whether stopping the server could still lose a request or a response.
+    fn is_unfinished(&self) -> bool {
+        match self.state {
+            // These include connections that the server has not accepted yet.
+            ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
+            // The server has ended its direction. It may still be reading, or its response may still be in transit.
+            FIN_WAIT1 | FIN_WAIT2 | LAST_ACK | CLOSING => self.has_owner || self.unacknowledged > 1,
+            _ => false,
+        }
+    }
+}
+
+/// The kernel prints each four bytes of an address as an integer in the host's byte order.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let word = |index: usize| {
+        let digits = text.get(index * 8..(index + 1) * 8)?;
+        u32::from_str_radix(digits, 16).ok().map(u32::to_ne_bytes)
+    };
+    match text.len() {
+        8 => Some(IpAddr::from(word(0)?)),
+        32 => {
+            let words = [word(0)?, word(1)?, word(2)?, word(3)?];
+            Some(IpAddr::from(<[u8; 16]>::try_from(words.as_flattened()).ok()?).to_canonical())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{Shutdown, TcpListener, TcpStream};
+
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const HEADER: &str =
+        "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n";
+
+    fn parse(lines: &str) -> io::Result<Table> {
+        let mut table = Table::default();
+        table.add(format!("{HEADER}{lines}").as_bytes()).map(|()| table)
+    }
+
+    /// A line as the kernel prints it. The remote port is always 80.
+    fn line(address: IpAddr, port: u16, state: u8, unacknowledged: u32, inode: u64) -> String {
+        let bytes = match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        };
+        let words =
+            bytes.chunks(4).map(|word| format!("{:08X}", u32::from_ne_bytes(word.try_into().unwrap())));
+        let address = words.collect::<Vec<_>>().concat();
+        format!(
+            "   7: {address}:{port:04X} {address}:0050 {state:02X} {unacknowledged:08X}:00000009 00:00000000 00000000  1000        \
+             0 {inode} 1 0000000000000000 20 4 30 10 -1\n"
+        )
+    }
+
+    #[test]
+    fn a_connection_counts_until_the_server_has_finished_with_it() {
+        let counted = |unacknowledged, inode| {
+            let count = |state| {
+                let line = line(IpAddr::from([10, 0, 0, 1]), 8080, state, unacknowledged, inode);
+                parse(&line).unwrap().count(8080, |_| true)
+            };
+            (1..=12).filter(|state| count(*state) == 1).collect::<Vec<u8>>()
+        };
+        assert_eq!(counted(1, 0), [ESTABLISHED, SYN_RECV, CLOSE_WAIT]);
+        let all = [ESTABLISHED, SYN_RECV, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];
+        assert_eq!(counted(2, 0), all);
+        assert_eq!(counted(0, 4711), all);
+    }
+
+    #[test]
+    fn the_kernel_reports_a_half_closed_connection() {
+        // A dual-stack listener has its IPv4 clients in the IPv6 table.
+        let listener = TcpListener::bind("[::]:0").or_else(|_| TcpListener::bind("0.0.0.0:0")).unwrap();
+        let (address, port) = (IpAddr::from([127, 0, 0, 1]), listener.local_addr().unwrap().port());
+        // Concurrent tests change the table during a read, which can hide or repeat a line.
+        let has = |wanted| {
+            (0..100).any(|_| {
+                Table::read(Namespace::Host).unwrap().count(port, |local| local == address) == wanted
+            })
+        };
+        let mut client = TcpStream::connect((address, port)).unwrap();
+        assert!(has(1), "before it is accepted");
+        let (mut server, _) = listener.accept().unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+        server.read_to_end(&mut Vec::new()).unwrap();
+        assert!(has(1), "the client waits for its response");
+        server.write_all(b"response").unwrap();
+        drop(server);
+        client.read_to_end(&mut Vec::new()).unwrap();
+        assert!(has(0));
+        assert!(Table::read(Namespace::Process(u32::MAX)).is_err());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(12), ..ProptestConfig::default() })]
+
+        #[test]
+        fn connections_are_counted_by_local_port_and_address(
+            sockets in prop::collection::vec((any::<IpAddr>(), 79..83_u16, any::<bool>(), any::<u32>(), any::<u64>()), 0..40),
+        ) {
+            const LISTEN: u8 = 10;
+            let (mut text, mut expected) = (String::new(), Table::default());
+            for (address, port, is_open, unacknowledged, inode) in sockets {
+                text += &line(address, port, if is_open { ESTABLISHED } else { LISTEN }, unacknowledged, inode);
+                if is_open {
+                    *expected.0.entry(port).or_default().entry(address.to_canonical()).or_default() += 1;
+                }
+            }
+            prop_assert_eq!(parse(&text).unwrap(), expected);
+        }
+
+        #[test]
+        fn a_damaged_line_does_not_panic_and_a_short_one_is_an_error(
+            address in any::<IpAddr>(), at in 1..90_usize, noise in "\\PC{0,8}",
+        ) {
+            let mut line = line(address, 80, ESTABLISHED, 0, 1);
+            prop_assert!(parse(&line[..at]).is_err());
+            line.replace_range(at..=at, &noise);
+            prop_assert!(parse(&line).ok().is_none_or(|table| table.0.len() <= 1));
+        }
+    }
+}

@@ -3,6 +3,7 @@
 mod leader;
 mod metrics;
 mod probe;
+mod ready;
 mod replica;
 mod status;
 
@@ -31,6 +32,7 @@ Muster agent
 /readyz                       200 while it is in contact with a leader, directly or through an agent, and its log is caught up
 /metrics                      Prometheus metrics
 /v1/status                    the cluster status from this node's local state, as JSON
+/v1/services/NAME/ready       200 on a node that runs a ready instance of the service; 503 elsewhere, and as soon as it is leaving
 /v1/services/NAME/leader      200 on the node that runs the exclusive service or the primary, and holds a valid lease; 503 elsewhere
 /v1/services/NAME/replica     200 on a node whose standby replicates from the primary; with ?lag=16MB, only up to that lag
 ";
@@ -129,6 +131,7 @@ fn router(handles: Handles, details: bool) -> Router {
         .route("/readyz", get(probe::ready))
         .route("/metrics", get(metrics::render))
         .route("/v1/status", get(move |state| status::status(state, details)))
+        .route("/v1/services/{name}/ready", get(ready::ready))
         .route("/v1/services/{name}/leader", get(leader::leader))
         .route("/v1/services/{name}/replica", get(replica::replica))
         .with_state(handles)

@@ -9,6 +9,7 @@ use muster_core::state::service::Service;
 use muster_core::state::slot::Placement;
 use muster_guard::protocol::LeasePhase;
 
+use super::ready::check_endpoint;
 use crate::handles::Handles;
 
 pub(super) type Reply = (StatusCode, String);
@@ -30,6 +31,7 @@ async fn check(handles: &Handles, name: &str) -> Result<(), Reply> {
     } else {
         local_session(&state, service, handles.me)?
     };
+    check_endpoint(&state, &service.spec.name, handles.me)?;
     if valid_session(handles).await? == session { Ok(()) } else { Err(unavailable(INVALID_LEASE)) }
 }
 

@@ -8,6 +8,7 @@ use muster_core::spec::file::Size;
 
 use super::leader::{Reply, find_service, unavailable, valid_session};
 use super::probe;
+use super::ready::check_endpoint;
 use crate::handles::Handles;
 
 const USAGE: &str = "the only parameter is lag, a number of bytes or a size, as in ?lag=16MB\n";
@@ -37,6 +38,7 @@ async fn check(handles: &Handles, name: &str, query: &str) -> Result<(), Reply> 
     {
         return Err(unavailable("the instance on this node does not replicate from a primary"));
     }
+    check_endpoint(&state, name, handles.me)?;
     // A host that is cut off still has the state in which its standby was up to date.
     if let Some(why) = probe::why_not_ready(handles) {
         return Err(unavailable(&format!("the state of this node may be out of date: {why}")));

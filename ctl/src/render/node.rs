@@ -135,6 +135,9 @@ impl View for NodeDetail {
             table.row(["guard".into(), format!("version {version}").into()]);
         }
         table.row(["addresses".into(), node.addresses.join(", ").into()]);
+        if !node.service_addresses.is_empty() {
+            table.row(["service address".into(), node.service_addresses.join(", ").into()]);
+        }
         for link in &node.links {
             let text = format!("to {} at {}: {}", link.voter, link.address, link.state);
             table.row([

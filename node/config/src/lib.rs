@@ -10,11 +10,12 @@ pub mod log_filter;
 mod origin;
 pub mod own;
 mod parse;
+mod service_address;
 mod traces;
 pub mod ui;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use muster_core::command::Role;
@@ -84,6 +85,9 @@ pub struct NodeSection {
     /// What others use, names or IP addresses; default: `listen`.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub advertise: Vec<Address>,
+    /// The addresses at which clients reach this host's instances, at most one per family; default: the agent's first.
+    #[serde(deserialize_with = "parse::one_or_more")]
+    pub service_address: Vec<IpAddr>,
     /// Where other agents are, should the cluster's own knowledge be outdated.
     #[serde(deserialize_with = "parse::one_or_more")]
     pub peers: Vec<Address>,
@@ -103,6 +107,7 @@ impl Default for NodeSection {
             run_dir: "/run/muster".into(),
             listen: vec![SocketAddr::from(([127, 0, 0, 1], DEFAULT_PORT))],
             advertise: Vec::new(),
+            service_address: Vec::new(),
             peers: Vec::new(),
             role: RoleName::Auto,
             labels: BTreeMap::new(),
@@ -388,6 +393,7 @@ impl Config {
         self.node_name()?;
         self.advertised()?;
         self.timing()?;
+        service_address::validate(&self.node.service_address)?;
         dns::validate(self)?;
         balancer::validate(self)?;
         for (key, path) in [("node.data_dir", &self.node.data_dir), ("node.run_dir", &self.node.run_dir)] {

@@ -15,12 +15,23 @@ use super::{Config, ConfigError, DEFAULT_PATH, Origin};
 /// What every variable begins with.
 const PREFIX: &str = "MUSTER_";
 /// Sections that variables may set.
-const SECTIONS: [&str; 8] = ["node", "admin", "http", "ui", "timing", "guard", "log", "traces"];
+const SECTIONS: [&str; 10] =
+    ["node", "admin", "http", "ui", "balancer", "dns", "timing", "guard", "log", "traces"];
 /// Tables within sections.
 const TABLES: [&str; 3] = ["labels", "capacity", "oidc"];
 /// Keys whose values are lists.
-const LISTS: [&str; 9] =
-    ["listen", "advertise", "peers", "raft_election_ms", "scopes", "acr", "admin", "operator", "viewer"];
+const LISTS: [&str; 10] = [
+    "listen",
+    "advertise",
+    "service_address",
+    "peers",
+    "raft_election_ms",
+    "scopes",
+    "acr",
+    "admin",
+    "operator",
+    "viewer",
+];
 
 /// Reads the configuration. Without `path` the default file is read if it exists.
 ///
@@ -130,7 +141,10 @@ fn file_error(path: &Path, wrong: &ParseError) -> ConfigError {
 
 /// The library's words for a wrong address don't say what a right one is.
 fn said(wrong: &ParseError) -> String {
-    wrong.to_string().replace(": invalid socket address syntax", " is not an address: write IP:PORT")
+    wrong
+        .to_string()
+        .replace(": invalid socket address syntax", " is not an address: write IP:PORT")
+        .replace(": invalid IP address syntax", " is not an IP address: write one, without a port")
 }
 
 /// serde names the unknown key first and then the known ones, each in backquotes.

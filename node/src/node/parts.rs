@@ -367,7 +367,7 @@ impl Parts {
             capacity: config.capacity(),
             version: muster_guard::version::get().to_owned(),
             features: (features::LOWEST, features::HIGHEST),
-            service_addresses: Vec::new(),
+            service_addresses: config.node.service_address.clone(),
         };
         Ok(registration::Host { addresses: config.own_addresses()?, description })
     }

@@ -10,7 +10,7 @@ use muster_core::control_plane::successor;
 use muster_core::id::{ClusterId, Incarnation, NodeId, NodeName, RequestId};
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::refusal::Refusal;
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_core::time::{Timestamp, Timing};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -105,6 +105,10 @@ fn news(state: &State, me: NodeId, description: &NodeDescription) -> Option<Comm
     let mut description = description.clone();
     if are_loopback(&description.addresses) && has_others_elsewhere(state, me) {
         description.addresses.clone_from(&known.addresses);
+    }
+    // Older agents would not store them, so the state would never match.
+    if !state.has_features(features::LEVEL_12_ENDPOINTS) {
+        description.service_addresses.clear();
     }
     (*known != description).then_some(Command::DescribeNode { node: me, description })
 }
@@ -203,7 +207,9 @@ async fn make_cluster(
     proposer: Proposer,
     state: watch::Receiver<Arc<State>>,
 ) {
-    let description = wish.host.at(wish.host.addresses.known().await);
+    let mut description = wish.host.at(wish.host.addresses.known().await);
+    // They are registered once their feature level is active.
+    description.service_addresses.clear();
     if raft.status().peers.is_empty() {
         let peer = Peer { name: wish.identity.node_name.clone(), addresses: description.addresses.clone() };
         if let Err(error) = raft.initialize_single(peer).await {

@@ -36,6 +36,8 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// The addresses at which other nodes reach the agent.
     pub addresses: Vec<String>,
+    /// The addresses at which clients reach the node's instances.
+    pub service_addresses: Vec<String>,
     /// The agent's version and commit.
     pub version: String,
     /// The running guard's version and commit; null if not reported.
@@ -143,6 +145,7 @@ impl From<pb::NodeStatus> for Node {
             agent: wire.agent,
             labels: wire.labels.into_iter().collect(),
             addresses: wire.addresses,
+            service_addresses: wire.service_addresses,
             version: wire.version,
             guard_version: some(&wire.guard_version),
             lease: Lease {

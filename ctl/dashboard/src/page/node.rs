@@ -101,6 +101,7 @@ fn details(context: &Context<'_>, node: &Node) -> Markup {
         node.links.iter().map(|l| format!("{} ({}): {}", l.voter, l.address, l.state)).collect();
     let texts = [
         ("Addresses", Some(node.addresses.join(", "))),
+        ("Service address", Some(node.service_addresses.join(", ")).filter(|text| !text.is_empty())),
         ("Agent", Some(format!("{}, version {}", node.agent, node.version))),
         ("Guard version", node.guard_version.clone()),
         ("Lease enforcement", node.enforcement.clone()),

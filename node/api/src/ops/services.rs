@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use muster_core::command::{Command, Proposal, RolloutDecision};
+use muster_core::command::{Command, NodeDescription, Proposal, RolloutDecision};
 use muster_core::id::{RequestId, Revision, ServiceName};
 use muster_core::refusal::Refusal;
 use muster_core::spec::selector::NODE_LABEL;
@@ -103,11 +103,7 @@ impl Operations {
             Act::Restart(_) => {
                 (Command::RestartService { service }, "is being restarted".into(), String::new())
             }
-            Act::Scale(count) => (
-                Command::ScaleService { service, count },
-                format!("is being scaled to {count} instances"),
-                format!("already has {count} instances"),
-            ),
+            Act::Scale(count) => return Box::pin(self.scale(context, id, service, count)).await,
             Act::Autoscale(_) => {
                 let command = Command::Scaling { service, command: ScalingCommand::Resume };
                 (command, "is scaled automatically again".into(), "is already scaled automatically".into())
@@ -137,6 +133,29 @@ impl Operations {
         };
         let done = format!("service {name} {done}");
         Ok(self.act(context, id, command, done, format!("service {name} {nothing}")).await?)
+    }
+
+    /// Sets the count of a service, and warns if that pauses its autoscaling.
+    async fn scale(
+        &self,
+        context: &CallContext,
+        id: Option<v1::RequestId>,
+        name: ServiceName,
+        count: u32,
+    ) -> OpResult<v1::ActReply> {
+        let command = Command::ScaleService { service: name.clone(), count };
+        let done = format!("service {name} is being scaled to {count} instances");
+        let nothing = format!("service {name} already has {count} instances");
+        let mut reply = self.act(context, id, command, done, nothing).await?;
+        let state = self.state_at_or_lagging(context, Revision(reply.revision)).await;
+        let state = state.unwrap_or_else(|_| self.state());
+        if state.services.get(&name).is_some_and(|service| service.spec.scale.is_some()) {
+            let verb = if context.conditions.dry_run { "would be" } else { "is now" };
+            reply.warnings.push(format!(
+                "autoscaling of service {name} {verb} paused; resume it with 'musterctl service scale {name} --auto'"
+            ));
+        }
+        Ok(reply)
     }
 
     /// An older agent would stop at a command that it does not know.
@@ -297,7 +316,10 @@ fn check_addresses(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
         let is_it = |text: &String| {
             text.parse::<SocketAddr>().is_ok_and(|known| known.ip().to_canonical() == vip.address)
         };
-        if let Some(node) = state.nodes.values().find(|node| node.description.addresses.iter().any(is_it)) {
+        let has_it = |host: &NodeDescription| {
+            host.addresses.iter().any(is_it) || host.service_addresses.contains(&vip.address)
+        };
+        if let Some(node) = state.nodes.values().find(|node| has_it(&node.description)) {
             let why = format!(
                 "task.{}.vip.address: {} is the address of node {}; use a free address on the hosts' network",
                 task.name, vip.address, node.name
@@ -342,7 +364,6 @@ pub(super) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::command::NodeDescription;
     use muster_core::spec::{Mode, TaskSpec, VipSpec};
     use muster_core::time::Timestamp;
 
@@ -392,9 +413,10 @@ mod tests {
     #[test]
     fn the_address_of_a_node_is_not_given_away() {
         let addresses = vec!["10.0.0.1:7420".to_owned(), "n1:7420".to_owned(), "[fd00::1]:7420".to_owned()];
+        let service_addresses = vec!["10.1.0.1".parse().unwrap()];
         let state = muster_fixtures::founded(
             Timestamp(0),
-            NodeDescription { addresses, ..NodeDescription::default() },
+            NodeDescription { addresses, service_addresses, ..NodeDescription::default() },
         );
         let check = |address: &str| {
             let vip = VipSpec::new(address.parse().unwrap());
@@ -403,7 +425,7 @@ mod tests {
             check_addresses(&state, &ServiceSpec::with_defaults(name, Mode::Exclusive, vec![task]))
         };
         assert_eq!(check("10.0.0.50"), Ok(()));
-        for address in ["10.0.0.1", "fd00::1"] {
+        for address in ["10.0.0.1", "fd00::1", "10.1.0.1"] {
             let refused = check(address).unwrap_err().to_string();
             let why =
                 format!("task.address.vip.address: {address} is the address of node n1; use a free address");

@@ -119,7 +119,9 @@ impl Operations {
         }
         let stalled = self.handles.stalled.borrow().clone();
         let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
+        let autoscaler = self.handles.autoscaler.borrow().clone();
         LiveStatus {
+            autoscaler,
             stalled,
             own_report,
             facts: (raft.role == Role::Leader).then(|| self.facts(state)),

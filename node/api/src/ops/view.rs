@@ -1,6 +1,7 @@
 //! Builds status messages from the replicated state and this node's live status. The code is pure, so that it can be
 //! tested, and makes one pass over nodes, services and slots, so that it stays fast.
 
+mod endpoints;
 mod leases;
 mod list;
 mod node;
@@ -26,12 +27,14 @@ use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 
+pub(super) use self::endpoints::service_endpoints;
 pub(super) use self::page::Page;
 pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
 pub(super) use self::replication::lsn;
 pub(super) use self::token::token_view;
 use super::quorum::margin;
+use crate::autoscaler_status::AutoscalerStatus;
 
 /// What is not in the replicated state.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +56,8 @@ pub(super) struct LiveStatus {
     pub healths: BTreeMap<SessionId, SessionHealth>,
     /// On the leader: the inputs from which the controller derives membership changes.
     pub facts: Option<Facts>,
+    /// On the leader: the autoscaler's latest samples.
+    pub autoscaler: AutoscalerStatus,
     /// The scheduler's time.
     pub now: Timestamp,
     /// Answered from the local copy.

@@ -11,7 +11,7 @@ use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 
-use super::{View, count};
+use super::{View, count, endpoints};
 
 /// A program that can't run, or goes to the background, has mostly ended by then.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ impl View<'_> {
         let slots: Vec<_> = self.state.slots_of(name).collect();
         let wanted = if service.wanted { self.wanted(service) } else { 0 };
         let current = || {
-            let all = slots.iter().filter_map(|(_, slot)| slot.current());
+            let all = slots.iter().filter_map(|(_, slot)| counted(service, slot));
             all.filter(|p| self.is_over(service, p).is_none())
         };
         let running = current().filter(|p| runs(p)).count();
@@ -54,8 +54,8 @@ impl View<'_> {
             rollout: service.rollout.0,
             rollout_status: Some(rollout(service, &slots, self.live_status.now)),
             replication: self.replication(service),
-            ports: service.spec.named_ports.iter().map(muster_wire::named_port_to_proto).collect(),
-            autoscaling: None,
+            ports: endpoints::ports(&service.spec),
+            autoscaling: self.live_status.autoscaler.of(self.state, name),
         };
         if service.wanted && !service.removing && left {
             self.consider_primary(name, &mut status);
@@ -131,9 +131,9 @@ impl View<'_> {
             node: self.state.name_of(p.node),
             state: is_over(p).map_or_else(|| shown_state(p), |_| InstanceState::Lost).as_str().to_owned(),
             generation: p.generation.0,
-            since_ms: p.observed.since.0,
+            since_ms: leaving_since(service, p).unwrap_or(p.observed.since).0,
             restarts: p.observed.restarts,
-            message: is_over(p).map(str::to_owned).or(p.observed.message.clone()).unwrap_or_default(),
+            message: is_over(p).map_or_else(|| message(service, p), str::to_owned),
             reason: p.reason.clone(),
             superseded: newest != Some(p.generation),
             outdated: service.is_outdated(p),
@@ -223,6 +223,34 @@ impl Tally {
     }
 }
 
+/// The placement that represents a slot in the counts. Until a replacement that was started first is healthy, that is its
+/// predecessor, which still serves the clients.
+fn counted<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Placement> {
+    let serving = slot.placements.iter().rfind(|p| p.is_running());
+    serving.filter(|_| service.spec.drains_connections()).or(slot.current())
+}
+
+/// The time at which an instance began to drain its connections, if its tasks have not been signalled yet.
+fn leaving_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
+    let Phase::Revoking { since, .. } = placement.phase else { return None };
+    let is_draining = placement.observed.state == InstanceState::Running
+        && service.declaration_of(placement).drains_connections();
+    is_draining.then_some(since)
+}
+
+fn message(service: &Service, placement: &Placement) -> String {
+    let draining = || leaving_since(service, placement).map(|_| "draining connections".to_owned());
+    placement.observed.message.clone().or_else(draining).unwrap_or_default()
+}
+
+/// Whether an outdated instance still runs beside its replacement.
+fn has_predecessor(service: &Service, slot: &Slot) -> bool {
+    let mut older = slot.placements.iter().rev().skip(1);
+    older.any(|p| {
+        p.session.is_some() && service.is_outdated(p) && service.declaration_of(p).drains_connections()
+    })
+}
+
 fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1::RolloutStatus {
     let current = slots.iter().filter_map(|(_, slot)| slot.current()).filter(|p| p.session.is_some());
     let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
@@ -234,7 +262,10 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
     let (state, message) = match &service.progress.halt {
         Some(Halt::Paused(why)) => ("paused", why.to_string()),
         Some(Halt::Reverted(why)) => ("reverted", why.to_string()),
-        None if outdated.is_empty() && !updated.iter().any(is_on_trial) => ("done", String::new()),
+        None if outdated.is_empty() && !updated.iter().any(is_on_trial) => {
+            let is_draining = slots.iter().any(|(_, slot)| has_predecessor(service, slot));
+            (if is_draining { "running" } else { "done" }, String::new())
+        }
         None if !updated.iter().any(is_on_trial) && service.waits_after(updated.len()) => {
             ("canary", String::new())
         }

@@ -10,6 +10,8 @@ use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::run::Run;
 
+mod draining;
+pub mod files;
 pub mod node;
 pub mod replication;
 pub mod rollout;
@@ -65,6 +67,7 @@ pub async fn until(
     let progress = Progress::new(run.out.draws_progress());
     let (mut missing, mut lacked_last) = (Vec::new(), None);
     let (mut fewest, mut copies) = (usize::MAX, Vec::new());
+    let mut draining = draining::Draining::default();
     for look in 0.. {
         match run.client.get_status(false).await {
             Ok(status) => match evaluate(&status, Instant::now()) {
@@ -73,7 +76,9 @@ pub async fn until(
                 Verdict::Waiting(what) => {
                     lacked_last = what.first().cloned();
                     let earlier = std::mem::replace(&mut copies, replication::copy_progress(&status, &what));
-                    if is_progress(&mut fewest, what.len()) || (!copies.is_empty() && copies != earlier) {
+                    let is_copying = !copies.is_empty() && copies != earlier;
+                    let is_draining = draining.is_awaited(&status, &what, Instant::now());
+                    if is_progress(&mut fewest, what.len()) || is_copying || is_draining {
                         run.has_progressed();
                     }
                     missing = what;

@@ -102,6 +102,7 @@ fn in_json(kind: &str) -> String {
         "Value" => "any",
         "Map<String, Value>" => "object",
         "BTreeMap<String, String>" => "object of texts",
+        "BTreeMap<String, u32>" => "object of numbers",
         "ServiceEntry" => "service, as in a [service file](service-file.md#keys)",
         "ServiceFile" => "[service file](service-file.md#keys)",
         _ => return format!("[{0}](#{1})", bare(kind), bare(kind).to_lowercase()),

@@ -6,6 +6,8 @@ use crate::{Context, LoadError, widget};
 
 pub mod action;
 pub mod audit;
+mod autoscaling;
+mod endpoints;
 pub mod events;
 mod failover;
 pub mod node;

@@ -67,6 +67,8 @@ pub enum Action {
     Switchover,
     /// `service scale`.
     Scale,
+    /// `service scale --auto`.
+    Autoscale,
     /// `service restart`.
     Restart,
     /// `service apply`.
@@ -79,12 +81,13 @@ pub enum Action {
 
 impl Action {
     /// All actions.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Drain,
         Self::Undrain,
         Self::Move,
         Self::Switchover,
         Self::Scale,
+        Self::Autoscale,
         Self::Restart,
         Self::Apply,
         Self::Crash,
@@ -99,6 +102,7 @@ impl Action {
             Self::Move => "move",
             Self::Switchover => "switchover",
             Self::Scale => "scale",
+            Self::Autoscale => "autoscale",
             Self::Restart => "restart",
             Self::Apply => "apply",
             Self::Crash => "crash",

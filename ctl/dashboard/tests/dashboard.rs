@@ -9,6 +9,7 @@ use muster_dashboard::route::{Action, Page, Route, Tab};
 use muster_dashboard::text::finish;
 use muster_dashboard::{Context, assets};
 use muster_proto::v1 as pb;
+use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::recoveries::RecoveryList;
 use muster_view::status::Status;
@@ -22,6 +23,7 @@ struct Cluster {
     status: Status,
     events: Vec<Event>,
     recoveries: RecoveryList,
+    endpoints: Vec<Endpoint>,
     now_ms: u64,
 }
 
@@ -49,7 +51,7 @@ fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
             message: text.to_owned(),
             ..Default::default()
         }],
-        ..Default::default()
+        ..autoscaled(text)
     };
     let recovery = pb::Recovery {
         revision: 7,
@@ -80,8 +82,27 @@ fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
         status: status.into(),
         events: vec![pb::Event { message: text.to_owned(), ..Default::default() }.into()],
         recoveries: pb::ListRecoveriesReply { recoveries: vec![recovery], ..Default::default() }.into(),
+        endpoints: (0..nodes).map(|index| endpoint(index, index + 1 < nodes, text)).collect(),
         now_ms: FAILED_AT_MS + 2000,
     }
+}
+
+fn endpoint(index: usize, ready: bool, text: &str) -> Endpoint {
+    Endpoint::from(pb::Endpoint {
+        instance: format!("s0000/{index}"),
+        addresses: vec!["fd00::1".to_owned()],
+        ports: [(text.to_owned(), 8080)].into_iter().collect(),
+        ready,
+        state: if ready { "ready" } else { "lost" }.to_owned(),
+        ..Default::default()
+    })
+}
+
+/// A service with a published port, whose autoscaling is paused.
+fn autoscaled(text: &str) -> pb::ServiceStatus {
+    let port = pb::NamedPort { name: text.to_owned(), port: 8080, publish: Some(80), ..Default::default() };
+    let autoscaling = pb::AutoscalingStatus { paused: true, message: text.to_owned(), ..Default::default() };
+    pb::ServiceStatus { ports: vec![port], autoscaling: Some(autoscaling), ..Default::default() }
 }
 
 const PAGES: [&str; 14] = [
@@ -104,7 +125,7 @@ const PAGES: [&str; 14] = [
 fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let route = Route::parse(path, query).expect("a known page");
-    let Cluster { status, events, recoveries, now_ms } = cluster;
+    let Cluster { status, events, recoveries, endpoints, now_ms } = cluster;
     let headroom = |_: &str| vec![Some(900), Some(-5), None, Some(800)];
     let context =
         &Context { route: &route, status, headroom: &headroom, now_ms: *now_ms, is_operator, is_demo: true };
@@ -113,7 +134,7 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
         Page::Overview => page::overview::render(context, History { events, recoveries, is_current: true }),
         Page::Services => page::services::render(context, recoveries),
         Page::Service(name, Tab::Summary) => {
-            page::service::render(context, name, Content::Summary(Ok(recoveries)))
+            page::service::render(context, name, Content::Summary(Ok(recoveries), Ok(endpoints)))
         }
         Page::Service(name, Tab::Logs) => page::service::render(context, name, Content::Logs),
         Page::Service(name, Tab::Events) => page::service::render(context, name, Content::Events(Ok(events))),
@@ -161,6 +182,14 @@ fn pages_of_a_large_cluster_are_small_and_show_problems_first() {
     assert!(overview.contains("data-node=\"n0999\"") && overview.contains("data-service=\"s4999\""));
     assert!(render(&cluster, "/services?page=999", true).contains("4,951–5,000 of 5,000"));
     assert_eq!(render(&cluster, "/services?q=S012+running", true).matches("data-service=").count(), 10);
+}
+
+#[test]
+fn the_service_page_shows_endpoints_with_problems_first_and_offers_to_resume_autoscaling() {
+    let html = render(&cluster(1000, 3, "a"), "/services/s0000", true);
+    for text in ["999 of 1,000 ready", "[fd00::1]:8080", "its node is lost", "data-action=\"autoscale\""] {
+        assert!(html.contains(text), "{text}: {html}");
+    }
 }
 
 #[test]

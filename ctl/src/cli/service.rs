@@ -25,6 +25,25 @@ Examples:
         #[arg(required = true, value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
         services: Vec<String>,
     },
+    /// List the addresses and ports of a service's ready instances
+    #[command(
+        after_help = "An instance is ready when it is healthy, is not being stopped, and its node is not lost.
+
+Examples:
+  musterctl service endpoints                            list all services that have named ports
+  musterctl service endpoints web --all                  include instances that are not ready
+  musterctl service endpoints web --port http -o name    print one ADDRESS:PORT per instance"
+    )]
+    Endpoints(EndpointsArgs),
+    /// Show the state of a service's files on its hosts (exit status: 2 if a file failed or a host did not respond)
+    #[command(after_help = "Examples:
+  musterctl service files web
+  musterctl service files web -o wide    include the paths on the hosts")]
+    Files {
+        /// Service name
+        #[arg(add = ArgValueCandidates::new(complete::services))]
+        service: String,
+    },
     /// Print service specs as a service file for 'apply -f'
     #[command(after_help = "Examples:
   musterctl service export > all.toml               export every service in the cluster
@@ -68,7 +87,7 @@ Examples:
     Validate(FileArgs),
     /// Create services from service files, or update existing ones
     #[command(after_help = "Applying the same file twice changes nothing.
-The command waits until the services run.
+The command waits until the services run and their files are up to date.
 
 Examples:
   musterctl service apply -f orders.toml
@@ -140,12 +159,20 @@ Examples:
     #[command(after_help = "Example:\n  musterctl service restart web")]
     Restart(Conditional<WaitingArgs>),
     /// Change the number of instances of replicated or promotable services
-    #[command(after_help = "Examples:\n  musterctl service scale web 5\n  musterctl service scale web api 3")]
+    #[command(after_help = "Setting the number of instances of an autoscaled service pauses its autoscaling.
+
+Examples:
+  musterctl service scale web 5
+  musterctl service scale web api 3
+  musterctl service scale web --auto    resume autoscaling")]
     Scale {
-        /// Service names, followed by the number of instances for each
+        /// Service names, followed by the number of instances for each unless --auto is set
         // One list, as of 'signal'.
         #[arg(required = true, value_name = "SERVICE… COUNT", add = ArgValueCandidates::new(complete::services))]
         names: Vec<String>,
+        /// Resume autoscaling instead of setting a number of instances
+        #[arg(long)]
+        auto: bool,
         /// Do not wait for scaling to finish
         #[arg(long)]
         detach: bool,
@@ -253,6 +280,20 @@ pub enum RolloutVerb {
     /// Revert to the previous spec; instances that still run it are not affected
     #[command(after_help = "Example:\n  musterctl service rollout revert web")]
     Revert(Conditional<WaitingArgs>),
+}
+
+/// `service endpoints …`
+#[derive(Debug, Args)]
+pub struct EndpointsArgs {
+    /// Service names [default: all that have named ports]
+    #[arg(value_name = "SERVICE", add = ArgValueCandidates::new(complete::services))]
+    pub services: Vec<String>,
+    /// Show only this named port, and the instances that serve it
+    #[arg(long, value_name = "NAME")]
+    pub port: Option<String>,
+    /// Include the instances that are not ready, with the reason
+    #[arg(long)]
+    pub all: bool,
 }
 
 /// Files with services.

@@ -1,17 +1,18 @@
 //! `service apply`, `plan` and `edit`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::id::ServiceName;
-use muster_core::spec::ServiceSpec;
+use muster_core::spec::{Mode, ServiceSpec};
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Applied, AppliedService};
 use muster_view::plan::{Item, Plan};
 use muster_view::service::Service;
 use tokio::time::sleep;
 
-use super::service::lifecycle;
 use super::service::specs::{complete_spec, fetch_all, to_file};
+use super::service::{files, lifecycle};
 use super::{Run, each_once, listed};
 use crate::cli::service::WaitingArgs;
 use crate::editor::Edited;
@@ -81,6 +82,7 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
     if plan.summary.is_empty() {
         plan.summary = if plan.changes { "there are changes" } else { "nothing would change" }.to_owned();
     }
+    files::add_changes(run, &mut plan, services.iter().map(|declared| &declared.spec)).await?;
     if !others.is_empty() {
         let summary =
             format!("services not defined in any of the files would be removed: {}", listed(&others));
@@ -139,8 +141,43 @@ async fn declare_edited(
     }
     // Editing took the operator's time, not the command's.
     run.wait_at_most(super::TIMEOUT);
+    for Declared { spec, .. } in services.iter().filter(|declared| declared.spec.scale.is_some()) {
+        if before.iter().any(|old| old.name == spec.name && old.mode != spec.mode && is_replicated(old)) {
+            run.out.warn(&format!(
+                "service {0} is autoscaled, so its count is ignored; set one with 'musterctl service scale {0} COUNT'",
+                spec.name
+            ));
+        }
+    }
+    let revision = revision_after_autoscaling(run, before, &services, revision).await?;
     let options = ApplyOptions { if_revision: Some(revision), prune: false, detach: args.detach };
     declare(run, &services, &[], &options).await
+}
+
+fn is_replicated(spec: &ServiceSpec) -> bool {
+    matches!(spec.mode, Mode::Replicated { .. })
+}
+
+/// The revision on which an edit depends. It moves past the autoscaler's changes, which do not conflict with the edit.
+async fn revision_after_autoscaling(
+    run: &mut Run,
+    before: &[ServiceSpec],
+    edited: &[Declared],
+    revision: u64,
+) -> Result<u64, Failure> {
+    // Nothing is known about the earlier state of a service that was added in the editor.
+    if edited.len() > before.len() || before.iter().all(|spec| spec.scale.is_none()) {
+        return Ok(revision);
+    }
+    let names: Vec<String> = before.iter().map(|spec| spec.name.to_string()).collect();
+    let (views, newest) = fetch_all(run, &names).await?;
+    let is_same = |(view, old): (pb::ServiceView, &ServiceSpec)| {
+        complete_spec(view).is_ok_and(|now| {
+            let mode = if now.scale.is_some() { old.mode } else { now.mode };
+            ServiceSpec { mode, ..now } == *old
+        })
+    };
+    Ok(if views.into_iter().zip(before).all(is_same) { newest } else { revision })
 }
 
 /// What an agent finds wrong in a declaration, with file and line where they are known.
@@ -201,6 +238,10 @@ async fn declare(
         Verdict::all(std::iter::once(running.evaluate(status, now)).chain(pruned))
     })
     .await;
+    let result = match result {
+        Ok(status) => until_files_are_current(run, services, &applied).await.map(|()| status),
+        Err(failure) => Err(failure),
+    };
     if structured {
         run.out.show(&applied)?;
     }
@@ -209,6 +250,25 @@ async fn declare(
     {
         run.out.warn(&problem.message);
     }
+    note_next_steps(run, &applied);
+    Ok(Exit::Done)
+}
+
+/// An unchanged service is checked too, so that repeating a failed `apply` does not report success.
+async fn until_files_are_current(
+    run: &mut Run,
+    services: &[Declared],
+    applied: &Applied,
+) -> Result<(), Failure> {
+    // The instances of a new service started with their files.
+    let existing = applied.services.iter().filter(|service| service.result != "created");
+    let existing: BTreeSet<&str> = existing.map(|service| service.name.as_str()).collect();
+    let specs = services.iter().map(|declared| &declared.spec);
+    let specs: Vec<&ServiceSpec> = specs.filter(|spec| existing.contains(spec.name.as_str())).collect();
+    wait::files::until_current(run, specs.into_iter(), applied.revision).await
+}
+
+fn note_next_steps(run: &Run, applied: &Applied) {
     let statuses = || applied.services.iter().filter_map(|service| service.status.as_ref());
     for service in statuses().filter(|service| service.awaits_approval()) {
         run.out.note(&format!(
@@ -224,5 +284,4 @@ async fn declare(
         run.out
             .note(&format!("{} remains stopped; start it with 'musterctl service start {0}'", service.name));
     }
-    Ok(Exit::Done)
 }

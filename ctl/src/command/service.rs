@@ -24,6 +24,8 @@ use crate::render::plan::Explanation;
 use crate::render::service::Exported;
 use crate::wait::service::Instance;
 
+mod endpoints;
+pub mod files;
 pub mod lifecycle;
 pub mod promotion;
 pub mod specs;
@@ -98,6 +100,8 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
             Ok(Exit::Done)
         }
         ServiceVerb::Show { services } => specs::show(run, &services).await,
+        ServiceVerb::Endpoints(args) => endpoints::list(run, &args).await,
+        ServiceVerb::Files { service } => files::list(run, &service).await,
         ServiceVerb::Export { services } => specs::export(run, &services).await,
         ServiceVerb::Apply { files, if_revision, prune, detach } => {
             apply::apply(run, &files.files, apply::ApplyOptions { if_revision, prune, detach }).await
@@ -109,6 +113,9 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Start(args) => lifecycle::act(run, &args.args, Act::Wanted(true), "is started").await,
         ServiceVerb::Restart(args) => {
             lifecycle::act(run, &args.args, Act::Restart(true), "is restarted").await
+        }
+        ServiceVerb::Scale { names, auto: true, detach, .. } => {
+            lifecycle::autoscale(run, names, detach).await
         }
         ServiceVerb::Scale { names, detach, .. } => lifecycle::scale(run, &names, detach).await,
         ServiceVerb::Switchover(args) => promotion::switchover(run, &args).await,

@@ -27,12 +27,8 @@ impl View for Event {
         let time = Paint::Dim.on(&self.time, screen);
         let kind = paint(self).on(&format!("{:<17}", self.kind), screen);
         let cursor = if screen.wide { format!("{:<10}  ", self.cursor) } else { String::new() };
-        let mut text = format!("{cursor}{time}  {kind}  {}\n", one_line(&self.message));
-        for line in self.changes.iter().flat_map(change::lines) {
-            let paint = if line.starts_with('+') { Paint::Good } else { Paint::Bad };
-            text.push_str(&format!("    {}\n", paint.on(&line, screen)));
-        }
-        text
+        let changes = change::text(&self.changes, screen);
+        format!("{cursor}{time}  {kind}  {}\n{changes}", one_line(&self.message))
     }
 
     fn names(&self) -> Vec<String> {

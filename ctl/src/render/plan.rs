@@ -79,6 +79,10 @@ fn text(plan: &Plan, all_nodes: bool, screen: &Screen) -> String {
             text.push_str(&format!("\n{}\n", Paint::Bold.on(subject(item), screen)));
             text.push_str(&refusals_text(item, screen));
         }
+        if !item.file_changes.is_empty() {
+            text.push_str(&format!("\n{}\n", Paint::Bold.on(subject(item), screen)));
+            text.push_str(&super::change::text(&item.file_changes, screen));
+        }
     }
     if !plan.summary.is_empty() {
         if !text.is_empty() {

@@ -6,7 +6,7 @@ use muster_core::spec::file::ServiceFile;
 use muster_view::service::{Instance, Rollout, Service, ServiceDetail, ServiceList};
 use serde::Serialize;
 
-use super::replication;
+use super::{endpoint, replication};
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 use crate::time_format;
@@ -125,8 +125,11 @@ pub fn instances_table(instances: &[Instance], screen: &Screen) -> String {
             (None, Some(reason)) => reason.clone(),
             (None, None) => String::new(),
         };
-        let remark = if instance.outdated { format!("to be replaced; {remark}") } else { remark };
-        let remark = if instance.superseded { format!("being replaced; {remark}") } else { remark };
+        let remark = match (instance.superseded, instance.outdated) {
+            (true, _) => format!("being replaced; {remark}"),
+            (false, true) => format!("to be replaced; {remark}"),
+            (false, false) => remark,
+        };
         table.row([
             instance.id.as_str().into(),
             instance.node.clone().unwrap_or_default().into(),
@@ -157,6 +160,25 @@ fn processes_table(instances: &[Instance], screen: &Screen) -> String {
     if table.is_empty() { String::new() } else { table.draw(screen) }
 }
 
+fn add_autoscaling(head: &mut Table, service: &Service, screen: &Screen) {
+    let Some(autoscaling) = &service.autoscaling else { return };
+    head.row(["autoscaling".into(), autoscaling.policy().into()]);
+    if autoscaling.paused {
+        let text = format!("paused; resume with 'musterctl service scale {} --auto'", service.name);
+        head.row(["".into(), Cell::painted(text, Paint::Warn)]);
+    } else if let Some(message) = &autoscaling.message {
+        head.row(["".into(), message.as_str().into()]);
+    }
+    if autoscaling.unplaced > 0 {
+        let text = format!("no node has room for {} of the instances", autoscaling.unplaced);
+        head.row(["".into(), Cell::painted(text, Paint::Bad)]);
+    }
+    if let Some(load) = autoscaling.load() {
+        let age = autoscaling.sampled_ms.map(|at| format!(" ({})", time_format::relative(at, screen.now_ms)));
+        head.row(["load".into(), format!("{load}{}", age.unwrap_or_default()).into()]);
+    }
+}
+
 /// The hint shown when there are no services.
 pub const NO_SERVICES: &str = "no services yet; try: musterctl service init exec > orders.toml\n";
 
@@ -182,6 +204,10 @@ impl View for ServiceDetail {
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
         head.row(["instances".into(), counts.into()]);
+        add_autoscaling(&mut head, service, screen);
+        for port in &service.ports {
+            head.row(["port".into(), endpoint::port_text(port).into()]);
+        }
         if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
             replication::add_summary(&mut head, replicas);
         }

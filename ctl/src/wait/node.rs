@@ -44,7 +44,7 @@ fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) 
         let blocked = drain.blocked.iter().find(|blocked| blocked.instance == instance.id);
         left.push(match blocked {
             Some(blocked) => format!("{}, which is blocked: {}", instance.id, blocked.reason),
-            None => format!("{} ({})", instance.id, instance.state),
+            None => format!("{} ({})", instance.id, super::service::state_of(instance)),
         });
     }
     if left.is_empty() {

@@ -7,7 +7,7 @@ use muster_proto::v1 as pb;
 use tokio::time::Instant;
 
 use super::node::is_over;
-use super::{Verdict, replication, rollout};
+use super::{Verdict, draining, replication, rollout};
 use crate::failure::Failure;
 use crate::run::find_service;
 
@@ -129,19 +129,19 @@ impl Running {
             return Vec::new();
         }
         let since = self.since.max(service.rollout);
-        let (mut missing, mut ended) = (Vec::<String>::new(), 0);
+        let (mut missing, mut ended) = (self.draining_predecessors(service), 0);
         let awaits_approval = rollout::awaits_approval(service) && !self.patient;
         for instance in service.instances.iter().filter(|instance| !instance.superseded) {
             let is_outdated = instance.outdated || instance.generation < since;
             let place = place(instance);
             if instance.unwanted {
                 if self.alone && !is_over(&instance.state) {
-                    missing.push(format!("{place} to stop"));
+                    missing.push(to_stop(instance));
                 }
             } else if instance.node.is_empty() {
                 missing.push(format!("{place}{}", after_colon(&instance.message)));
             } else if is_outdated && !awaits_approval {
-                missing.push(format!("{place} to be replaced ({})", instance.state));
+                missing.push(format!("{place} to be replaced ({})", state_of(instance)));
             } else if has_ended(instance) && !self.patient {
                 ended += 1;
             } else if instance.state != "running" {
@@ -178,6 +178,26 @@ impl Running {
         }
         missing
     }
+
+    /// The replaced instances that still drain their connections. A rollout takes its next step only after them.
+    fn draining_predecessors(&self, service: &pb::ServiceStatus) -> Vec<String> {
+        if draining::limit(service).is_zero() {
+            return Vec::new();
+        }
+        let stopping = service.instances.iter().filter(|i| i.superseded && i.state == "stopping");
+        stopping.filter(|instance| self.alone || !instance.unwanted).map(to_stop).collect()
+    }
+}
+
+fn to_stop(instance: &pb::InstanceStatus) -> String {
+    let message = if instance.state == "stopping" { instance.message.as_str() } else { "" };
+    format!("{} to stop{}", place(instance), after_colon(message))
+}
+
+/// The state of an instance, with the step that a stopping one is at.
+pub(super) fn state_of(instance: &pb::InstanceStatus) -> String {
+    let message = if instance.state == "stopping" { instance.message.as_str() } else { "" };
+    format!("{}{}", instance.state, after_colon(message))
 }
 
 /// Whether all tasks of an instance have ended in order and are not started again.
@@ -215,7 +235,7 @@ pub fn gone(status: &pb::ClusterStatus, name: &str) -> Verdict {
 fn still_active(service: &pb::ServiceStatus) -> Vec<String> {
     // A lost instance may still run on a host that is cut off.
     let is_active = |i: &&pb::InstanceStatus| !matches!(i.state.as_str(), "stopped" | "failed");
-    service.instances.iter().filter(is_active).map(|i| format!("{} ({})", place(i), i.state)).collect()
+    service.instances.iter().filter(is_active).map(|i| format!("{} ({})", place(i), state_of(i))).collect()
 }
 
 fn place(instance: &pb::InstanceStatus) -> String {

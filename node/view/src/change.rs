@@ -10,7 +10,7 @@ use serde_json::Value;
 /// A key whose value differs between two service specs.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Change {
-    /// Dotted path within the service; tasks are identified by name.
+    /// Dotted path within the service; tasks and ports are identified by name, and files by their quoted path.
     pub key: String,
     /// The old value; null if the key was not set.
     pub before: Option<Value>,
@@ -18,9 +18,20 @@ pub struct Change {
     pub after: Option<Value>,
 }
 
-/// Returns the keys that differ between two service specs.
+impl Change {
+    /// Returns whether the key belongs to a file of a task.
+    pub fn is_of_file(&self) -> bool {
+        self.key.starts_with("task.") && self.key.contains(".files.\"")
+    }
+}
+
+/// Returns the keys that differ between two service specs. The count of an autoscaled service is not part of its spec.
 pub fn changes(before: &ServiceEntry, after: &ServiceEntry) -> Vec<Change> {
-    let (mut old, new) = (keys(before), keys(after));
+    let (mut old, mut new) = (keys(before), keys(after));
+    if after.scale.is_some() {
+        old.remove("count");
+        new.remove("count");
+    }
     let mut all: Vec<Change> = Vec::new();
     for (key, after) in new {
         let before = old.remove(&key);
@@ -54,6 +65,12 @@ fn collect(path: String, value: Value, found: &mut BTreeMap<String, Value>) {
                 collect(below(&name), item, found);
             }
         }
+        Value::Array(items) if path.ends_with(".files") && items.iter().all(Value::is_object) => {
+            for mut item in items {
+                let file = item.as_object_mut().and_then(|table| table.remove("path")).unwrap_or_default();
+                collect(below(&file.to_string()), item, found);
+            }
+        }
         value => drop(found.insert(path, value)),
     }
 }
@@ -79,5 +96,24 @@ mod tests {
         ]);
         assert_eq!(serde_json::to_value(found).unwrap(), expected);
         assert_eq!(changes(&after, &after), []);
+    }
+
+    #[test]
+    fn the_count_of_an_autoscaled_service_is_no_change() {
+        let scaled = |count: u32| entry(&format!("count = {count}\n[scale]\nmin = 1\n"));
+        assert_eq!(changes(&scaled(2), &scaled(5)), []);
+        assert!(changes(&scaled(5), &entry("count = 2")).iter().any(|change| change.key == "count"));
+    }
+
+    #[test]
+    fn files_are_compared_by_path() {
+        let file =
+            |path: &str, content: &str| format!("[[task.files]]\npath = {path:?}\ncontent = {content:?}\n");
+        let service = |files: [String; 2]| entry(&format!("[[task]]\nname = \"main\"\n{}", files.concat()));
+        let before = service([file("a.conf", "1"), file("b.conf", "2")]);
+        let found = changes(&before, &service([file("b.conf", "3"), file("a.conf", "1")]));
+        let keys: Vec<&str> = found.iter().map(|change| change.key.as_str()).collect();
+        assert_eq!(keys, ["task.main.files.\"b.conf\".content"]);
+        assert!(found[0].is_of_file());
     }
 }

@@ -12,13 +12,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub mod audit;
+pub mod autoscaling;
 pub mod backup;
 pub mod bearer;
 pub mod calls;
 pub mod cert;
 pub mod change;
+pub mod endpoint;
 pub mod event;
 pub mod fence;
+pub mod files;
 pub mod hook;
 pub mod node;
 pub mod outcome;

@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::change::Change;
 use crate::some;
 
 /// `service plan`, `simulate`, `drain`, `rebalance`, `check`.
@@ -40,6 +41,9 @@ pub struct Item {
     pub reason: Option<String>,
     /// The scheduler's verdict for each node.
     pub refusals: Vec<Refusal>,
+    /// The differences in the files of a changed service; only from `service plan`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub file_changes: Vec<Change>,
 }
 
 /// The scheduler's verdict on one node for one instance.
@@ -84,6 +88,7 @@ impl From<pb::PlanItem> for Item {
             action: wire.action,
             reason: some(&wire.reason),
             refusals: wire.refusals.into_iter().map(refusal).collect(),
+            file_changes: Vec::new(),
         }
     }
 }

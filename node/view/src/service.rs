@@ -7,6 +7,8 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::autoscaling::Autoscaling;
+use crate::endpoint::Port;
 use crate::replication::Replication;
 use crate::{some, time};
 
@@ -40,6 +42,12 @@ pub struct Service {
     /// The primary and the standbys; present only for promotable services.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// The named ports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<Port>,
+    /// The settings and the latest sample; present only for autoscaled services.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<Autoscaling>,
 }
 
 /// The progress of a rolling update or restart.
@@ -99,6 +107,7 @@ impl From<pb::ServiceStatus> for Service {
     fn from(wire: pb::ServiceStatus) -> Self {
         Self {
             name: wire.name,
+            ports: Port::all(wire.ports, &wire.mode),
             mode: wire.mode,
             wanted: wire.wanted,
             running: wire.running,
@@ -111,6 +120,7 @@ impl From<pb::ServiceStatus> for Service {
             priority: wire.priority,
             instances: wire.instances.into_iter().map(Instance::from).collect(),
             replication: wire.replication.map(Replication::from),
+            autoscaling: wire.autoscaling.map(Autoscaling::from),
         }
     }
 }

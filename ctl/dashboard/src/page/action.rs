@@ -42,7 +42,14 @@ pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>
         }
         (Action::Scale, Some(found)) => {
             let count = html! { label { "Instances" input type="number" name="count" min="0" value=(found.wanted) required; } };
-            frame("Scale", &service, "Sets the number of instances.", count)
+            let description = match found.autoscaling {
+                Some(_) => "Sets the number of instances, and pauses autoscaling until you resume it.",
+                None => "Sets the number of instances.",
+            };
+            frame("Scale", &service, description, count)
+        }
+        (Action::Autoscale, _) => {
+            frame("Autoscale", &service, "Lets the number of instances follow the load again.", html! {})
         }
         (Action::Move, Some(found)) => {
             frame("Move", &service, "Moves one instance to another node.", move_fields(context, found))

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::recoveries::{Recovery, RecoveryList};
 use muster_view::service::{Instance, Service};
 
-use super::{events, failover, placement, recoveries, replication, services};
+use super::{autoscaling, endpoints, events, failover, placement, recoveries, replication, services};
 use crate::route::{Action, Page, Tab, encode};
 use crate::state::{self, Tone};
 use crate::text::{self, duration, number};
@@ -33,8 +34,8 @@ pub struct Spec {
 /// The selected tab and its data.
 #[derive(Clone, Copy)]
 pub enum Content<'a> {
-    /// The summary, with the recoveries of all services.
-    Summary(Loaded<'a, RecoveryList>),
+    /// The summary, with the recoveries of all services and the endpoints of this one.
+    Summary(Loaded<'a, RecoveryList>, Loaded<'a, [Endpoint]>),
     /// Live logs, which the browser streams.
     Logs,
     /// The service's events, oldest first.
@@ -50,7 +51,7 @@ pub fn render(context: &Context<'_>, name: &str, content: Content<'_>) -> Markup
         return super::not_found(context, format!("There is no service {name}"), hint);
     };
     let (selected, body) = match content {
-        Content::Summary(recoveries) => (Tab::Summary, summary(context, service, recoveries)),
+        Content::Summary(recoveries, found) => (Tab::Summary, summary(context, service, recoveries, found)),
         Content::Logs => (Tab::Logs, logs(context, service)),
         Content::Events(all) => (Tab::Events, events::card(context, all, &format!(" --service {name}"))),
         Content::Spec(loaded) => (Tab::Spec, spec(context, service, loaded)),
@@ -91,7 +92,12 @@ fn actions(context: &Context<'_>, service: &Service) -> Markup {
     }
 }
 
-fn summary(context: &Context<'_>, service: &Service, list: Loaded<'_, RecoveryList>) -> Markup {
+fn summary(
+    context: &Context<'_>,
+    service: &Service,
+    list: Loaded<'_, RecoveryList>,
+    found: Loaded<'_, [Endpoint]>,
+) -> Markup {
     let own = recoveries::newest_first(
         list.iter().flat_map(|l| &l.recoveries).filter(|r| r.service == service.name),
     );
@@ -112,7 +118,9 @@ fn summary(context: &Context<'_>, service: &Service, list: Loaded<'_, RecoveryLi
         dl.stats.card data-section="tiles" { (placement_tiles(service)) (recovery_tiles(&own, list.is_ok())) }
         (rollout(service))
         @if let Some(status) = &service.replication { (replication::card(status)) }
+        @if let Some(status) = &service.autoscaling { (autoscaling::card(context, &service.name, status)) }
         (instances_card(context, &instances, true))
+        @if !service.ports.is_empty() { (endpoints::card(context, service, found)) }
         @if let Some(last) = own.first() {
             (failover::phases(context, last, &html! { a.more href=(failover::href(last)) { "Open the recovery" } }))
         }

@@ -83,7 +83,7 @@ pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> 
     if !matches!(act, Act::Wanted(_)) {
         running = running.or_stopped();
     }
-    if matches!(act, Act::Scale(_)) {
+    if matches!(act, Act::Scale(_) | Act::Autoscale(_)) {
         running = running.alone();
     }
     if let Some((_, first)) = asked.0.first() {
@@ -93,7 +93,30 @@ pub async fn act(run: &mut Run, args: &WaitingArgs, act: Act, message: &str) -> 
         }
     }
     wait::until(run, |status, now| running.evaluate(status, now)).await?;
+    if matches!(act, Act::Rollback(_) | Act::RollbackTo(_) | Act::Rollout(_)) {
+        until_files_are_current(run, &asked.names()).await?;
+    }
     asked.done(run, message)
+}
+
+/// Waits for the files of the specs that are now in force.
+async fn until_files_are_current(run: &mut Run, names: &[String]) -> Result<(), Failure> {
+    let request = pb::ListServicesRequest { names: names.to_vec(), ..Default::default() };
+    let reply = run.client.list_services(request).await?;
+    // A spec of a newer version may not be readable here.
+    let stored = reply.services.into_iter().filter_map(|view| specs::to_spec(view.spec?).ok());
+    wait::files::until_current(run, stored.collect::<Vec<_>>().iter(), reply.revision).await
+}
+
+/// Resumes autoscaling.
+pub async fn autoscale(run: &mut Run, services: Vec<String>, detach: bool) -> Result<Exit, Failure> {
+    if let [_, .., last] = services.as_slice()
+        && last.parse::<u32>().is_ok()
+        && find_service(&run.client.get_status(false).await?, last).is_err()
+    {
+        return Err(Failure::Usage("specify either a number of instances or --auto, not both".to_owned()));
+    }
+    act(run, &WaitingArgs { services, detach }, Act::Autoscale(true), "is scaled automatically again").await
 }
 
 /// Changes how many instances there are.

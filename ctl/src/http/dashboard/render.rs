@@ -123,7 +123,11 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
 async fn service(context: &Context<'_>, source: &Source<'_>, name: &str, tab: Tab) -> String {
     let render = |content: Content<'_>| finish(page::service::render(context, name, content));
     match tab {
-        Tab::Summary => render(Content::Summary(loaded(&source.recoveries().await))),
+        Tab::Summary if context.service(name).is_some_and(|service| !service.ports.is_empty()) => {
+            let (recoveries, endpoints) = tokio::join!(source.recoveries(), source.endpoints(name));
+            render(Content::Summary(loaded(&recoveries), slice(&endpoints)))
+        }
+        Tab::Summary => render(Content::Summary(loaded(&source.recoveries().await), Ok(&[]))),
         Tab::Logs => render(Content::Logs),
         Tab::Events => render(Content::Events(slice(&source.events(Some(name), None).await))),
         Tab::Spec => render(Content::Spec(loaded(&source.spec(name).await))),

@@ -12,6 +12,7 @@ use muster_dashboard::page::service::Spec;
 use muster_dashboard::page::what_if::{Loss, Simulation};
 use muster_proto::v1 as pb;
 use muster_view::audit::Record;
+use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::plan::Plan;
 use muster_view::recoveries::{IN_PROGRESS, RecoveryList};
@@ -46,6 +47,7 @@ pub(super) struct Caches {
     events: Cache<Vec<Event>>,
     audit: Cache<Vec<Record>>,
     specs: Cache<Spec>,
+    endpoints: Cache<Vec<Endpoint>>,
     placements: Cache<Plan>,
     simulations: Cache<Simulation>,
     risks: Cache<(Cases, Vec<Simulation>)>,
@@ -154,6 +156,16 @@ impl Source<'_> {
             Ok(to_spec(name, self.client(READ_LIMIT).list_services(request).await?)?)
         };
         self.caches.specs.get(name.to_owned(), self.read_validity(), read).await
+    }
+
+    /// The endpoints of a service, ready or not.
+    pub async fn endpoints(&self, name: &str) -> Shared<Vec<Endpoint>> {
+        let read = async {
+            let request = pb::ListEndpointsRequest { service: name.to_owned(), stale: self.is_stale() };
+            let reply = self.client(READ_LIMIT).list_endpoints(request).await?;
+            Ok(reply.services.into_iter().flat_map(|service| service.endpoints).map(Endpoint::from).collect())
+        };
+        self.caches.endpoints.get(name.to_owned(), self.read_validity(), read).await
     }
 
     /// The scheduler's verdicts for one instance.

@@ -267,3 +267,19 @@ fn what_was_replaced_has_to_stop_and_what_is_done_needs_no_health() {
     look.services[0].instances.push(old);
     assert_eq!(waits_for(running.evaluate(&look, Instant::now())), ["the old instances of web to stop"]);
 }
+
+#[test]
+fn a_replaced_instance_is_awaited_while_it_drains() {
+    let old = pb::InstanceStatus {
+        superseded: true,
+        message: "draining connections".into(),
+        ..instance("web/0", "n1", "stopping", 5)
+    };
+    let others = [instance("web/0", "n3", "running", 12), instance("web/1", "n2", "running", 6)];
+    let mut status = status("running", 2, 10, std::iter::once(old).chain(others).collect());
+    status.services[0].ports.push(pb::NamedPort { drain_ms: Some(10_000), ..Default::default() });
+    assert_eq!(
+        waits_for(Running::new(vec!["web".to_owned()]).evaluate(&status, Instant::now())),
+        ["web/0 on n1 to stop: draining connections", "web/1 on n2 to be replaced (running)"]
+    );
+}

@@ -1,7 +1,9 @@
 //! Routes for services and their instances.
 
 use muster_view::calls::Called;
+use muster_view::endpoint::EndpointList;
 use muster_view::event::{Event, LogLine};
+use muster_view::files::FileList;
 use muster_view::outcome::{Applied, Outcomes};
 use muster_view::plan::Plan;
 use muster_view::rollout::Progress;
@@ -49,6 +51,22 @@ pub(super) const SERVICES: &[Route] = &[
         .named()
         .flags(&["stale"])
         .returns::<ServiceDetail>(),
+    Route::new("listEndpoints", "GET /v1/endpoints", "service endpoints")
+        .summary("List the ready endpoints of all services that have named ports")
+        .viewer(&["ListEndpoints"])
+        .flags(&["port", "all", "stale"])
+        .returns::<EndpointList>(),
+    Route::new("getEndpoints", "GET /v1/services/{service}/endpoints", "service endpoints")
+        .viewer(&["ListEndpoints"])
+        .named()
+        .flags(&["port", "all", "stale"])
+        .returns::<EndpointList>(),
+    Route::new("getFiles", "GET /v1/services/{service}/files", "service files")
+        .summary("Show the state of a service's files on its hosts")
+        .viewer(&["ListServices", "ListFiles"])
+        .named()
+        .flags(&["stale"])
+        .returns::<FileList>(),
     action("removeService", "DELETE /v1/services/{service}", "service remove")
         .summary("Stop a service and remove it from the cluster")
         .confirms(),
@@ -72,6 +90,9 @@ pub(super) const SERVICES: &[Route] = &[
     action("restartService", "POST /v1/services/{service}/restart", "service restart"),
     action("scaleService", "POST /v1/services/{service}/scale", "service scale")
         .operands(&[Name(""), Required("count", Kind::COUNT, "Number of instances")]),
+    action("resumeAutoscaling", "POST /v1/services/{service}/autoscale", "service scale")
+        .summary("Resume autoscaling after a manual change of the number of instances")
+        .fixed(&["--auto"]),
     placement("moveInstance", "POST /v1/services/{service}/move", "move"),
     placement("failOverInstance", "POST /v1/services/{service}/failover", "failover"),
     action("rollBackService", "POST /v1/services/{service}/rollback", "service rollback").flags(&["to"]),

@@ -1,0 +1,82 @@
+//! Named ports and endpoints as text.
+
+use muster_view::endpoint::{Endpoint, EndpointList, Port, address_port};
+
+use crate::output::table::Cell;
+use crate::output::{Paint, Screen, Table, View};
+use crate::time_format;
+
+/// Describes a named port on one line.
+pub fn port_text(port: &Port) -> String {
+    let parts = [
+        Some(format!("{} {}", port.name, port.port)),
+        port.role.as_ref().map(|role| format!("role {role}")),
+        port.publish.map(|publish| format!("published on {publish}")),
+        port.proxy_protocol.then(|| "PROXY protocol".to_owned()),
+        (port.drain_ms > 0).then(|| format!("drains for up to {}", time_format::limit(port.drain_ms))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+/// The port name and the address of each row of an endpoint.
+fn rows(endpoint: &Endpoint) -> Vec<(&str, String)> {
+    if endpoint.ports.is_empty() || endpoint.addresses.is_empty() {
+        return vec![("", endpoint.addresses.join(", "))];
+    }
+    let ports = endpoint.ports.iter();
+    let rows = ports.flat_map(|(name, port)| {
+        endpoint.addresses.iter().map(move |address| (name.as_str(), address_port(address, *port)))
+    });
+    rows.collect()
+}
+
+fn state_cell(endpoint: &Endpoint) -> Cell {
+    let paint = match endpoint.state.as_str() {
+        "ready" => Paint::Good,
+        "lost" | "no_address" => Paint::Bad,
+        _ => Paint::Warn,
+    };
+    Cell::painted(endpoint.state.as_str(), paint)
+}
+
+impl View for EndpointList {
+    fn table(&self, screen: &Screen) -> String {
+        if self.services.is_empty() {
+            return "no service has named ports; add [[service.port]] to a service file\n".to_owned();
+        }
+        let table = Table::new().shrinks("INSTANCE").shrinks("NODE").wide("GENERATION").fixed("ROLE");
+        let mut table = table.shrinks("PORT").fixed("ADDRESS").fixed("STATE").wraps("REASON");
+        for endpoint in self.services.iter().flat_map(|service| &service.endpoints) {
+            for (port, address) in rows(endpoint) {
+                table.row([
+                    endpoint.instance.as_str().into(),
+                    endpoint.node.as_str().into(),
+                    endpoint.generation.to_string().into(),
+                    endpoint.role.clone().unwrap_or_default().into(),
+                    port.into(),
+                    address.into(),
+                    state_cell(endpoint),
+                    endpoint.reason.clone().unwrap_or_default().into(),
+                ]);
+            }
+        }
+        let mut text = if table.is_empty() { String::new() } else { table.draw(screen) };
+        for service in self.services.iter().filter(|service| service.endpoints.is_empty()) {
+            text.push_str(&format!("service {} has no ready endpoints\n", service.service));
+        }
+        text
+    }
+
+    /// ADDRESS:PORT for each port of each endpoint; only the address if the service has no named ports.
+    fn names(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for service in &self.services {
+            for endpoint in &service.endpoints {
+                let is_bare = service.ports.is_empty() && endpoint.ports.is_empty();
+                names.extend(endpoint.addresses.first().filter(|_| is_bare).cloned());
+                names.extend(endpoint.address_port.values().cloned());
+            }
+        }
+        names
+    }
+}

@@ -1,0 +1,233 @@
+//! Finds the records of a name. The cost of a lookup depends only on the size of the service that it names.
+//!
+//! Names of services and nodes may contain dots, so a name is matched from the right.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use domain::base::iana::{Class, Rtype};
+use muster_core::id::{NodeName, ServiceName, SlotId};
+use muster_core::spec::{Mode, ServedBy};
+use muster_core::state::State;
+use muster_core::state::endpoint::Endpoint;
+use muster_core::state::service::Service;
+
+use crate::request::Question;
+use crate::zone::Name;
+use crate::{Freshness, View};
+
+/// The content of a response.
+pub(crate) enum Answer {
+    /// A or AAAA records; at least one.
+    Addresses(Vec<IpAddr>),
+    /// SRV records; at least one.
+    Targets(Vec<Target>),
+    Soa,
+    /// The NS record, with the addresses of this node.
+    NameServer(Vec<IpAddr>),
+    /// The minimal answer to the type ANY (RFC 8482).
+    Any,
+    /// The name exists, but has no records of this type.
+    Empty,
+    UnknownName,
+    Failure(Failure),
+}
+
+/// An SRV record and the addresses of its target.
+pub(crate) struct Target {
+    pub(crate) name: Name,
+    pub(crate) port: u16,
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
+/// Why a query has no authoritative answer.
+#[derive(Clone, Copy)]
+pub(crate) enum Failure {
+    Malformed,
+    Opcode,
+    EdnsVersion,
+    OtherZone,
+    Transfer,
+    Starting,
+    Stale,
+    TooLarge,
+}
+
+impl Answer {
+    pub(crate) fn shuffle(&mut self, seed: u64) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        match self {
+            Self::Addresses(addresses) => rng.shuffle(addresses),
+            Self::Targets(targets) => rng.shuffle(targets),
+            _ => {}
+        }
+    }
+}
+
+/// The records of a name that exists.
+enum Records {
+    Apex,
+    Addresses(Vec<IpAddr>),
+    Targets(Vec<Target>),
+    /// The name exists only because names below it do.
+    None,
+}
+
+/// A name that exists.
+struct Entry {
+    records: Records,
+    /// Whether it leads to an exclusive instance or a primary, whose former address must not be given out.
+    needs_current_state: bool,
+}
+
+impl Entry {
+    fn lenient(records: Records) -> Self {
+        Self { records, needs_current_state: false }
+    }
+
+    fn parent_if(exists: bool) -> Option<Self> {
+        exists.then_some(Self::lenient(Records::None))
+    }
+}
+
+pub(crate) fn answer(view: &View, question: &Question) -> Answer {
+    let name = view.zone.relative(question.qname()).filter(|_| question.qclass() == Class::IN);
+    let Some(name) = name else { return Answer::Failure(Failure::OtherZone) };
+    let rtype = question.qtype();
+    if rtype == Rtype::AXFR || rtype == Rtype::IXFR {
+        return Answer::Failure(Failure::Transfer);
+    }
+    if view.freshness == Freshness::Starting {
+        return Answer::Failure(Failure::Starting);
+    }
+    let is_current = view.freshness == Freshness::Current;
+    match find(view, &name) {
+        Some(entry) if is_current || !entry.needs_current_state => select(view, entry.records, rtype),
+        None if is_current => Answer::UnknownName,
+        // A resolver believes NXDOMAIN, but tries another server after SERVFAIL.
+        Some(_) | None => Answer::Failure(Failure::Stale),
+    }
+}
+
+fn select(view: &View, records: Records, rtype: Rtype) -> Answer {
+    match (records, rtype) {
+        (Records::Apex, Rtype::SOA) => Answer::Soa,
+        (Records::Apex, Rtype::NS) => {
+            let node = view.index.node(&view.state, &view.zone.node);
+            Answer::NameServer(node.map(|node| node.service_addresses()).unwrap_or_default())
+        }
+        (Records::Addresses(all), Rtype::A | Rtype::AAAA) => {
+            // Instances on the same node share its addresses.
+            let wanted: BTreeSet<IpAddr> =
+                all.into_iter().filter(|address| address.is_ipv4() == (rtype == Rtype::A)).collect();
+            if wanted.is_empty() { Answer::Empty } else { Answer::Addresses(wanted.into_iter().collect()) }
+        }
+        (Records::Targets(targets), Rtype::SRV) if !targets.is_empty() => Answer::Targets(targets),
+        (Records::Apex | Records::Addresses(_) | Records::Targets(_), Rtype::ANY) => Answer::Any,
+        _ => Answer::Empty,
+    }
+}
+
+/// `name` is relative to the apex.
+fn find(view: &View, name: &str) -> Option<Entry> {
+    match name.rsplit_once('.') {
+        None if name.is_empty() => Some(Entry::lenient(Records::Apex)),
+        None => Entry::parent_if(["service", "instance", "node"].contains(&name)),
+        Some((rest, "service")) => find_service(view, rest),
+        Some((rest, "instance")) => find_instance(&view.state, rest).or_else(|| {
+            Entry::parent_if(service(&view.state, rest).is_some() || view.index.is_service_parent(rest))
+        }),
+        Some((rest, "node")) => {
+            let node = NodeName::new(rest).ok().and_then(|name| view.index.node(&view.state, &name));
+            let entry = node.map(|node| Entry::lenient(Records::Addresses(node.service_addresses())));
+            entry.or_else(|| Entry::parent_if(view.index.is_node_parent(rest)))
+        }
+        Some(_) => None,
+    }
+}
+
+fn service<'a>(state: &'a State, name: &str) -> Option<&'a Service> {
+    state.services.get(&ServiceName::new(name).ok()?).map(AsRef::as_ref)
+}
+
+fn find_service(view: &View, name: &str) -> Option<Entry> {
+    let state = &*view.state;
+    if let Some(service) = service(state, name) {
+        return Some(addresses(state, service, ServedBy::Primary));
+    }
+    let promotable = |name| service(state, name).filter(|service| service.spec.mode.is_promotable());
+    let entry = name.split_once('.').and_then(|(first, rest)| match first {
+        "primary" => Some(addresses(state, promotable(rest)?, ServedBy::Primary)),
+        "replica" => Some(addresses(state, promotable(rest)?, ServedBy::Replica)),
+        "_tcp" => Entry::parent_if(has_named_ports(state, service(state, rest)?)),
+        _ => targets(view, service(state, rest.strip_prefix("_tcp.")?)?, first.strip_prefix('_')?),
+    });
+    entry.or_else(|| Entry::parent_if(view.index.is_service_parent(name)))
+}
+
+fn has_named_ports(state: &State, service: &Service) -> bool {
+    !service.spec.named_ports.is_empty()
+        || state.endpoints(&service.spec.name).any(|endpoint| !endpoint.ports.is_empty())
+}
+
+/// Whether at most one instance may serve this role.
+fn is_exclusive(mode: Mode, role: ServedBy) -> bool {
+    mode.needs_lease() && role == ServedBy::Primary
+}
+
+/// The newest ready placement of each slot. While a replacement takes over, the slot's name leads only to the replacement, so
+/// clients have left the old instance before it stops.
+fn ready<'a>(state: &'a State, service: &'a ServiceName) -> Vec<Endpoint<'a>> {
+    let mut ready: Vec<Endpoint<'a>> = Vec::new();
+    for endpoint in state.endpoints(service).filter(Endpoint::is_ready) {
+        match ready.last_mut().filter(|last| last.slot == endpoint.slot) {
+            Some(last) if last.generation < endpoint.generation => *last = endpoint,
+            Some(_) => {}
+            None => ready.push(endpoint),
+        }
+    }
+    ready
+}
+
+fn addresses(state: &State, service: &Service, role: ServedBy) -> Entry {
+    let serving = ready(state, &service.spec.name).into_iter().filter(|endpoint| endpoint.serves(role));
+    Entry {
+        records: Records::Addresses(serving.flat_map(|endpoint| endpoint.addresses).collect()),
+        needs_current_state: is_exclusive(service.spec.mode, role),
+    }
+}
+
+fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
+    let ready = ready(&view.state, &service.spec.name);
+    // During an update, instances of the previous version may have a port that the current version lacks.
+    let mut known = service.spec.named_ports.iter().chain(ready.iter().flat_map(|endpoint| endpoint.ports));
+    let mode = service.spec.mode;
+    let needs_current_state = is_exclusive(mode, known.find(|known| known.name == port)?.served_by);
+    let mut serving = ready.iter().filter(|endpoint| endpoint.port(port).is_some());
+    let has_exclusive = serving.any(|endpoint| is_exclusive(mode, endpoint.role.unwrap_or_default()));
+    let targets = ready.into_iter().filter_map(|endpoint| {
+        let port = endpoint.port(port)?;
+        Some(Target { name: view.zone.instance_name(endpoint.slot)?, port, addresses: endpoint.addresses })
+    });
+    Some(Entry {
+        records: Records::Targets(targets.collect()),
+        needs_current_state: needs_current_state || has_exclusive,
+    })
+}
+
+fn find_instance(state: &State, name: &str) -> Option<Entry> {
+    let (number, name) = name.split_once('.')?;
+    let index = number.parse().ok().filter(|index: &u64| index.to_string() == number)?;
+    let service = service(state, name)?;
+    let id = SlotId { service: service.spec.name.clone(), index };
+    let slot = state.slots.get(&id).filter(|slot| !slot.placements.is_empty());
+    if slot.is_none() && !state.wants(&id) {
+        return None;
+    }
+    // Clients look up every target of a service, so a lookup must not visit the other slots. The clone shares all tables.
+    let slots = slot.map(|slot| (id.clone(), slot.clone())).into_iter().collect();
+    let single = State { slots, ..state.clone() };
+    let addresses = ready(&single, &id.service).into_iter().flat_map(|endpoint| endpoint.addresses).collect();
+    let needs_current_state = service.spec.mode.is_exclusive() || state.is_primary(&id);
+    Some(Entry { records: Records::Addresses(addresses), needs_current_state })
+}

@@ -1,0 +1,79 @@
+//! Determines until when this node's state counts as current.
+//!
+//! The result is a deadline, so it also passes while this task or the whole agent is stalled. It is the earlier of two times:
+//!
+//! - one lease after the last contact with a leader;
+//! - the end of this host's own lease. A leader that has lost its quorum keeps sending to the nodes on its side of a partition,
+//!   but only a majority of voters renews a lease.
+
+use std::time::Duration;
+
+use muster_api::handles::Handles;
+use muster_base::clock;
+use muster_core::problem::Problem;
+use muster_core::state::State;
+use muster_core::time::Timing;
+use muster_guard::protocol::LeasePhase;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The deadline is extended so many times in a lease, so that a few late rounds do not let it pass.
+const ROUNDS_PER_LEASE: u32 = 8;
+/// The longest time between two rounds. It bounds the delay until a node that has regained contact answers again.
+const MAX_INTERVAL: Duration = Duration::from_millis(250);
+/// So many entries may be committed but not applied, as for `/readyz`.
+const MAX_UNAPPLIED: u64 = 64;
+
+/// Keeps `current_until` of the DNS status up to date.
+pub(super) async fn track(handles: &Handles) {
+    loop {
+        let state = handles.published.state.borrow().clone();
+        let lease = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
+        let interval = (lease / ROUNDS_PER_LEASE).min(MAX_INTERVAL);
+        let previous = handles.dns.lock().current_until;
+        let by_contact = contact_deadline(handles, &state, previous, lease).await;
+        if let Some(deadline) = by_contact.or(previous) {
+            let by_lease = lease_deadline(handles, interval).await;
+            handles.dns.lock().current_until = Some(by_lease.map_or(deadline, |end| end.min(deadline)));
+        }
+        sleep(interval).await;
+    }
+}
+
+/// Returns `None` if the node is not following a leader now, or has not caught up with it.
+async fn contact_deadline(
+    handles: &Handles,
+    state: &State,
+    previous: Option<Instant>,
+    lease: Duration,
+) -> Option<Instant> {
+    let node = state.nodes.get(&handles.me)?;
+    if handles.report.borrow().problems.iter().any(Problem::stops_the_log) {
+        return None;
+    }
+    let now = clock::monotonic();
+    if !state.is_in_raft(handles.me) {
+        // The stream confirms contact only after it has caught up, and times out after half a lease of silence.
+        return handles.is_in_touch.borrow().then_some(now + lease / 2);
+    }
+    let remaining = lease.checked_sub(handles.raft.since_leader_contact()?)?;
+    let status = handles.raft.status();
+    let [committed, applied] = [status.committed, status.applied].map(|at| at.map_or(0, |at| at.index));
+    // The entry that records this start of the agent is newer than everything that happened while it was down.
+    let is_starting = previous.is_none() && node.boot != Some(handles.lease_voter.identity().boot);
+    if is_starting || committed.saturating_sub(applied) > MAX_UNAPPLIED {
+        return None;
+    }
+    if previous.is_none_or(|until| until <= now) {
+        // The first heartbeat after an interruption arrives before the entries that were missed.
+        timeout(remaining, handles.raft.recovered()).await.ok()?;
+    }
+    Some(now + remaining)
+}
+
+/// Returns `None` if the guard does not respond, which says nothing about the cluster.
+async fn lease_deadline(handles: &Handles, patience: Duration) -> Option<Instant> {
+    let asked = clock::monotonic();
+    let lease = timeout(patience, handles.agent.status()).await.ok()?.lease?;
+    let remaining_ms = if lease.phase == LeasePhase::Valid { lease.remaining_ms } else { 0 };
+    Some(asked + Duration::from_millis(remaining_ms))
+}

@@ -1,0 +1,147 @@
+//! The values that a template can use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use minijinja::Value;
+use muster_core::id::{NodeId, SecretName, ServiceName, SlotId};
+use muster_core::spec::{FileSpec, Labels, ServedBy};
+use muster_core::state::State;
+
+use crate::TemplateError;
+
+/// The names of the top-level values.
+pub(crate) const NAMES: [&str; 7] =
+    ["secrets", "endpoints", "node", "service", "instance", "index", "files_dir"];
+
+/// Everything except secrets that the templates of one task can use. Equal inputs produce equal files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inputs {
+    /// The instance.
+    pub slot: SlotId,
+    /// The name of its node.
+    pub node: String,
+    /// The address at which clients reach the node's instances.
+    pub address: Option<IpAddr>,
+    /// The node's labels.
+    pub labels: Labels,
+    /// The value of `MUSTER_FILES`.
+    pub files_dir: String,
+    /// The ready instances of the services that the files declare.
+    pub endpoints: BTreeMap<ServiceName, Vec<Endpoint>>,
+}
+
+/// A ready instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// `SERVICE-INDEX`. While an instance and its replacement are both ready, the latter is `SERVICE-INDEX-GENERATION`.
+    pub name: String,
+    /// The index of the instance.
+    pub index: u64,
+    /// The name of its node.
+    pub node: String,
+    /// The first address of its node.
+    pub address: IpAddr,
+    /// The named ports that it serves.
+    pub ports: BTreeMap<String, u16>,
+    /// Its role, if the service is promotable.
+    pub role: Option<ServedBy>,
+}
+
+impl Inputs {
+    /// Reads the inputs for these files of an instance on `node`.
+    #[must_use]
+    pub fn new(state: &State, node: NodeId, slot: &SlotId, files: &[FileSpec], files_dir: String) -> Self {
+        let services: BTreeSet<&ServiceName> = files.iter().flat_map(|file| &file.endpoints).collect();
+        let known = state.nodes.get(&node);
+        Self {
+            slot: slot.clone(),
+            node: state.name_of(node),
+            address: known.and_then(|node| node.service_addresses().first().copied()),
+            labels: known.map(|node| node.all_labels()).unwrap_or_default(),
+            files_dir,
+            endpoints: services
+                .into_iter()
+                .map(|name| (name.clone(), ready_endpoints(state, name)))
+                .collect(),
+        }
+    }
+
+    pub(crate) fn values(
+        &self,
+        file: &FileSpec,
+        secrets: &BTreeMap<&SecretName, &str>,
+    ) -> Result<Value, TemplateError> {
+        let secret = |name: &SecretName| match secrets.get(name) {
+            Some(value) => Ok((name.to_string(), *value)),
+            None => Err(TemplateError::new(format!("secret {name} is not available"))),
+        };
+        let secrets = file.secrets.iter().map(secret).collect::<Result<Vec<_>, _>>()?;
+        let endpoints = file.endpoints.iter().map(|name| {
+            (
+                name.as_str(),
+                self.endpoints.get(name).into_iter().flatten().map(Endpoint::value).collect::<Value>(),
+            )
+        });
+        let mut node = vec![("name", Value::from(&self.node)), ("labels", Value::from_pairs(&self.labels))];
+        node.extend(self.address.into_iter().flat_map(address_values));
+        let values = [
+            Value::from_pairs(secrets),
+            Value::from_pairs(endpoints),
+            Value::from_pairs(node),
+            self.slot.service.as_str().into(),
+            self.slot.to_string().into(),
+            self.slot.index.into(),
+            self.files_dir.as_str().into(),
+        ];
+        Ok(Value::from_pairs(NAMES.into_iter().zip(values)))
+    }
+}
+
+impl Endpoint {
+    fn value(&self) -> Value {
+        let ports = self.ports.iter().map(|(name, port)| (name, *port));
+        let sockets =
+            ports.clone().map(|(name, port)| (name, SocketAddr::new(self.address, port).to_string()));
+        let role = match self.role {
+            Some(ServedBy::Primary) => "primary",
+            Some(ServedBy::Replica) => "replica",
+            None => "",
+        };
+        let values = [
+            ("name", Value::from(&self.name)),
+            ("index", self.index.into()),
+            ("node", self.node.as_str().into()),
+            ("role", role.into()),
+            ("ports", Value::from_pairs(ports)),
+            ("address_port", Value::from_pairs(sockets)),
+        ];
+        Value::from_pairs(values.into_iter().chain(address_values(self.address)))
+    }
+}
+
+/// `host` is the form for URLs and for `HOST:PORT`.
+fn address_values(address: IpAddr) -> [(&'static str, Value); 2] {
+    let host = if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
+    [("address", address.to_string().into()), ("host", host.into())]
+}
+
+fn ready_endpoints(state: &State, service: &ServiceName) -> Vec<Endpoint> {
+    let mut ready: Vec<_> = state.endpoints(service).filter(|endpoint| endpoint.is_ready()).collect();
+    ready.sort_by_key(|endpoint| (endpoint.slot.index, endpoint.generation));
+    let mut endpoints: Vec<Endpoint> = Vec::new();
+    for endpoint in ready {
+        let Some(&address) = endpoint.addresses.first() else { continue };
+        let index = endpoint.slot.index;
+        let name = if endpoints.last().is_some_and(|previous| previous.index == index) {
+            format!("{service}-{index}-{}", endpoint.generation)
+        } else {
+            format!("{service}-{index}")
+        };
+        let ports = endpoint.ports.iter().filter(|port| endpoint.serves(port.served_by));
+        let ports = ports.map(|port| (port.name.clone(), port.port)).collect();
+        let node = endpoint.node.name.to_string();
+        endpoints.push(Endpoint { name, index, node, address, ports, role: endpoint.role });
+    }
+    endpoints
+}

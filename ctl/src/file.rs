@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
+use std::path::Path;
 
 use muster_core::spec::file::{ServiceEntry, ServiceFile};
 use muster_core::spec::validate::SpecError;
@@ -15,6 +16,7 @@ use crate::exit::Exit;
 mod folder;
 mod show_output;
 mod syntax;
+mod task_files;
 
 /// The name that stands for stdin.
 const STDIN: &str = "-";
@@ -143,8 +145,9 @@ pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
     let mut all: Vec<Declared> = Vec::new();
     for file in files {
         let bytes = read(file).map_err(|source| FileError::Read { file: file.to_owned(), source })?;
+        let directory = Path::new(file).parent().unwrap_or(Path::new(""));
         let file = if file == STDIN { STDIN_NAME } else { file };
-        all.extend(parse_bytes(file, &bytes)?);
+        all.extend(parse_in(directory, file, &decode(file, &bytes)?)?);
     }
     let mut seen: BTreeMap<&str, String> = BTreeMap::new();
     for declared in &all {
@@ -177,15 +180,22 @@ fn read(file: &str) -> std::io::Result<Vec<u8>> {
 /// # Errors
 /// The first thing that is wrong.
 pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Vec<Declared>, FileError> {
-    let text = muster_text::decode(bytes);
-    parse(file, &text.map_err(|wrong| FileError::Syntax { file: file.to_owned(), wrong })?)
+    parse(file, &decode(file, bytes)?)
 }
 
-/// Reads one file's services.
+fn decode(file: &str, bytes: &[u8]) -> Result<String, FileError> {
+    muster_text::decode(bytes).map_err(|wrong| FileError::Syntax { file: file.to_owned(), wrong })
+}
+
+/// Reads one file's services. The `source` of a task's file is relative to the working directory.
 ///
 /// # Errors
 /// The first thing that is wrong.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Declared>, FileError> {
+    parse_in(Path::new(""), file, text)
+}
+
+fn parse_in(directory: &Path, file: &str, text: &str) -> Result<Vec<Declared>, FileError> {
     let wrong = |wrong| {
         let wrong = syntax::foreign(file, text).unwrap_or(wrong);
         FileError::Syntax { file: file.to_owned(), wrong }
@@ -196,19 +206,30 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Declared>, FileError> {
         let entries = document.read::<ServiceFile>().map_err(wrong)?.service;
         let nodes = document.root.member("service").map(Node::items).unwrap_or_default();
         for (at, (entry, node)) in entries.into_iter().zip(nodes).enumerate() {
-            all.push(declared(file, at, entry, node)?);
+            all.push(declared(directory, file, at, entry, node)?);
         }
     }
     if all.is_empty() { Err(FileError::Empty { file: file.to_owned() }) } else { Ok(all) }
 }
 
 /// The service at that place of a file, which stands in `node`.
-fn declared(file: &str, at: usize, entry: ServiceEntry, node: &Node) -> Result<Declared, FileError> {
+fn declared(
+    directory: &Path,
+    file: &str,
+    at: usize,
+    mut entry: ServiceEntry,
+    node: &Node,
+) -> Result<Declared, FileError> {
     let service = entry.name.as_ref().map_or_else(|| format!("#{}", at + 1), ToString::to_string);
     let line = |error: &SpecError| node.nearest(&error.path).line;
     let file = file.to_owned();
-    match ServiceSpec::try_from(entry) {
-        Ok(spec) => {
+    let sources = task_files::read_sources(&mut entry, directory);
+    match sources.and_then(|sources| Ok((ServiceSpec::try_from(entry)?, sources))) {
+        Ok((spec, sources)) => {
+            if let Err((place, error)) = task_files::check_templates(&spec, &sources) {
+                let (file, line) = place.unwrap_or_else(|| (file, line(&error)));
+                return Err(FileError::Spec { file, line, service, error });
+            }
             let objection = delegate::check(&spec).and_then(|()| lint::errors(&spec)).err();
             let objection = objection.map(|error| (line(&error), error));
             Ok(Declared { file, line: node.line, spec, objection })

@@ -163,6 +163,12 @@ pub enum Command {
         /// Host directory that contains the bind mounts
         folder: PathBuf,
     },
+    /// Validate and write the files of a task (internal; used for 'files')
+    #[command(hide = true)]
+    WriteFiles {
+        /// Socket on which the agent provides the files
+        socket: PathBuf,
+    },
     /// Write a timestamp to a file every millisecond (the example service of `dev`)
     #[command(hide = true)]
     Stamp {

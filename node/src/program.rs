@@ -95,6 +95,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         }
         Command::TakeBackMounts { folder } => container::bind_mount::take_back(&folder)
             .map_err(|source| CommandError::Io { what: folder.display().to_string(), source }),
+        Command::WriteFiles { socket } => muster_runners::files::run(&socket)
+            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
     }

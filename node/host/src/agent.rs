@@ -10,6 +10,7 @@
 pub mod balancer;
 mod calls;
 mod draining;
+pub mod files;
 pub mod health;
 mod images;
 mod instance;
@@ -49,6 +50,7 @@ use self::session::SessionKeeper;
 pub use self::view::GuardView;
 use self::watchdog::WatchdogKeeper;
 pub use self::watchdog::WatchdogState;
+use crate::driver::files::TaskFiles;
 use crate::driver::under_guard::{Logs, UnderGuard};
 use crate::driver::{Driver, LookError, SecretSource};
 use crate::guard_link::door::GuardDoor;
@@ -103,7 +105,8 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         incarnation = %options.incarnation, "the agent is adopting this host's instances"
     );
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
-    let driver = driver(&options, guard.clone());
+    let files = files::Files::new(&options, &state, &submit, driver(&options, guard.clone()));
+    let driver: Arc<dyn Driver> = Arc::new(files.driver());
     let tidying = task_logs::removed::tidy(options.data_dir.clone(), state.clone());
     let (health_sender, health_reports) = mpsc::channel(HEALTH_REPORTS_MAX);
     let (unknown_sender, unknown) = watch::channel(Vec::new());
@@ -157,8 +160,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(arming));
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
-    parts.close();
-    AgentHandle {
+    let handle = AgentHandle {
         guard,
         paths,
         view,
@@ -167,15 +169,20 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         watchdog,
         data_dir: options.data_dir,
         run_dir: options.guard.run_dir().map(PathBuf::from),
-        stop,
-        parts,
-    }
+        files: files.store(),
+        file_reports: files.reports(),
+        stop: stop.clone(),
+        parts: parts.clone(),
+    };
+    run(Box::pin(files.run(handle.clone())));
+    parts.close();
+    handle
 }
 
-fn driver(options: &Options, guard: GuardLink) -> Arc<dyn Driver> {
+fn driver(options: &Options, guard: GuardLink) -> UnderGuard {
     let muster = options.guard.program().map(PathBuf::from).unwrap_or_default();
     let logs = Logs { data_dir: options.data_dir.clone(), journal: options.journal };
-    Arc::new(UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster))
+    UnderGuard::new(guard, logs, Arc::clone(&options.secrets), muster)
 }
 
 /// A handle to the agent's own part; cheap to clone.
@@ -189,6 +196,8 @@ pub struct AgentHandle {
     watchdog: watch::Sender<WatchdogState>,
     data_dir: PathBuf,
     run_dir: Option<PathBuf>,
+    files: Option<Arc<TaskFiles>>,
+    file_reports: files::Reports,
     stop: CancellationToken,
     parts: TaskTracker,
 }

@@ -4,6 +4,7 @@ pub mod calls;
 mod container;
 mod exec;
 pub mod exec_session;
+pub(crate) mod files;
 mod mount;
 mod ocf;
 mod replica;
@@ -162,6 +163,9 @@ pub enum Cause {
         /// What the system said.
         error: String,
     },
+    /// A file of the task cannot be rendered, validated or written.
+    #[error("{0}")]
+    File(String),
     /// The guard does not do it.
     #[error("{0}")]
     Guard(String),

@@ -1,9 +1,11 @@
-//! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit, OCF resource agent and database.
+//! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit, OCF resource agent and database;
+//! and the writer of its files.
 
 #![forbid(unsafe_code)]
 
 pub mod container;
 pub mod engine;
+pub mod files;
 pub mod foreground;
 pub mod mount;
 pub mod ocf;

@@ -221,7 +221,8 @@ fn every_example_is_valid() {
     let files =
         examples.map(|entry| entry.unwrap().path()).filter(|path| path.extension() == Some("toml".as_ref()));
     let checked = files.map(|path| {
-        let specs = read(&std::fs::read_to_string(&path).unwrap());
+        // Only musterctl reads the source of a task's file.
+        let specs = read(&std::fs::read_to_string(&path).unwrap().replace("\nsource = ", "\ncontent = "));
         assert!(specs.is_ok(), "{}: {specs:?}", path.display());
     });
     assert!(checked.count() >= 8);

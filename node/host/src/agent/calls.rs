@@ -12,6 +12,7 @@ use crate::driver::TaskId;
 use crate::driver::calls::{CallError, Delivered, ORDER_TIME};
 use crate::driver::exec_session::ExecSession;
 use crate::driver::exec_session::terminal::Terminal;
+use crate::driver::files::expand_command;
 use crate::guard_link::GuardError;
 use muster_runners::reload_socket;
 use muster_runners::signal::signal_number;
@@ -44,7 +45,7 @@ impl AgentHandle {
                 let signal = signal_number(&name).ok_or(GuardError::Unexpected)?;
                 return self.signal(id, signal, false).await;
             }
-            Reload::Command(argv) => argv,
+            Reload::Command(argv) => expand_command(self.files.as_deref(), &id, argv),
         };
         let beside = self.exec(id, argv, None).await?;
         let Ok(ended) = tokio::time::timeout(RELOAD_TIME, beside.finish()).await else {

@@ -153,14 +153,14 @@ impl Watcher {
     }
 }
 
-/// Where the watcher of one command connects.
-struct Door {
-    path: PathBuf,
-    listener: UnixListener,
+/// A socket for one connection from a process under the guard.
+pub(super) struct Door {
+    pub path: PathBuf,
+    pub listener: UnixListener,
 }
 
 impl Door {
-    fn open(run_dir: &Path) -> io::Result<Self> {
+    pub fn open(run_dir: &Path) -> io::Result<Self> {
         let number = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let path = run_dir.join(format!("exec-{number:016x}"));
         let door = Self { listener: UnixListener::bind(&path)?, path };

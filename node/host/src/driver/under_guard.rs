@@ -4,7 +4,7 @@
 pub mod reason;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use muster_guard::protocol::{self as guard, EnvText, ExitHow, LogLines, LogSpec,
 use nix::errno::Errno;
 
 use super::calls::ORDER_TIME;
+use super::files::{self, TaskFiles};
 use super::{
     Cause, Driver, DriverError, SecretSource, SecretValues, StartOrder, StartProblem, TaskId, container,
     exec, mount, ocf, replica, unit, vip,
@@ -24,7 +25,7 @@ use crate::task_logs::log_dir;
 use muster_base::clock;
 
 /// A start may have to read a program from a slow disk.
-const START_TIME: Duration = Duration::from_secs(30);
+pub(super) const START_TIME: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// Guards of earlier protocol versions run no clean-up command.
 pub(super) const CLEANS_UP: u32 = 2;
@@ -73,13 +74,27 @@ pub struct UnderGuard {
     secrets: Arc<dyn SecretSource>,
     /// This host's program, which some drivers run.
     muster: PathBuf,
+    files: Option<Arc<TaskFiles>>,
 }
 
 impl UnderGuard {
     /// Tasks run under this guard and get their secrets from `secrets`.
     #[must_use]
     pub fn new(guard: GuardLink, logs: Logs, secrets: Arc<dyn SecretSource>, muster: PathBuf) -> Self {
-        Self { guard, logs, secrets, muster }
+        Self { guard, logs, secrets, muster, files: None }
+    }
+
+    /// Enables tasks with files.
+    pub(crate) fn with_files(self, files: Option<Arc<TaskFiles>>) -> Self {
+        Self { files, ..self }
+    }
+
+    pub(super) fn guard(&self) -> &GuardLink {
+        &self.guard
+    }
+
+    pub(super) fn program(&self) -> &Path {
+        &self.muster
     }
 
     async fn start_task(&self, order: StartOrder) -> Result<(), DriverError> {
@@ -89,6 +104,11 @@ impl UnderGuard {
             return Err(cannot(Cause::GuardTooOld { node }));
         }
         let secrets = self.secrets_of(&order).await?;
+        let spec = match &self.files {
+            _ if order.spec.files.is_empty() => self.task_spec(&order, &secrets).map_err(cannot)?,
+            Some(files) => files.prepare_start(self, &order, &secrets).await?,
+            None => return Err(cannot(Cause::File("this host has no run directory for files".to_owned()))),
+        };
         let start = guard::StartTask {
             slot: order.id.slot.clone(),
             task: task.clone(),
@@ -96,7 +116,7 @@ impl UnderGuard {
             session: order.session,
             binding: order.binding,
             stop_on_quorum_loss: order.stop_on_quorum_loss,
-            spec: self.task_spec(&order, &secrets).map_err(cannot)?,
+            spec,
         };
         drop(secrets);
         match self.guard.call(Request::StartTask(Box::new(start)), START_TIME).await {
@@ -129,8 +149,8 @@ impl UnderGuard {
         self.guard.version() >= version
     }
 
-    async fn secrets_of(&self, order: &StartOrder) -> Result<SecretValues, DriverError> {
-        if order.spec.driver.secrets().is_empty() {
+    pub(crate) async fn secrets_of(&self, order: &StartOrder) -> Result<SecretValues, DriverError> {
+        if order.spec.secrets().is_empty() {
             return Ok(SecretValues::new());
         }
         self.secrets.fetch(order).await.map_err(DriverError::NoSecrets)
@@ -199,6 +219,7 @@ impl Driver for UnderGuard {
     ) -> BoxFuture<'_, Result<Option<ExitHow>, DriverError>> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let task = id.task.clone();
+        let argv = files::expand_command(self.files.as_deref(), &id, argv);
         let request = Request::RunCheck { slot: id.slot, task: id.task, argv: argv.clone(), timeout_ms };
         async move {
             match self.guard.call(request, timeout + CHECK_SLACK).await {
@@ -296,7 +317,7 @@ pub(super) fn environment(
 }
 
 /// Sorts the guard's refusals into those that say something about now and, by `other`, the rest.
-fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverError) -> DriverError {
+pub(super) fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverError) -> DriverError {
     match error {
         GuardError::Refused(refusal) => match refusal {
             Refusal::NoValidLease

@@ -90,7 +90,7 @@ fn without_private_setting(text: &str) -> String {
 }
 
 /// One line without credentials, and without characters that a terminal obeys or that reorder text.
-fn cleaned(text: &str) -> String {
+pub(crate) fn cleaned(text: &str) -> String {
     let is_gap = |c: char| {
         c.is_whitespace() || c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
@@ -110,7 +110,7 @@ fn cleaned(text: &str) -> String {
     words.map(|word| word.split(',').map(hidden).collect::<Vec<_>>().join(",")).collect::<Vec<_>>().join(" ")
 }
 
-fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     let count = text.chars().count();
     if count <= HEAD_CHARS + TAIL_CHARS {
         return text.to_owned();

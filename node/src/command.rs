@@ -108,6 +108,9 @@ pub enum Command {
     /// Hold a virtual IP and answer ARP and NDP requests for it (internal; used by the vip driver)
     #[command(hide = true)]
     HoldAddress(muster_runners::vip::VipArgs),
+    /// Balance the connections of published ports (internal; started by the agent)
+    #[command(hide = true)]
+    Balance(muster_balancer::program::Arguments),
     /// Run one instance of a database (internal; used by promotable services)
     #[command(hide = true)]
     RunReplica,

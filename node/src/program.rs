@@ -82,6 +82,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::Completion { shell } => manual::print_completion(shell),
         Command::Man { directory } => manual::write_pages(&directory),
         Command::HoldAddress(vip) => Ok(vip::run(&vip.into(), command::say)?),
+        Command::Balance(arguments) => muster_balancer::program::run(arguments)
+            .map_err(|source| CommandError::Io { what: "running the load balancer".to_owned(), source }),
         Command::RunResourceAgent { agent, interval_ms, stop_ms } => {
             let interval = interval_ms.map(Duration::from_millis);
             Ok(muster_runners::ocf::run(&agent, interval, Duration::from_millis(stop_ms), command::say)?)

@@ -227,11 +227,13 @@ impl SessionKeeper {
 
 fn open_command(node: NodeId, prepared: Prepared) -> Result<OpenSession, StepError> {
     let key = GuardKey::from_hex(&prepared.key).ok_or(StepError::BadKey)?;
+    // Muster's own tasks, such as the load balancer, are not instances.
+    let instances = prepared.inventory.into_iter().filter(|entry| entry.slot.index != u64::MAX);
     Ok(OpenSession {
         node,
         guard_boot: prepared.guard_boot,
         key: SessionKey(*key.as_bytes()),
-        inventory: prepared.inventory.into_iter().map(|entry| (entry.slot, entry.generation)).collect(),
+        inventory: instances.map(|entry| (entry.slot, entry.generation)).collect(),
         enforcement: prepared.enforcement,
     })
 }

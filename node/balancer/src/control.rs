@@ -1,0 +1,50 @@
+//! The control protocol between the agent and a balancer process.
+//!
+//! Each request and each reply is one line of JSON on an abstract Unix socket. Any local process can connect to such a socket
+//! or bind a free name, so both sides check the peer's credentials. The two sides may be of different releases: unknown fields
+//! are ignored, and an incompatible change raises [`FORMAT`].
+
+mod channel;
+mod client;
+pub(crate) mod listener;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::client::Client;
+use crate::report::Report;
+use crate::table::{Table, Version};
+
+/// The version of the message format.
+pub const FORMAT: u32 = 1;
+/// The most sockets in one message. Linux allows 253.
+pub(crate) const MAX_SOCKETS: usize = 128;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// Answered by [`Reply::Report`].
+    Report,
+    /// Replaces the table, unless the current one is newer.
+    SetTable { version: Version, table: Arc<Table> },
+    /// Asks for duplicates of the next listening sockets, in the order of their addresses.
+    ShareListeners { after: Option<SocketAddr> },
+    /// Comes with listening sockets, which the next table uses.
+    AdoptListeners,
+    /// Closes the listening sockets. The process exits after its last connection, or after this time.
+    Retire { within_ms: u32 },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Reply {
+    Done,
+    Report(Report),
+    /// Comes with the sockets. `last` is the address of the last one, or `None` if there are no more.
+    Listeners {
+        last: Option<SocketAddr>,
+    },
+    Refused(String),
+}

@@ -1,0 +1,277 @@
+//! The balancer's decisions: which instance gets a connection, when to retry, and which connections to reset. Time and
+//! randomness are arguments.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use slab::Slab;
+
+use crate::table::{Admission, Backend};
+
+/// After a failed connect an instance is set aside for the first of these times, doubling up to the second.
+pub const SET_ASIDE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// A connection tries this many instances in a row before it pauses.
+pub const MAX_ATTEMPTS: usize = 3;
+/// The pause between two rounds of attempts doubles from the first of these times to the second.
+pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// The most connections that wait for an instance of one port.
+pub const MAX_WAITING: u64 = 4096;
+
+/// Returns whether one more connection may wait on a port. One port's queue never takes more than a quarter of the connection
+/// limit, so that a service that is down does not lock out the others.
+#[must_use]
+pub fn may_wait(waiting: u64, connection_limit: u64) -> bool {
+    waiting < MAX_WAITING.min(connection_limit.div_ceil(4))
+}
+
+fn doubled((first, longest): (Duration, Duration), times: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(times)).min(longest)
+}
+
+/// Identifies a member of a [`Pool`] for as long as it has connections.
+pub type MemberId = usize;
+
+/// The action for the established connections of an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Leave them alone.
+    Keep,
+    /// Its host is lost, but it may still run: find out with a connect.
+    Probe,
+    /// Reset them.
+    Reset,
+}
+
+/// An instance and the balancer's experience with it.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// Its latest entry in the table.
+    pub backend: Backend,
+    is_listed: bool,
+    is_lost: bool,
+    /// A connect has failed since it was lost.
+    is_unreachable: bool,
+    connections: usize,
+    failures: Option<Failures>,
+}
+
+/// Consecutive failed connects.
+#[derive(Clone, Copy, Debug)]
+struct Failures {
+    doublings: u32,
+    last: Instant,
+    aside_until: Instant,
+}
+
+impl Member {
+    /// Returns whether it may be given a new connection.
+    #[must_use]
+    pub fn is_eligible(&self) -> bool {
+        matches!(self.backend.admission, Admission::Ready | Admission::Fallback)
+            && !(self.is_lost && self.backend.is_exclusive)
+    }
+
+    /// Returns the action for its established connections.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        match (self.backend.admission, self.is_lost) {
+            (Admission::Demoted, _) => Verdict::Reset,
+            (_, true) if self.backend.is_exclusive || self.is_unreachable => Verdict::Reset,
+            (_, true) => Verdict::Probe,
+            (_, false) => Verdict::Keep,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        self.backend.admission == Admission::Ready && !self.is_lost
+    }
+
+    fn is_set_aside(&self, now: Instant) -> bool {
+        self.failures.is_some_and(|failures| now < failures.aside_until)
+    }
+}
+
+/// The instances behind one port.
+#[derive(Debug, Default)]
+pub struct Pool {
+    members: Slab<Member>,
+    ready: Vec<MemberId>,
+}
+
+impl Pool {
+    /// Applies a table. An instance that it no longer lists is kept until its connections have ended. Returns whether an
+    /// instance has become eligible or ready.
+    pub fn update(&mut self, backends: &[Backend], sessions: &BTreeSet<u64>) -> bool {
+        let key = |backend: &Backend| (backend.address, backend.generation);
+        let is_lost = |backend: &Backend| !backend.session.is_some_and(|id| sessions.contains(&id));
+        let mut listed: HashMap<_, _> = backends.iter().map(|backend| (key(backend), *backend)).collect();
+        let mut has_gained = false;
+        self.members.retain(|_, member| {
+            let entry = listed.remove(&key(&member.backend));
+            let (was_ready, was_eligible) = (member.is_ready(), member.is_eligible());
+            member.is_listed = entry.is_some();
+            member.backend = entry.unwrap_or(Backend { admission: Admission::Closed, ..member.backend });
+            member.is_lost = is_lost(&member.backend);
+            member.is_unreachable &= member.is_lost;
+            if member.is_ready() && !was_ready {
+                member.failures = None;
+                has_gained = true;
+            }
+            has_gained |= member.is_eligible() && !was_eligible;
+            member.is_listed || member.connections > 0
+        });
+        for backend in backends.iter().filter_map(|backend| listed.remove(&key(backend))) {
+            let member = Member {
+                backend,
+                is_listed: true,
+                is_lost: is_lost(&backend),
+                is_unreachable: false,
+                connections: 0,
+                failures: None,
+            };
+            has_gained |= member.is_eligible();
+            self.members.insert(member);
+        }
+        self.ready = self.members.iter().filter(|(_, member)| member.is_ready()).map(|(id, _)| id).collect();
+        has_gained
+    }
+
+    /// Returns a member.
+    #[must_use]
+    pub fn get(&self, id: MemberId) -> Option<&Member> {
+        self.members.get(id)
+    }
+
+    /// Returns the members whose connections depend on a probe.
+    pub fn suspects(&self) -> impl Iterator<Item = MemberId> {
+        let is_suspect = |member: &Member| member.connections > 0 && member.verdict() == Verdict::Probe;
+        self.members.iter().filter(move |(_, member)| is_suspect(member)).map(|(id, _)| id)
+    }
+
+    /// Counts the ready members that are usable, and those that are set aside.
+    #[must_use]
+    pub fn count_ready(&self, now: Instant) -> (usize, usize) {
+        let aside = self.ready.iter().filter(|id| self.members[**id].is_set_aside(now)).count();
+        (self.ready.len() - aside, aside)
+    }
+
+    /// Of two random members, returns the one with fewer connections. Members that are set aside or lost are considered only
+    /// if there are no others.
+    fn choose(&self, now: Instant, excluded: &[MemberId], rng: &mut Rng) -> Option<MemberId> {
+        let is_usable = |id: &MemberId| !self.members[*id].is_set_aside(now) && !excluded.contains(id);
+        // The usual case takes constant time.
+        let pair = two_of(&self.ready, rng).filter(|pair| pair.iter().all(is_usable)).or_else(|| {
+            let rank = |member: &Member| (member.is_set_aside(now), !member.is_ready());
+            let eligible =
+                self.members.iter().filter(|(id, member)| member.is_eligible() && !excluded.contains(id));
+            let best = eligible.clone().map(|(_, member)| rank(member)).min()?;
+            let ids: Vec<_> = eligible.filter(|(_, member)| rank(member) == best).map(|(id, _)| id).collect();
+            two_of(&ids, rng)
+        })?;
+        pair.into_iter().min_by_key(|id| self.members[*id].connections)
+    }
+
+    /// Counts a connect that starts now. After a member was set aside, only one connect at a time tests it.
+    pub fn acquire(&mut self, id: MemberId, now: Instant, connect_timeout: Duration) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        member.connections += 1;
+        if let Some(failures) = &mut member.failures {
+            failures.aside_until = failures.aside_until.max(now + connect_timeout);
+        }
+    }
+
+    /// Counts the end of a connection, or of a connect that did not lead to one.
+    pub fn release(&mut self, id: MemberId) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        member.connections = member.connections.saturating_sub(1);
+        if !member.is_listed && member.connections == 0 {
+            self.members.remove(id);
+        }
+    }
+
+    /// Records a successful connect. Returns whether the previous one had failed.
+    pub fn record_success(&mut self, id: MemberId) -> bool {
+        self.members.get_mut(id).is_some_and(|member| {
+            member.is_unreachable = false;
+            member.failures.take().is_some()
+        })
+    }
+
+    /// Records the failure of a connect that began at `started`. Concurrent connects count as one failure. Returns whether it
+    /// is the first in a row.
+    pub fn record_failure(&mut self, id: MemberId, started: Instant, now: Instant) -> bool {
+        let Some(member) = self.members.get_mut(id) else { return false };
+        member.is_unreachable = member.is_lost;
+        let doublings = match member.failures {
+            None => 0,
+            Some(failures) if started <= failures.last => return false,
+            Some(failures) => failures.doublings.saturating_add(1),
+        };
+        let aside_until = now + doubled(SET_ASIDE, doublings);
+        member.failures.replace(Failures { doublings, last: now, aside_until }).is_none()
+    }
+}
+
+/// Returns two different random entries, or the only one twice.
+fn two_of(ids: &[MemberId], rng: &mut Rng) -> Option<[MemberId; 2]> {
+    if ids.len() < 2 {
+        return ids.first().map(|only| [*only; 2]);
+    }
+    let first = rng.usize(..ids.len());
+    Some([ids[first], ids[(first + rng.usize(1..ids.len())) % ids.len()]])
+}
+
+/// The next step of a client connection that has no instance yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Connect to this member.
+    Connect(MemberId),
+    /// Wait until this time, or until the pool gains an instance.
+    Wait(Instant),
+    /// Reset the connection.
+    GiveUp,
+}
+
+/// A client connection's search for an instance.
+#[derive(Clone, Debug)]
+pub struct Attempts {
+    deadline: Instant,
+    tried: [MemberId; MAX_ATTEMPTS],
+    count: usize,
+    rounds: u32,
+}
+
+impl Attempts {
+    /// Starts a search that begins no connect after `deadline`.
+    #[must_use]
+    pub fn until(deadline: Instant) -> Self {
+        Self { deadline, tried: [0; MAX_ATTEMPTS], count: 0, rounds: 0 }
+    }
+
+    /// Returns the end of the search.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Decides the next step: at first, after a failed connect, and after a wait.
+    pub fn next_step(&mut self, pool: &Pool, now: Instant, rng: &mut Rng) -> Step {
+        if now >= self.deadline {
+            return Step::GiveUp;
+        }
+        if self.count < MAX_ATTEMPTS
+            && let Some(id) = pool.choose(now, &self.tried[..self.count], rng)
+        {
+            self.tried[self.count] = id;
+            self.count += 1;
+            return Step::Connect(id);
+        }
+        if std::mem::take(&mut self.count) == 0 {
+            return Step::Wait(self.deadline);
+        }
+        let pause = doubled(RETRY_PAUSE, self.rounds);
+        self.rounds = self.rounds.saturating_add(1);
+        Step::Wait(self.deadline.min(now + pause))
+    }
+}

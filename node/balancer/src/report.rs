@@ -1,0 +1,79 @@
+//! The state of a balancer process, as it reports it to the agent. Missing fields have their defaults, because the process may
+//! be of an earlier release.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::table::Version;
+
+/// The state of one process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The label with which it was started.
+    pub label: String,
+    /// The version of its table, if it has one.
+    pub version: Option<Version>,
+    /// Whether it has stopped listening and only finishes its connections.
+    pub is_retiring: bool,
+    /// Its client connections.
+    pub connections: u64,
+    /// The most client connections that it accepts.
+    pub connection_limit: u64,
+    /// The published ports, and former ones that still have connections.
+    pub ports: Vec<PortReport>,
+    /// The addresses on which it cannot listen.
+    pub listen_failures: Vec<ListenFailure>,
+}
+
+/// The state of one port.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PortReport {
+    /// The port.
+    pub number: u16,
+    /// The service that publishes it.
+    pub service: String,
+    /// The instances that are ready and not set aside.
+    pub usable_backends: u64,
+    /// The instances that are ready but set aside after a failed connect.
+    pub set_aside_backends: u64,
+    /// Its connections and their totals.
+    pub counters: Counters,
+}
+
+/// The connections of a port, and totals since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counters {
+    /// Current client connections, including waiting ones.
+    pub open: u64,
+    /// Current client connections that wait for an instance.
+    pub waiting: u64,
+    /// Connections that were accepted.
+    pub accepted: u64,
+    /// Connections that were refused at the connection limit.
+    pub over_limit: u64,
+    /// Connections that were reset because the wait queue was full.
+    pub queue_full: u64,
+    /// Connections that were reset because no instance could be reached in time.
+    pub no_instance: u64,
+    /// Connections that were reset because their instance was lost or demoted.
+    pub instance_lost: u64,
+    /// Connects to instances that failed or timed out.
+    pub connect_failures: u64,
+    /// Bytes read from clients.
+    pub received_bytes: u64,
+    /// Bytes read from instances.
+    pub sent_bytes: u64,
+}
+
+/// An address on which the balancer cannot listen. It tries again every second.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListenFailure {
+    /// The address.
+    pub address: SocketAddr,
+    /// The operating system's error number.
+    pub errno: i32,
+}

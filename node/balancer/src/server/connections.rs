@@ -1,0 +1,366 @@
+//! The life of a client connection: waiting for an instance, connecting to it, and relaying. Nothing is read from the client
+//! before an instance has accepted, so a retry never repeats a byte.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use mio::event::Event;
+use mio::net::TcpStream;
+use mio::{Interest, Registry};
+use socket2::SockRef;
+
+use super::listeners::Accepted;
+use super::relay::{Progress, Relay, Side};
+use super::{KEEPALIVE, Server, Source, count};
+use crate::policy::{self, Attempts, Member, MemberId, Step, Verdict};
+use crate::proxy_header;
+use crate::report::Counters;
+
+const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
+/// Waiting connections resume at this interval, so that they do not overflow the listen queue of a new instance.
+const WAKE_INTERVAL: Duration = Duration::from_micros(200);
+/// After a write to one side has failed, the other has this long to read the remaining data.
+const FLUSH_TIME: Duration = Duration::from_secs(5);
+
+pub(super) struct Connection {
+    port: u16,
+    client: TcpStream,
+    peer: SocketAddr,
+    attempts: Attempts,
+    timer: Option<Instant>,
+    stage: Stage,
+}
+
+enum Stage {
+    /// Between two other stages.
+    Unassigned,
+    Waiting,
+    Connecting {
+        member: MemberId,
+        socket: TcpStream,
+        started: Instant,
+    },
+    Open {
+        member: MemberId,
+        socket: TcpStream,
+        relay: Relay,
+        is_queued: bool,
+        is_flushing: bool,
+    },
+}
+
+/// Starts a connect.
+pub(super) fn connect(address: SocketAddr, registry: &Registry, source: Source) -> io::Result<TcpStream> {
+    let mut socket = TcpStream::connect(address)?;
+    registry.register(&mut socket, source.token(), INTEREST)?;
+    Ok(socket)
+}
+
+/// Returns the result of a connect, if this event reports it.
+pub(super) fn connect_result(socket: &TcpStream, event: &Event) -> Option<io::Result<()>> {
+    if event.is_error() || event.is_write_closed() {
+        let error = socket.take_error().unwrap_or_else(Some);
+        return Some(Err(error.unwrap_or_else(|| io::ErrorKind::ConnectionReset.into())));
+    }
+    event.is_writable().then_some(Ok(()))
+}
+
+/// Makes closing the socket send a reset, so that the peer does not mistake a failure for the end of the data.
+fn reset_on_close(socket: &TcpStream) {
+    SockRef::from(socket).set_linger(Some(Duration::ZERO)).ok();
+}
+
+impl Server {
+    pub(super) fn accept(&mut self) {
+        for listener in self.listeners.accept_turns() {
+            let Some(Accepted { port, socket, peer }) =
+                self.listeners.accept(listener, &mut self.log, self.now)
+            else {
+                continue;
+            };
+            if count(self.connections.len()) >= self.connection_limit() {
+                self.update_counters(port, |counters| counters.over_limit += 1);
+                reset_on_close(&socket);
+                continue;
+            }
+            self.update_counters(port, |counters| {
+                counters.accepted += 1;
+                counters.open += 1;
+            });
+            let (attempts, stage) = (Attempts::until(self.now + self.wait), Stage::Unassigned);
+            let key = self.connections.insert(Connection {
+                port,
+                client: socket,
+                peer,
+                attempts,
+                timer: None,
+                stage,
+            });
+            self.dispatch(key);
+        }
+    }
+
+    /// Abandons the connection's current stage, and looks for an instance.
+    fn dispatch(&mut self, key: usize) {
+        self.leave_stage(key);
+        let limit = self.connection_limit();
+        loop {
+            let connection = &mut self.connections[key];
+            let number = connection.port;
+            let Some(port) = self.ports.get_mut(&number) else { return self.reset(key) };
+            match connection.attempts.next_step(&port.pool, self.now, &mut self.rng) {
+                Step::Connect(member) => {
+                    let Some(address) = port.pool.get(member).map(|it| it.backend.address) else { continue };
+                    port.pool.acquire(member, self.now, self.connect_timeout);
+                    match connect(address, self.poll.registry(), Source::Backend(key)) {
+                        Ok(socket) => {
+                            connection.stage = Stage::Connecting { member, socket, started: self.now };
+                            return self.set_timer(key, Some(self.now + self.connect_timeout));
+                        }
+                        Err(error) => {
+                            self.record_connect(number, member, self.now, Err(&error));
+                            self.release(number, member);
+                        }
+                    }
+                }
+                Step::Wait(until) if policy::may_wait(port.counters.waiting, limit) => {
+                    port.counters.waiting += 1;
+                    connection.stage = Stage::Waiting;
+                    return self.set_timer(key, Some(until));
+                }
+                Step::Wait(_) => {
+                    port.counters.queue_full += 1;
+                    return self.reset(key);
+                }
+                Step::GiveUp => {
+                    port.counters.no_instance += 1;
+                    return self.reset(key);
+                }
+            }
+        }
+    }
+
+    pub(super) fn handle_connection(&mut self, key: usize, side: Side, event: &Event) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        if let Stage::Connecting { socket, .. } = &connection.stage {
+            let Some(result) = connect_result(socket, event) else { return };
+            self.finish_connect(key, result);
+        }
+        if let Some(Stage::Open { relay, is_queued, .. }) =
+            self.connections.get_mut(key).map(|it| &mut it.stage)
+        {
+            relay.note(side, event);
+            if !*is_queued {
+                self.transfer(key);
+            }
+        }
+    }
+
+    fn finish_connect(&mut self, key: usize, result: io::Result<()>) {
+        let connection = &self.connections[key];
+        let Stage::Connecting { member, started, .. } = connection.stage else { return };
+        let port = connection.port;
+        self.record_connect(port, member, started, result.as_ref().copied());
+        if result.is_err() {
+            return self.dispatch(key);
+        }
+        let wants_header = self.member(port, member).is_some_and(|member| member.backend.proxy_protocol);
+        if self.open(key, wants_header).is_err() {
+            self.reset(key);
+        }
+    }
+
+    fn open(&mut self, key: usize, wants_header: bool) -> io::Result<()> {
+        let Connection { client, peer, stage, .. } = &mut self.connections[key];
+        let header =
+            if wants_header { proxy_header::encode(*peer, client.local_addr()?) } else { Vec::new() };
+        self.poll.registry().register(client, Source::Client(key).token(), INTEREST)?;
+        *stage = match std::mem::replace(stage, Stage::Unassigned) {
+            Stage::Connecting { member, socket, .. } => {
+                socket.set_nodelay(true).ok();
+                let relay = Relay::new(header, &mut self.buffers);
+                Stage::Open { member, socket, relay, is_queued: false, is_flushing: false }
+            }
+            other => other,
+        };
+        Ok(())
+    }
+
+    /// Continues a transfer that the previous turn interrupted.
+    pub(super) fn resume(&mut self, key: usize) {
+        if let Some(Stage::Open { is_queued, .. }) = self.connections.get_mut(key).map(|it| &mut it.stage)
+            && std::mem::take(is_queued)
+        {
+            self.transfer(key);
+        }
+    }
+
+    fn transfer(&mut self, key: usize) {
+        let Connection { port, client, stage, .. } = &mut self.connections[key];
+        let Stage::Open { socket, relay, is_queued, is_flushing, .. } = stage else { return };
+        let (progress, [received, sent]) = relay.transfer([client, socket], &mut self.buffers);
+        if let Some(port) = self.ports.get_mut(port) {
+            port.counters.received_bytes += count(received);
+            port.counters.sent_bytes += count(sent);
+        }
+        match progress {
+            Progress::Finished => return self.close(key),
+            Progress::Failed => return self.reset(key),
+            Progress::Blocked => {}
+            Progress::Interrupted => {
+                *is_queued = true;
+                self.unfinished.push(key);
+            }
+        }
+        if relay.has_failed_write() && !std::mem::replace(is_flushing, true) {
+            self.set_timer(key, Some(self.now + FLUSH_TIME));
+        }
+    }
+
+    /// Handles the connection's timer.
+    pub(super) fn expire(&mut self, key: usize) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        connection.timer = None;
+        match &connection.stage {
+            Stage::Unassigned | Stage::Waiting => self.dispatch(key),
+            Stage::Connecting { .. } => self.finish_connect(key, Err(io::ErrorKind::TimedOut.into())),
+            Stage::Open { is_flushing: true, .. } => self.reset(key),
+            // This is still the timer of the connect. Short connections end before it, which saves them four system calls.
+            Stage::Open { socket, .. } => drop(SockRef::from(socket).set_tcp_keepalive(&KEEPALIVE)),
+        }
+    }
+
+    /// Resets the connections of instances that are gone, and redirects connects to instances that may get no new ones.
+    pub(super) fn sweep(&mut self) {
+        while std::mem::take(&mut self.needs_sweep) {
+            for key in self.select(|connection| match connection.stage {
+                Stage::Open { member, .. } => self
+                    .member(connection.port, member)
+                    .is_none_or(|member| member.verdict() == Verdict::Reset),
+                _ => false,
+            }) {
+                self.update_counters(self.connections[key].port, |counters| counters.instance_lost += 1);
+                self.reset(key);
+            }
+            for key in self.select(|connection| match connection.stage {
+                Stage::Connecting { member, .. } => {
+                    !self.member(connection.port, member).is_some_and(Member::is_eligible)
+                }
+                _ => false,
+            }) {
+                self.dispatch(key);
+            }
+        }
+    }
+
+    /// Resumes the waiting connections of these ports, the oldest first.
+    pub(super) fn wake_waiting(&mut self, ports: &BTreeSet<u16>) {
+        let mut keys = self.select(|it| matches!(it.stage, Stage::Waiting) && ports.contains(&it.port));
+        keys.sort_by_key(|key| self.connections[*key].attempts.deadline());
+        for (position, key) in (0..).zip(keys) {
+            let at = self.now + WAKE_INTERVAL * position;
+            self.set_timer(key, Some(self.connections[key].timer.map_or(at, |timer| timer.min(at))));
+        }
+    }
+
+    /// Resets the connections that have no instance yet on ports that now belong to another service.
+    pub(super) fn reset_unconnected(&mut self, ports: &BTreeSet<u16>) {
+        for key in self.select(|it| !matches!(it.stage, Stage::Open { .. }) && ports.contains(&it.port)) {
+            self.update_counters(self.connections[key].port, |counters| counters.no_instance += 1);
+            self.reset(key);
+        }
+    }
+
+    /// Tells the pool the result of a connect.
+    pub(super) fn record_connect(
+        &mut self,
+        number: u16,
+        member: MemberId,
+        started: Instant,
+        result: Result<(), &io::Error>,
+    ) {
+        let Some(port) = self.ports.get_mut(&number) else { return };
+        let Some((address, verdict)) = port.pool.get(member).map(|it| (it.backend.address, it.verdict()))
+        else {
+            return;
+        };
+        let service = &port.service;
+        match result {
+            Ok(()) => {
+                if port.pool.record_success(member) {
+                    self.log.write(self.now, format_args!("{service}: {address} accepts connections again"));
+                }
+            }
+            Err(error) => {
+                port.counters.connect_failures += 1;
+                self.needs_sweep |= verdict == Verdict::Probe;
+                if port.pool.record_failure(member, started, self.now) {
+                    self.log.write(self.now, format_args!("{service}: cannot connect to {address}: {error}"));
+                }
+            }
+        }
+    }
+
+    pub(super) fn release(&mut self, port: u16, member: MemberId) {
+        if let Some(port) = self.ports.get_mut(&port) {
+            port.pool.release(member);
+        }
+    }
+
+    pub(super) fn reset(&mut self, key: usize) {
+        let connection = &self.connections[key];
+        reset_on_close(&connection.client);
+        if let Stage::Open { socket, .. } = &connection.stage {
+            reset_on_close(socket);
+        }
+        self.close(key);
+    }
+
+    fn close(&mut self, key: usize) {
+        self.leave_stage(key);
+        let port = self.connections.remove(key).port;
+        self.update_counters(port, |counters| counters.open -= 1);
+    }
+
+    fn leave_stage(&mut self, key: usize) {
+        self.set_timer(key, None);
+        let connection = &mut self.connections[key];
+        let port = connection.port;
+        match std::mem::replace(&mut connection.stage, Stage::Unassigned) {
+            Stage::Unassigned => {}
+            Stage::Waiting => self.update_counters(port, |counters| counters.waiting -= 1),
+            Stage::Connecting { member, .. } => self.release(port, member),
+            Stage::Open { member, relay, .. } => {
+                relay.discard(&mut self.buffers);
+                self.release(port, member);
+            }
+        }
+    }
+
+    fn set_timer(&mut self, key: usize, at: Option<Instant>) {
+        if let Some(previous) = std::mem::replace(&mut self.connections[key].timer, at) {
+            self.timers.remove(&(previous, Source::Client(key)));
+        }
+        self.timers.extend(at.map(|at| (at, Source::Client(key))));
+    }
+
+    fn select(&self, is_selected: impl Fn(&Connection) -> bool) -> Vec<usize> {
+        self.connections
+            .iter()
+            .filter(|(_, connection)| is_selected(connection))
+            .map(|(key, _)| key)
+            .collect()
+    }
+
+    fn member(&self, port: u16, member: MemberId) -> Option<&Member> {
+        self.ports.get(&port)?.pool.get(member)
+    }
+
+    fn update_counters(&mut self, port: u16, update: impl FnOnce(&mut Counters)) {
+        if let Some(port) = self.ports.get_mut(&port) {
+            update(&mut port.counters);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Applies the agent's requests.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use super::{Server, TICK, count};
+use crate::control::{Reply, Request};
+use crate::report::{PortReport, Report};
+use crate::table::{Table, Version};
+
+impl Server {
+    pub(super) fn answer_calls(&mut self) {
+        while let Ok(call) = self.calls.try_recv() {
+            let reply = self.answer(call.request, call.sockets);
+            // The agent may have disconnected.
+            call.reply.send(reply).ok();
+        }
+    }
+
+    fn answer(&mut self, request: Request, sockets: Vec<OwnedFd>) -> (Reply, Vec<OwnedFd>) {
+        let reply = match request {
+            Request::Report => Reply::Report(self.report()),
+            Request::SetTable { version, .. } if Some(version) < self.version => Reply::Refused(format!(
+                "the table of revision {} is older than the current one",
+                version.revision
+            )),
+            Request::SetTable { version, table } => {
+                self.set_table(version, &table);
+                Reply::Done
+            }
+            Request::ShareListeners { after } => match self.listeners.share(after) {
+                Ok((last, sockets)) => return (Reply::Listeners { last }, sockets),
+                Err(error) => Reply::Refused(format!("cannot duplicate a listening socket: {error}")),
+            },
+            Request::AdoptListeners if self.exit_at.is_some() => {
+                Reply::Refused("the process is retiring".to_owned())
+            }
+            Request::AdoptListeners => match self.listeners.adopt(sockets) {
+                Ok(()) => Reply::Done,
+                Err(error) => Reply::Refused(format!("cannot adopt a listening socket: {error}")),
+            },
+            Request::Retire { within_ms } => {
+                self.retire(Duration::from_millis(within_ms.into()));
+                Reply::Done
+            }
+        };
+        (reply, Vec::new())
+    }
+
+    fn set_table(&mut self, version: Version, table: &Table) {
+        self.version = Some(version);
+        self.connect_timeout = Duration::from_millis(table.connect_timeout_ms.into());
+        self.wait = Duration::from_millis(table.wait_ms.into());
+        self.ports.values_mut().for_each(|port| port.is_listed = false);
+        let (mut gained, mut reassigned) = (BTreeSet::new(), BTreeSet::new());
+        for entry in &table.ports {
+            let port = self.ports.entry(entry.number).or_default();
+            port.is_listed = true;
+            if port.service != entry.service {
+                port.service.clone_from(&entry.service);
+                reassigned.insert(entry.number);
+            }
+            if port.pool.update(&entry.backends, &table.sessions) {
+                gained.insert(entry.number);
+            }
+        }
+        for port in self.ports.values_mut().filter(|port| !port.is_listed) {
+            port.pool.update(&[], &table.sessions);
+        }
+        if self.exit_at.is_none() {
+            let addresses = |number| table.listen.iter().map(move |ip| SocketAddr::new(*ip, number));
+            let wanted = table.ports.iter().flat_map(|port| addresses(port.number)).collect();
+            self.listeners.set(&wanted, self.poll.registry(), &mut self.log, self.now);
+        }
+        self.reset_unconnected(&reassigned);
+        self.wake_waiting(&gained);
+        self.needs_sweep = true;
+        self.sweep();
+        self.find_suspects();
+    }
+
+    fn retire(&mut self, limit: Duration) {
+        let at = self.now + limit;
+        self.exit_at = Some(self.exit_at.map_or(at, |earlier| earlier.min(at)));
+        self.next_tick = self.now + TICK / 10;
+        self.listeners.set(&BTreeSet::new(), self.poll.registry(), &mut self.log, self.now);
+        let open = self.connections.len();
+        self.log.write(self.now, format_args!("retiring; {open} connections have {limit:?} to end"));
+    }
+
+    fn report(&self) -> Report {
+        let ports = self.ports.iter().map(|(number, port)| {
+            let (usable, aside) = port.pool.count_ready(self.now);
+            PortReport {
+                number: *number,
+                service: port.service.clone(),
+                usable_backends: count(usable),
+                set_aside_backends: count(aside),
+                counters: port.counters,
+            }
+        });
+        Report {
+            label: self.options.label.clone(),
+            version: self.version,
+            is_retiring: self.exit_at.is_some(),
+            connections: count(self.connections.len()),
+            connection_limit: self.connection_limit(),
+            ports: ports.collect(),
+            listen_failures: self.listeners.failures(),
+        }
+    }
+}

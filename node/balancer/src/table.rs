@@ -1,0 +1,73 @@
+//! The routing table that the agent sends to the balancer.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+/// The position of a table in the cluster's history. A balancer never returns to an older one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version {
+    /// The cluster's incarnation, which a disaster recovery raises.
+    pub incarnation: u64,
+    /// The revision of the state.
+    pub revision: u64,
+}
+
+/// All published ports and their instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Table {
+    /// The local addresses on which each port is opened.
+    pub listen: Vec<IpAddr>,
+    /// The time limit of one connect to an instance.
+    pub connect_timeout_ms: u32,
+    /// How long a client waits for an instance.
+    pub wait_ms: u32,
+    /// The open sessions. They distinguish an instance that was stopped from one that disappeared with its host.
+    pub sessions: BTreeSet<u64>,
+    /// The published ports.
+    pub ports: Vec<Port>,
+}
+
+/// A published port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// The port on which clients connect.
+    pub number: u16,
+    /// The service that publishes it.
+    pub service: String,
+    /// The service's instances.
+    pub backends: Vec<Backend>,
+}
+
+/// An instance behind a published port. Its address and generation identify it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backend {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// Its placement.
+    pub generation: u64,
+    /// The session of its host. It is lost unless that is in [`Table::sessions`].
+    pub session: Option<u64>,
+    /// Whether it is killed when its session ends.
+    pub is_exclusive: bool,
+    /// Whether it expects a PROXY protocol header.
+    pub proxy_protocol: bool,
+    /// The connections that it may have.
+    pub admission: Admission,
+}
+
+/// The connections that an instance may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Admission {
+    /// It gets new connections.
+    Ready,
+    /// It gets new connections only if no ready instance can be reached.
+    Fallback,
+    /// It is not the primary that the port requires. Its connections are reset.
+    Demoted,
+    /// It keeps its connections and gets no new ones. Values of later releases are read as this one.
+    #[serde(other)]
+    Closed,
+}

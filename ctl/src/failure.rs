@@ -226,6 +226,9 @@ impl Failure {
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
             Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
+            Self::NoSuch { what: "port", .. } => {
+                Some("list the named ports with 'musterctl service endpoints --all'".to_owned())
+            }
             Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
             Self::NoQuorum(_) => Some(
                 "restore a majority of the voters; '--stale' shows one agent's local state; if the voters are \

@@ -149,35 +149,12 @@ async fn declare_edited(
             ));
         }
     }
-    let revision = revision_after_autoscaling(run, before, &services, revision).await?;
     let options = ApplyOptions { if_revision: Some(revision), prune: false, detach: args.detach };
     declare(run, &services, &[], &options).await
 }
 
 fn is_replicated(spec: &ServiceSpec) -> bool {
     matches!(spec.mode, Mode::Replicated { .. })
-}
-
-/// The revision on which an edit depends. It moves past the autoscaler's changes, which do not conflict with the edit.
-async fn revision_after_autoscaling(
-    run: &mut Run,
-    before: &[ServiceSpec],
-    edited: &[Declared],
-    revision: u64,
-) -> Result<u64, Failure> {
-    // Nothing is known about the earlier state of a service that was added in the editor.
-    if edited.len() > before.len() || before.iter().all(|spec| spec.scale.is_none()) {
-        return Ok(revision);
-    }
-    let names: Vec<String> = before.iter().map(|spec| spec.name.to_string()).collect();
-    let (views, newest) = fetch_all(run, &names).await?;
-    let is_same = |(view, old): (pb::ServiceView, &ServiceSpec)| {
-        complete_spec(view).is_ok_and(|now| {
-            let mode = if now.scale.is_some() { old.mode } else { now.mode };
-            ServiceSpec { mode, ..now } == *old
-        })
-    };
-    Ok(if views.into_iter().zip(before).all(is_same) { newest } else { revision })
 }
 
 /// What an agent finds wrong in a declaration, with file and line where they are known.

@@ -34,7 +34,7 @@ fn port_property(port: &Port) -> Markup {
     let value = html! {
         (port.port)
         @if let Some(role) = &port.role { ", role " (role) }
-        @if let Some(publish) = port.publish { ", published on " b { (publish) } }
+        @if let Some(publish) = port.publish { ", published on " (publish) }
         @if port.proxy_protocol { ", PROXY protocol" }
         @if port.drain_ms > 0 { ", drains for up to " (duration(port.drain_ms)) }
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use domain::base::iana::{Class, Rtype};
-use muster_core::id::{NodeName, ServiceName, SlotId};
+use muster_core::id::{Generation, NodeName, ServiceName, SlotId};
 use muster_core::spec::{Mode, ServedBy};
 use muster_core::state::State;
 use muster_core::state::endpoint::Endpoint;
@@ -175,22 +175,12 @@ fn is_exclusive(mode: Mode, role: ServedBy) -> bool {
     mode.needs_lease() && role == ServedBy::Primary
 }
 
-/// The newest ready placement of each slot. While a replacement takes over, the slot's name leads only to the replacement, so
-/// clients have left the old instance before it stops.
-fn ready<'a>(state: &'a State, service: &'a ServiceName) -> Vec<Endpoint<'a>> {
-    let mut ready: Vec<Endpoint<'a>> = Vec::new();
-    for endpoint in state.endpoints(service).filter(Endpoint::is_ready) {
-        match ready.last_mut().filter(|last| last.slot == endpoint.slot) {
-            Some(last) if last.generation < endpoint.generation => *last = endpoint,
-            Some(_) => {}
-            None => ready.push(endpoint),
-        }
-    }
-    ready
+fn ready<'a>(state: &'a State, service: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
+    state.endpoints(service).filter(Endpoint::is_ready)
 }
 
 fn addresses(state: &State, service: &Service, role: ServedBy) -> Entry {
-    let serving = ready(state, &service.spec.name).into_iter().filter(|endpoint| endpoint.serves(role));
+    let serving = ready(state, &service.spec.name).filter(|endpoint| endpoint.serves(role));
     Entry {
         records: Records::Addresses(serving.flat_map(|endpoint| endpoint.addresses).collect()),
         needs_current_state: is_exclusive(service.spec.mode, role),
@@ -198,7 +188,7 @@ fn addresses(state: &State, service: &Service, role: ServedBy) -> Entry {
 }
 
 fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
-    let ready = ready(&view.state, &service.spec.name);
+    let ready: Vec<_> = ready(&view.state, &service.spec.name).collect();
     // During an update, instances of the previous version may have a port that the current version lacks.
     let mut known = service.spec.named_ports.iter().chain(ready.iter().flat_map(|endpoint| endpoint.ports));
     let mode = service.spec.mode;
@@ -207,7 +197,7 @@ fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
     let has_exclusive = serving.any(|endpoint| is_exclusive(mode, endpoint.role.unwrap_or_default()));
     let targets = ready.into_iter().filter_map(|endpoint| {
         let port = endpoint.port(port)?;
-        Some(Target { name: view.zone.instance_name(endpoint.slot)?, port, addresses: endpoint.addresses })
+        Some(Target { name: view.zone.target(&endpoint)?, port, addresses: endpoint.addresses })
     });
     Some(Entry {
         records: Records::Targets(targets.collect()),
@@ -215,19 +205,28 @@ fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
     })
 }
 
+/// `name` is `INDEX.SERVICE` for a slot, or `INDEX-GENERATION.SERVICE` for one of its placements.
 fn find_instance(state: &State, name: &str) -> Option<Entry> {
-    let (number, name) = name.split_once('.')?;
-    let index = number.parse().ok().filter(|index: &u64| index.to_string() == number)?;
+    let (label, name) = name.split_once('.')?;
+    let (index, generation) = match label.split_once('-') {
+        Some((index, generation)) => (number(index)?, Some(Generation(number(generation)?))),
+        None => (number(label)?, None),
+    };
     let service = service(state, name)?;
     let id = SlotId { service: service.spec.name.clone(), index };
-    let slot = state.slots.get(&id).filter(|slot| !slot.placements.is_empty());
-    if slot.is_none() && !state.wants(&id) {
+    let mut slot = state.slots.get(&id).cloned().unwrap_or_default();
+    slot.placements.retain(|placement| generation.is_none_or(|wanted| placement.generation == wanted));
+    if slot.placements.is_empty() && (generation.is_some() || !state.wants(&id)) {
         return None;
     }
     // Clients look up every target of a service, so a lookup must not visit the other slots. The clone shares all tables.
-    let slots = slot.map(|slot| (id.clone(), slot.clone())).into_iter().collect();
-    let single = State { slots, ..state.clone() };
-    let addresses = ready(&single, &id.service).into_iter().flat_map(|endpoint| endpoint.addresses).collect();
+    let single = State { slots: std::iter::once((id.clone(), slot)).collect(), ..state.clone() };
+    let addresses = ready(&single, &id.service).flat_map(|endpoint| endpoint.addresses).collect();
     let needs_current_state = service.spec.mode.is_exclusive() || state.is_primary(&id);
     Some(Entry { records: Records::Addresses(addresses), needs_current_state })
+}
+
+/// Accepts only the canonical form, without leading zeros.
+fn number(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|number: &u64| number.to_string() == text)
 }

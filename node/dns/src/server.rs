@@ -16,6 +16,12 @@ use crate::{Outcome, Response, Transport, View};
 
 /// The largest query. A query with the longest name and common EDNS options has less than 600 bytes.
 pub const MAX_QUERY_BYTES: usize = 4096;
+/// The TCP connections of one listening address. Their responses take at most 32 MiB.
+const MAX_CONNECTIONS: usize = 512;
+/// Those of one client. A forwarder opens one for each of its own TCP clients.
+const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
+/// RFC 7766 recommends an idle timeout of the order of seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after an error of a socket itself, such as too many open files.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,8 +48,11 @@ pub struct Limits {
 
 impl Limits {
     /// The limits of an agent.
-    pub const DEFAULT: Self =
-        Self { connections: 512, connections_per_client: 64, idle: Duration::from_secs(10) };
+    pub const DEFAULT: Self = Self {
+        connections: MAX_CONNECTIONS,
+        connections_per_client: MAX_CONNECTIONS_PER_CLIENT,
+        idle: IDLE_TIMEOUT,
+    };
 }
 
 /// The UDP and TCP sockets of one address.

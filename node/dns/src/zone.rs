@@ -1,7 +1,8 @@
 //! The zone that an agent serves, and the names in it.
 
 use domain::base::name::{Label, ToLabelIter};
-use muster_core::id::{NodeName, SlotId};
+use muster_core::id::NodeName;
+use muster_core::state::endpoint::Endpoint;
 
 /// An absolute domain name.
 pub(crate) type Name = domain::base::Name<Vec<u8>>;
@@ -30,9 +31,14 @@ impl Zone {
         Some(Self { domain, apex, server, node, mailbox })
     }
 
-    /// The name of an instance, which is the target of its SRV records.
-    pub(crate) fn instance_name(&self, slot: &SlotId) -> Option<Name> {
-        Name::vec_from_str(&format!("{}.{}.instance.{}", slot.index, slot.service, self.domain)).ok()
+    /// The target of a placement's SRV records: `INDEX-GENERATION.SERVICE.instance`.
+    ///
+    /// A target must not move to another node. HAProxy would change the address of its server but keep using its connections to
+    /// the old instance, and the requests on them would fail when that instance stops.
+    pub(crate) fn target(&self, endpoint: &Endpoint<'_>) -> Option<Name> {
+        let Endpoint { slot, generation, .. } = endpoint;
+        Name::vec_from_str(&format!("{}-{generation}.{}.instance.{}", slot.index, slot.service, self.domain))
+            .ok()
     }
 
     /// The part of a name before the apex, in lower case and with dots. Returns `None` for a name outside the zone.

@@ -34,13 +34,13 @@ fn srv_records_come_with_the_addresses_of_their_targets() {
     let reply = ask(&Cluster::example().view(), "_http._tcp.web.service.muster", Rtype::SRV);
     assert_eq!(
         reply.summary(),
-        "0.web.instance.muster:8080, 1.web.instance.muster:8080, 2.web.instance.muster:8080"
+        "0-1.web.instance.muster:8080, 1-2.web.instance.muster:8080, 2-3.web.instance.muster:8080"
     );
     let additional = [
-        "0.web.instance.muster 10.0.0.1",
-        "1.web.instance.muster 10.0.0.2",
-        "1.web.instance.muster fd00::2",
-        "2.web.instance.muster 10.0.0.3",
+        "0-1.web.instance.muster 10.0.0.1",
+        "1-2.web.instance.muster 10.0.0.2",
+        "1-2.web.instance.muster fd00::2",
+        "2-3.web.instance.muster 10.0.0.3",
     ];
     assert_eq!(reply.additional, additional);
 }
@@ -60,25 +60,26 @@ fn only_ready_instances_are_listed() {
     ];
     expect(&cluster.view(), Rtype::A, &cases);
     let cases = [
-        ("_http._tcp.web.service.muster", "2.web.instance.muster:8080"),
+        ("_http._tcp.web.service.muster", "2-3.web.instance.muster:8080"),
         ("_rpc._tcp.lock.service.muster", ""),
     ];
     expect(&cluster.view(), Rtype::SRV, &cases);
 }
 
 #[test]
-fn a_replacement_takes_over_the_name_of_its_slot_once_it_is_ready() {
+fn an_instance_and_its_replacement_are_separate_targets() {
     let mut cluster = Cluster::new(2);
     cluster.replicated("web", &[1]);
     cluster.place("web", 0, 2);
-    for (state, address) in [(InstanceState::Starting, "10.0.0.1"), (InstanceState::Running, "10.0.0.2")] {
-        cluster.placements("web", 0)[1].observed.state = state;
-        let view = cluster.view();
-        expect(&view, Rtype::A, &[("web.service.muster", address), ("0.web.instance.muster", address)]);
-        let reply = ask(&view, "_http._tcp.web.service.muster", Rtype::SRV);
-        assert_eq!(reply.summary(), "0.web.instance.muster:8080");
-        assert_eq!(reply.additional, [format!("0.web.instance.muster {address}")]);
-    }
+    let view = cluster.view();
+    let reply = ask(&view, "_http._tcp.web.service.muster", Rtype::SRV);
+    assert_eq!(reply.summary(), "0-1.web.instance.muster:8080, 0-2.web.instance.muster:8080");
+    assert_eq!(reply.additional, ["0-1.web.instance.muster 10.0.0.1", "0-2.web.instance.muster 10.0.0.2"]);
+    let cases = [("0.web.instance.muster", "10.0.0.1, 10.0.0.2"), ("0-1.web.instance.muster", "10.0.0.1")];
+    expect(&view, Rtype::A, &cases);
+    cluster.placements("web", 0).remove(0);
+    let cases = [("0.web.instance.muster", "10.0.0.2"), ("0-1.web.instance.muster", "NXDOMAIN")];
+    expect(&cluster.view(), Rtype::A, &cases);
 }
 
 #[test]
@@ -101,8 +102,8 @@ fn the_names_of_a_promotable_service_follow_the_roles() {
     expect(&cluster.view(), Rtype::A, &[("db.service.muster", "")]);
     cluster.promote("db", 2, true);
     let cases = [
-        ("_write._tcp.db.service.muster", "2.db.instance.muster:5432"),
-        ("_read._tcp.db.service.muster", "0.db.instance.muster:5433, 1.db.instance.muster:5433"),
+        ("_write._tcp.db.service.muster", "2-8.db.instance.muster:5432"),
+        ("_read._tcp.db.service.muster", "0-6.db.instance.muster:5433, 1-7.db.instance.muster:5433"),
     ];
     expect(&cluster.view(), Rtype::SRV, &cases);
 }
@@ -146,6 +147,8 @@ fn other_names_do_not_exist() {
         "_tcp.api.shop.service.muster",
         "3.web.instance.muster",
         "01.web.instance.muster",
+        "0-2.web.instance.muster",
+        "0-.web.instance.muster",
         "n9.node.muster",
         "*.node.muster",
     ] {
@@ -170,7 +173,7 @@ fn the_zone_can_have_another_name() {
     let zone = Zone::new("Prod.Example.org.", NodeName::new("n1").unwrap()).unwrap();
     let view = View { zone: Arc::new(zone), ..Cluster::example().view() };
     let cases = [
-        ("_rpc._tcp.lock.service.prod.example.org", "0.lock.instance.prod.example.org:9000"),
+        ("_rpc._tcp.lock.service.prod.example.org", "0-5.lock.instance.prod.example.org:9000"),
         ("_rpc._tcp.lock.service.muster", "REFUSED"),
         ("example.org", "REFUSED"),
     ];
@@ -192,6 +195,7 @@ fn a_stale_agent_names_no_exclusive_instance_and_denies_no_name() {
     let cases = [
         ("lock.service.muster", "SERVFAIL"),
         ("0.lock.instance.muster", "SERVFAIL"),
+        ("0-5.lock.instance.muster", "SERVFAIL"),
         ("db.service.muster", "SERVFAIL"),
         ("primary.db.service.muster", "SERVFAIL"),
         ("0.db.instance.muster", "SERVFAIL"),
@@ -205,7 +209,7 @@ fn a_stale_agent_names_no_exclusive_instance_and_denies_no_name() {
     let cases = [
         ("_rpc._tcp.lock.service.muster", "SERVFAIL"),
         ("_write._tcp.db.service.muster", "SERVFAIL"),
-        ("_read._tcp.db.service.muster", "1.db.instance.muster:5433, 2.db.instance.muster:5433"),
+        ("_read._tcp.db.service.muster", "1-7.db.instance.muster:5433, 2-8.db.instance.muster:5433"),
     ];
     expect(&view, Rtype::SRV, &cases);
 }

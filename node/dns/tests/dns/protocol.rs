@@ -109,18 +109,18 @@ fn an_answer_is_truncated_exactly_at_the_limit() {
 
 #[test]
 fn a_datagram_is_truncated_if_only_the_addresses_of_the_targets_do_not_fit() {
-    let view = web_with(25);
+    let view = web_with(22);
     let message = query(WEB_SRV, Rtype::SRV, Some(u16::MAX));
     assert!(send(&view, &message, Transport::Udp).header.tc());
     let reply = send(&view, &message, Transport::Tcp);
-    assert_eq!((reply.answers.len(), reply.additional.len()), (25, 25));
+    assert_eq!((reply.answers.len(), reply.additional.len()), (22, 22));
 }
 
 #[test]
 fn a_large_tcp_response_loses_all_additional_records_before_it_fails() {
     let message = query(WEB_SRV, Rtype::SRV, Some(1232));
     for (instances, rcode, answers, additional) in [
-        (800, OptRcode::NOERROR, 800, 800),
+        (700, OptRcode::NOERROR, 700, 700),
         (1200, OptRcode::NOERROR, 1200, 0),
         (1600, OptRcode::SERVFAIL, 0, 0),
     ] {

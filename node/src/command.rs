@@ -166,7 +166,7 @@ pub enum Command {
         /// Host directory that contains the bind mounts
         folder: PathBuf,
     },
-    /// Validate and write the files of a task (internal; used for 'files')
+    /// Render, validate and write the files of a task (internal; used for 'files')
     #[command(hide = true)]
     WriteFiles {
         /// Socket on which the agent provides the files

@@ -77,6 +77,10 @@ fn read(path: &Path, room: usize) -> Result<String, (String, &'static str)> {
 pub fn check_templates(spec: &ServiceSpec, sources: &Sources) -> Result<(), (Option<Place>, SpecError)> {
     for (position, task) in spec.tasks.iter().enumerate() {
         for (index, file) in task.files.iter().enumerate() {
+            // Over HTTP the check runs in the agent. The hosts report the errors of larger templates.
+            if console::is_captured() && file.content.len() > muster_template::QUICK_CHECK_BYTES {
+                continue;
+            }
             let Err(error) = muster_template::check(file) else { continue };
             let place =
                 sources.get(&(position, index)).map(|source| (source.clone(), error.line.unwrap_or(1)));

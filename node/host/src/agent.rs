@@ -100,10 +100,7 @@ pub struct AgentStatus {
 
 /// Starts the agent's part. It runs until [`AgentHandle::stop`], or until `state` has no more writer.
 pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<dyn Submit>) -> AgentHandle {
-    tracing::info!(
-        node = %options.node_name, id = %options.node, cluster = %options.cluster,
-        incarnation = %options.incarnation, "the agent is adopting this host's instances"
-    );
+    log_start(&options);
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
     let files = files::Files::new(&options, &state, &submit, driver(&options, guard.clone()));
     let driver: Arc<dyn Driver> = Arc::new(files.driver());
@@ -113,13 +110,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (view_sender, view) = watch::channel(GuardView::default());
     let (local_sender, local) = watch::channel(Arc::default());
     let reporter = Reporter::default();
-    let keeper = SessionKeeper {
-        node: options.node,
-        guard: guard.clone(),
-        state: state.clone(),
-        view: view.clone(),
-        submit: Arc::clone(&submit),
-    };
+    let keeper = session_keeper(&options, &guard, &state, &view, &submit);
     let watchdog = watch::Sender::new(WatchdogState::Off);
     let arming = WatchdogKeeper::new(&keeper, watchdog.clone()).run();
     let (unclean_sender, unclean) = mpsc::channel(1);
@@ -177,6 +168,24 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(files.run(handle.clone())));
     parts.close();
     handle
+}
+
+fn log_start(options: &Options) {
+    tracing::info!(
+        node = %options.node_name, id = %options.node, cluster = %options.cluster,
+        incarnation = %options.incarnation, "the agent is adopting this host's instances"
+    );
+}
+
+fn session_keeper(
+    options: &Options,
+    guard: &GuardLink,
+    state: &watch::Receiver<Arc<State>>,
+    view: &watch::Receiver<GuardView>,
+    submit: &Arc<dyn Submit>,
+) -> SessionKeeper {
+    let (guard, state, view, submit) = (guard.clone(), state.clone(), view.clone(), Arc::clone(submit));
+    SessionKeeper { node: options.node, guard, state, view, submit }
 }
 
 fn driver(options: &Options, guard: GuardLink) -> UnderGuard {

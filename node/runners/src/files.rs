@@ -1,11 +1,12 @@
-//! The writer of a task's files. The agent has no privileges, so it has the guard run this program for each change. The
-//! program reads one [`Job`] from the agent's socket, validates and installs the files, answers and exits. Contents
-//! therefore never appear in arguments, the environment or logs.
+//! The program that renders and writes a task's files. The agent has no privileges, so it has the guard run this program for
+//! each change. The program reads one [`Request`] from the agent's socket, answers and exits. Contents therefore never
+//! appear in arguments, the environment or logs.
 
 mod directory;
 mod install;
 mod layout;
 mod owner;
+mod render;
 mod validate;
 
 use std::io::{self, Read, Write};
@@ -17,11 +18,22 @@ use muster_guard::protocol::{EnvText, TaskSpec};
 use serde::{Deserialize, Serialize};
 
 pub use layout::{Layout, Tree};
+pub use render::{Rendering, Results, Template};
 
 /// The time limit for all validation commands of a job together.
 pub const VALIDATION_TIME: Duration = Duration::from_secs(30);
 /// The time limit for reading the job and for sending the result.
 const SOCKET_TIME: Duration = Duration::from_secs(10);
+
+/// The work of one run.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    /// The answer is [`Results`].
+    Render(Box<Rendering>),
+    /// The answer is `Result<(), Failure>`.
+    Write(Box<Job>),
+}
 
 /// One change to the files of a task.
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,18 +120,23 @@ impl Failure {
     }
 }
 
-/// Performs the job of the agent that listens on `socket`. Must be called before this process starts any thread.
+/// Performs the request of the agent that listens on `socket`. Must be called before this process starts any thread.
 ///
 /// # Errors
 /// If the agent cannot be reached. The job's own result goes to the agent.
 pub fn run(socket: &Path) -> io::Result<()> {
+    // A core dump would contain secrets.
+    nix::sys::prctl::set_dumpable(false)?;
     let mut agent = UnixStream::connect(socket)?;
     agent.set_read_timeout(Some(SOCKET_TIME))?;
     agent.set_write_timeout(Some(SOCKET_TIME))?;
     let mut request = Vec::new();
     agent.read_to_end(&mut request)?;
-    let result = perform(serde_json::from_slice(&request)?);
-    agent.write_all(&serde_json::to_vec(&result)?)
+    let answer = match serde_json::from_slice(&request)? {
+        Request::Render(rendering) => serde_json::to_vec(&render::run(*rendering)?),
+        Request::Write(job) => serde_json::to_vec(&perform(*job)),
+    };
+    agent.write_all(&answer?)
 }
 
 fn perform(mut job: Job) -> Result<(), Failure> {

@@ -8,6 +8,8 @@ use muster_core::spec::FileSpec;
 use crate::inputs::NAMES;
 use crate::{TemplateError, environment, with_large_stack};
 
+/// The size up to which the check of any template is quick. Its time is quadratic in the length of an expression.
+pub const QUICK_CHECK_BYTES: usize = 16 << 10;
 /// The prefix of the variables that stand in for suspects.
 const PROBE: &str = "muster_probe_";
 
@@ -47,6 +49,8 @@ pub fn check(file: &FileSpec) -> Result<(), TemplateError> {
 }
 
 fn free_variables(source: &str) -> Result<HashSet<String>, TemplateError> {
+    // The compiler evaluates constants, and a repeated list can have any size. Subtraction has the same syntax.
+    let source = &source.split("**").map(|part| part.replace('*', "-")).collect::<Vec<_>>().join("**");
     let environment = environment()?;
     let template = environment.template_from_str(source);
     let template = template.map_err(|error| TemplateError::of_engine(&error, source, false))?;

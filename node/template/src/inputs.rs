@@ -7,6 +7,7 @@ use minijinja::Value;
 use muster_core::id::{NodeId, SecretName, ServiceName, SlotId};
 use muster_core::spec::{FileSpec, Labels, ServedBy};
 use muster_core::state::State;
+use serde::{Deserialize, Serialize};
 
 use crate::TemplateError;
 
@@ -15,7 +16,7 @@ pub(crate) const NAMES: [&str; 7] =
     ["secrets", "endpoints", "node", "service", "instance", "index", "files_dir"];
 
 /// Everything except secrets that the templates of one task can use. Equal inputs produce equal files.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inputs {
     /// The instance.
     pub slot: SlotId,
@@ -32,7 +33,7 @@ pub struct Inputs {
 }
 
 /// A ready instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// `SERVICE-INDEX`. While an instance and its replacement are both ready, the latter is `SERVICE-INDEX-GENERATION`.
     pub name: String,
@@ -44,8 +45,8 @@ pub struct Endpoint {
     pub address: IpAddr,
     /// The named ports that it serves.
     pub ports: BTreeMap<String, u16>,
-    /// Its role, if the service is promotable.
-    pub role: Option<ServedBy>,
+    /// `primary` or `replica` if the service is promotable, and otherwise empty.
+    pub role: String,
 }
 
 impl Inputs {
@@ -103,16 +104,11 @@ impl Endpoint {
         let ports = self.ports.iter().map(|(name, port)| (name, *port));
         let sockets =
             ports.clone().map(|(name, port)| (name, SocketAddr::new(self.address, port).to_string()));
-        let role = match self.role {
-            Some(ServedBy::Primary) => "primary",
-            Some(ServedBy::Replica) => "replica",
-            None => "",
-        };
         let values = [
             ("name", Value::from(&self.name)),
             ("index", self.index.into()),
             ("node", self.node.as_str().into()),
-            ("role", role.into()),
+            ("role", self.role.as_str().into()),
             ("ports", Value::from_pairs(ports)),
             ("address_port", Value::from_pairs(sockets)),
         ];
@@ -141,7 +137,12 @@ fn ready_endpoints(state: &State, service: &ServiceName) -> Vec<Endpoint> {
         let ports = endpoint.ports.iter().filter(|port| endpoint.serves(port.served_by));
         let ports = ports.map(|port| (port.name.clone(), port.port)).collect();
         let node = endpoint.node.name.to_string();
-        endpoints.push(Endpoint { name, index, node, address, ports, role: endpoint.role });
+        let role = match endpoint.role {
+            Some(ServedBy::Primary) => "primary",
+            Some(ServedBy::Replica) => "replica",
+            None => "",
+        };
+        endpoints.push(Endpoint { name, index, node, address, ports, role: role.to_owned() });
     }
     endpoints
 }

@@ -1,7 +1,8 @@
 //! Templates for the configuration files of tasks, in Jinja syntax.
 //!
-//! Rendering is a pure function of the template, the [`Inputs`] and the secrets. It runs in the agent, so its time, memory and
-//! stack are bounded.
+//! Rendering is a pure function of the template, the [`Inputs`] and the secrets. The engine limits instructions and most
+//! allocations, but not the conversion of a huge or cyclic value to text. [`render`] therefore belongs in a process of its
+//! own, with resource limits.
 
 #![forbid(unsafe_code)]
 
@@ -16,19 +17,18 @@ use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior};
 use muster_core::id::SecretName;
 use muster_core::spec::FileSpec;
 
-pub use check::check;
+pub use check::{QUICK_CHECK_BYTES, check};
 pub use inputs::{Endpoint, Inputs};
 pub use redact::redact;
 
 /// The maximum size of a rendered file.
 pub const MAX_RENDERED_BYTES: usize = 4 << 20;
-/// The work limit of a template. One unit pays for an instruction or 64 bytes, so a template allocates at most 32 MB.
+/// The work limit of a template. One unit pays for an instruction or 64 bytes.
 const FUEL: u64 = 500_000;
 /// The maximum depth of macro calls and recursive loops.
 const RECURSION_LIMIT: usize = 200;
-/// The engine recurses over nested values and expressions, whose depth only the fuel and the template's size bound. The
-/// memory is reserved, and is used only by such a template.
-const STACK_BYTES: usize = 512 << 20;
+/// The stack of the engine's thread. The engine recurses over long expressions; only those make use of this memory.
+pub const STACK_BYTES: usize = 256 << 20;
 /// The maximum length of a quotation in an error.
 const MAX_QUOTED_CHARS: usize = 120;
 

@@ -4,6 +4,7 @@
 
 mod keeper;
 mod removal;
+mod round;
 mod secrets;
 
 use std::collections::BTreeMap;
@@ -65,8 +66,14 @@ pub(super) struct Report {
     files: BTreeMap<String, FileState>,
 }
 
-/// The latest report about each running task.
-pub(super) type Reports = watch::Sender<BTreeMap<(TaskId, Generation), Report>>;
+/// The connection between the keepers and listings.
+#[derive(Clone, Default)]
+pub(super) struct Reports {
+    /// The latest report about each running task.
+    latest: watch::Sender<BTreeMap<(TaskId, Generation), Report>>,
+    /// Wakes all keepers, so that they examine the newest state.
+    requests: watch::Sender<()>,
+}
 
 /// The parts of the agent that files need.
 #[derive(Clone)]
@@ -155,7 +162,7 @@ impl Files {
 
     /// Replaces the report about a task, and updates the host's problems.
     fn publish(&self, key: (TaskId, Generation), report: Option<Report>) {
-        self.reports.send_modify(|reports| {
+        self.reports.latest.send_modify(|reports| {
             let files = report.as_ref().map(|report| report.files.clone());
             let previous = match report {
                 Some(report) => reports.insert(key, report),
@@ -202,7 +209,8 @@ impl AgentHandle {
         let recent = |reports: &BTreeMap<_, Report>, id: &TaskId, generation: Generation| {
             reports.get(&(id.clone(), generation)).filter(|report| report.revision >= state.revision).cloned()
         };
-        let mut reports = self.file_reports.subscribe();
+        self.file_reports.requests.send_replace(());
+        let mut reports = self.file_reports.latest.subscribe();
         let complete = reports.wait_for(|all| tasks.iter().all(|(id, at, _)| recent(all, id, *at).is_some()));
         drop(tokio::time::timeout(LIST_WAIT, complete).await);
         let mut listed = Vec::new();

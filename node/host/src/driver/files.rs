@@ -5,17 +5,18 @@
 
 mod job;
 mod records;
+mod render;
 mod task;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_base::{blocking, clock};
+use muster_base::clock;
 use muster_core::id::{Generation, NodeId, ServiceName};
 use muster_core::spec::FileSpec;
 use muster_core::state::State;
-use muster_guard::protocol::{self as guard, EnvText};
+use muster_guard::protocol as guard;
 use muster_runners::files::{Account, Action, Failure, File, Job, Layout};
 use muster_template::Inputs;
 use tokio::sync::watch;
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 pub(crate) use self::job::{FileError, is_alive};
 pub(crate) use self::records::Record;
 use self::records::{Entry, Records};
+pub(crate) use self::render::{Rendered, Renderer};
 pub(crate) use self::task::{current_files, expand_command};
 use super::under_guard::UnderGuard;
 use super::{Cause, DriverError, SecretValues, StartOrder, StartProblem, TaskId};
@@ -42,45 +44,12 @@ pub(crate) struct Lock<'a> {
     service: ServiceName,
 }
 
-/// A rendered file.
-#[derive(Clone, Debug)]
-pub(crate) struct Rendered {
-    content: EnvText,
-    /// Covers the content, the mode and the owner.
-    pub digest: String,
-}
-
 /// New content for some or all files of a task.
 pub(crate) struct Change<'a> {
     pub order: &'a StartOrder,
     pub secrets: &'a SecretValues,
     /// All files of the task. Those without content stay as they are.
     pub files: Vec<(&'a FileSpec, Option<&'a Rendered>)>,
-}
-
-/// Renders each file. An error is a message without secrets.
-pub(crate) async fn render(
-    files: &[FileSpec],
-    inputs: &Inputs,
-    secrets: &SecretValues,
-) -> Vec<Result<Rendered, String>> {
-    let (count, files, inputs, secrets) = (files.len(), files.to_vec(), inputs.clone(), secrets.clone());
-    let work = move || {
-        let secrets = secrets.iter().map(|(name, value)| (name, value.as_str())).collect();
-        let render = |file: &FileSpec| {
-            let content = muster_template::render(file, &inputs, &secrets);
-            let content =
-                EnvText::from(content.map_err(|error| format!("cannot render the template: {error}"))?);
-            let mut hasher = blake3::Hasher::new();
-            hasher.update(
-                format!("{:o} {}\n", file.permissions(), file.owner.as_deref().unwrap_or("")).as_bytes(),
-            );
-            let digest = hasher.update(content.as_str().as_bytes()).finalize().to_hex().to_string();
-            Ok(Rendered { content, digest })
-        };
-        files.iter().map(render).collect()
-    };
-    blocking::run(work).await.unwrap_or_else(|error| vec![Err(error.to_string()); count])
 }
 
 impl TaskFiles {
@@ -136,7 +105,8 @@ impl TaskFiles {
         let files = current_files(&state, &order.id, order.generation).filter(has_secrets);
         let files = files.unwrap_or(&order.spec.files);
         let is_container = order.spec.driver.as_container().is_some();
-        let rendered = render(files, &self.inputs(&state, &order.id, is_container, files), secrets).await;
+        let inputs = self.inputs(&state, &order.id, is_container, files);
+        let rendered = Renderer::default().render((self, driver), &order.id, files, inputs, secrets).await?;
         let mut change = Change { order, secrets, files: Vec::new() };
         for (file, rendered) in files.iter().zip(&rendered) {
             let failed = |message| cannot(Cause::File(format!("file {}: {message}", file.path)));
@@ -161,7 +131,7 @@ impl Lock<'_> {
     /// Runs the validation commands on a change without installing it.
     pub async fn validate(&self, driver: &UnderGuard, change: &Change<'_>) -> Result<(), FileError> {
         let job = self.job(driver, change, Action::Validate)?;
-        if job.validations.is_empty() { Ok(()) } else { self.run(driver, change, &job).await }
+        if job.validations.is_empty() { Ok(()) } else { self.run(driver, change, job).await }
     }
 
     /// Validates and installs a change. It counts as unfinished until [`Self::commit`].
@@ -186,7 +156,7 @@ impl Lock<'_> {
             entry.is_on_host |= job.layout.is_on_host(&file.path);
         }
         records.put(record).await?;
-        let result = self.run(driver, change, &job).await;
+        let result = self.run(driver, change, job).await;
         if let (Err(FileError::Failed(Failure { is_partial: false, .. })), Some(before)) = (&result, before) {
             records.put(before).await?;
         }
@@ -225,7 +195,7 @@ impl Lock<'_> {
             validations: Vec::new(),
             obsolete: records.removable(record),
         };
-        job::run(driver, &self.files.run_dir, &id, None, &job).await?;
+        job::write(driver, &self.files.run_dir, &id, None, job).await?;
         Ok(records.remove(&id).await?)
     }
 
@@ -248,12 +218,13 @@ impl Lock<'_> {
         })
     }
 
-    async fn run(&self, driver: &UnderGuard, change: &Change<'_>, job: &Job) -> Result<(), FileError> {
+    async fn run(&self, driver: &UnderGuard, change: &Change<'_>, job: Job) -> Result<(), FileError> {
         let order = change.order;
         // Only a task of the same instance sees its mounts.
         let among_mounts = (!order.spec.mounts.is_empty() && !job.layout.is_container).then_some(order);
-        let result = job::run(driver, &self.files.run_dir, &order.id, among_mounts, job).await;
-        result.map_err(|error| error.with_safe_output(&job.layout, change.secrets))
+        let layout = job.layout.clone();
+        let result = job::write(driver, &self.files.run_dir, &order.id, among_mounts, job).await;
+        result.map_err(|error| error.with_safe_output(&layout, change.secrets))
     }
 }
 

@@ -5,23 +5,26 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::command::Command;
-use muster_core::id::{Generation, SessionId};
-use muster_core::spec::{Driver, FileSpec, OnFileChange, Reload};
+use muster_core::id::{Generation, Revision, SessionId};
+use muster_core::spec::{Driver, Reload};
 use muster_core::state::State;
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::Binding;
 use muster_runners::files::{Action, Failure};
-use muster_template::Inputs;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::secrets::{Revisions, Secrets};
+use super::round::{Round, Wanted};
+use super::secrets::Secrets;
 use super::{FileState, Files, Report};
 use crate::agent::AgentHandle;
-use crate::driver::files::{Change, FileError, Rendered, TaskFiles, current_files, render};
-use crate::driver::{StartOrder, TaskId};
+use crate::driver::files::{FileError, Renderer, TaskFiles, current_files};
+use crate::driver::{DriverError, StartOrder, TaskId};
 
 /// Changes within this time are applied together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
+/// The interval at which a task that uses endpoints looks for changes of their health.
+const OBSERVATION_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum time between two replacements. It is short because connection draining relies on them.
 const REPLACE_INTERVAL: Duration = Duration::from_millis(400);
 /// A reload signal would kill a program that has not installed its handler yet, so a new process is left alone for this time.
@@ -36,32 +39,15 @@ const STABLE_TIME: Duration = Duration::from_secs(5);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 /// The pause before a rejected or failed change is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// The same for rendering, which may have used up its CPU time.
+const RENDER_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The interval at which a condition that is expected to pass is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for the reload of a unit or a resource agent.
 const RELOAD_TIME: Duration = Duration::from_secs(30);
-
-/// Everything that decides the state of the files. They are rendered again only if this changes or a timer expires.
-#[derive(PartialEq)]
-struct Wanted {
-    files: Vec<FileSpec>,
-    inputs: Inputs,
-    secrets: Revisions,
-    pid: i32,
-    is_starting: bool,
-    /// The instance is leaving, or a rolling update will replace it.
-    is_ending: bool,
-    may_restart: bool,
-}
-
-/// One examination of the files.
-struct Round<'a> {
-    wanted: &'a Wanted,
-    order: &'a StartOrder,
-    /// The new content of each file that differs from the one that the task uses.
-    changed: Vec<Option<Rendered>>,
-    states: Vec<FileState>,
-}
+/// The positions in [`Keeper::rejections`].
+const REPLACE: usize = 0;
+const RESTART: usize = 1;
 
 /// A change that failed.
 struct Rejection {
@@ -84,6 +70,7 @@ pub(super) struct Keeper {
     id: TaskId,
     generation: Generation,
     secrets: Secrets,
+    renderer: Renderer,
     /// The task's process, and when it was first seen.
     process: Option<(i32, Instant)>,
     /// The earliest time of the next replacement.
@@ -92,6 +79,13 @@ pub(super) struct Keeper {
     rejections: [Option<Rejection>; 2],
     difference: Option<Difference>,
     due: Option<Instant>,
+}
+
+/// Waits for a state after `revision`. Reports about the health of instances change endpoints, but do not wake this receiver.
+async fn next_revision(states: watch::Receiver<Arc<State>>, revision: Revision) {
+    while states.borrow().revision <= revision {
+        tokio::time::sleep(OBSERVATION_INTERVAL).await;
+    }
 }
 
 impl Keeper {
@@ -110,6 +104,7 @@ impl Keeper {
             id,
             generation,
             secrets,
+            renderer: Renderer::default(),
             process: None,
             replace_at,
             rejections,
@@ -121,10 +116,12 @@ impl Keeper {
     /// Runs until it is aborted or the agent stops.
     pub async fn run(mut self) {
         let (mut states, mut local) = (self.files.state.clone(), self.agent.local.clone());
+        let mut requests = self.files.reports.requests.subscribe();
         let mut last: Option<(Wanted, Vec<FileState>)> = None;
         loop {
             let state = Arc::clone(&states.borrow_and_update());
             local.mark_unchanged();
+            requests.mark_unchanged();
             let is_due = self.due.take_if(|due| *due <= clock::monotonic()).is_some();
             last = match (self.wanted(&state), last) {
                 (Some(wanted), Some(last)) if !is_due && wanted == last.0 => Some(last),
@@ -141,10 +138,15 @@ impl Keeper {
                     .collect(),
             });
             self.files.publish((self.id.clone(), self.generation), report);
+            let follows_endpoints =
+                last.as_ref().is_some_and(|(wanted, _)| !wanted.inputs.endpoints.is_empty());
+            let observed = next_revision(self.files.state.clone(), state.revision);
             drop(state);
             let changed = tokio::select! {
                 changed = states.changed() => changed,
                 changed = local.changed() => changed,
+                changed = requests.changed() => changed,
+                () = observed, if follows_endpoints => Ok(()),
                 () = tokio::time::sleep_until(self.due.unwrap_or(self.replace_at)), if self.due.is_some() => Ok(()),
             };
             if changed.is_err() {
@@ -212,7 +214,18 @@ impl Keeper {
         }
         self.secrets.refresh(&self.files.driver, &order, &wanted.secrets).await;
         self.due = self.secrets.due;
-        let rendered = render(&wanted.files, &wanted.inputs, &self.secrets.values).await;
+        let (host, inputs) = ((&*self.store, &self.files.driver), wanted.inputs.clone());
+        let rendered =
+            match self.renderer.render(host, &self.id, &wanted.files, inputs, &self.secrets.values).await {
+                Ok(rendered) => rendered,
+                Err(error) => {
+                    self.wake_at(clock::monotonic() + POLL_INTERVAL);
+                    return Some(vec![FileState::Pending(error.to_string()); wanted.files.len()]);
+                }
+            };
+        if rendered.iter().any(Result::is_err) {
+            self.wake_at(clock::monotonic() + RENDER_RETRY_AFTER);
+        }
         let record = self.store.record(&self.id).filter(|record| record.generation == self.generation);
         let mut round = Round { wanted, order: &order, changed: Vec::new(), states: Vec::new() };
         let (mut replaced, mut restarted, mut is_complete) = (Vec::new(), Vec::new(), true);
@@ -243,10 +256,10 @@ impl Keeper {
     /// Replaces these files together, and reloads the task.
     async fn replace(&mut self, round: &mut Round<'_>, indexes: &[usize]) {
         if indexes.is_empty() {
-            self.rejections[0] = None;
+            self.rejections[REPLACE] = None;
             return;
         }
-        if self.is_rejected(0, round, indexes) {
+        if self.is_rejected(REPLACE, round, indexes) {
             return;
         }
         let reloads = round.reloads(indexes);
@@ -264,7 +277,7 @@ impl Keeper {
         }
         let result = self.write_and_reload(round, indexes, reloads).await;
         self.replace_at = clock::monotonic() + REPLACE_INTERVAL;
-        self.take_result(0, round, indexes, result);
+        self.take_result(REPLACE, round, indexes, result);
     }
 
     async fn write_and_reload(
@@ -277,7 +290,7 @@ impl Keeper {
         // A restart writes the files itself.
         let check_process = || match self.running() {
             Some((pid, _)) if pid == round.wanted.pid => Ok(()),
-            _ => Err(FileError::Guard(crate::driver::DriverError::NotRunning)),
+            _ => Err(FileError::Guard(DriverError::NotRunning)),
         };
         check_process()?;
         let change = round.change(&self.secrets, |index| indexes.contains(&index));
@@ -311,7 +324,7 @@ impl Keeper {
     /// Asks for a rolling update once the new content of these files is stable and valid.
     async fn restart(&mut self, round: &mut Round<'_>, indexes: &[usize]) {
         if indexes.is_empty() || round.wanted.is_ending {
-            (self.difference, self.rejections[1]) = (None, None);
+            (self.difference, self.rejections[RESTART]) = (None, None);
             return round.set_pending(indexes, "the instance is waiting to be replaced");
         }
         let (now, digests) = (clock::monotonic(), round.digests(indexes));
@@ -320,7 +333,7 @@ impl Keeper {
         let restart_at =
             known.map_or((now + STABLE_TIME).min(since + MAX_RESTART_DELAY), |known| known.restart_at);
         self.difference = Some(Difference { digests, since, restart_at });
-        if self.is_rejected(1, round, indexes) {
+        if self.is_rejected(RESTART, round, indexes) {
             return;
         }
         if !round.wanted.may_restart {
@@ -333,7 +346,7 @@ impl Keeper {
         }
         let change = round.change(&self.secrets, |_| true);
         let result = self.store.lock(&self.id.slot.service).await.validate(&self.files.driver, &change).await;
-        if !self.take_result(1, round, indexes, result) {
+        if !self.take_result(RESTART, round, indexes, result) {
             return;
         }
         let command = Command::FilesChanged {
@@ -394,60 +407,5 @@ impl Keeper {
             }
         }
         false
-    }
-}
-
-impl Round<'_> {
-    fn digests(&self, indexes: &[usize]) -> Vec<String> {
-        indexes.iter().filter_map(|index| Some(self.changed[*index].as_ref()?.digest.clone())).collect()
-    }
-
-    /// Identifies an attempt: the new content, and the commands that judge and load it.
-    fn key(&self, indexes: &[usize]) -> Vec<String> {
-        let settings = self.wanted.files.iter().flat_map(|file| file.validate.iter().chain(&file.signal));
-        self.digests(indexes).into_iter().chain(settings.cloned()).collect()
-    }
-
-    fn change<'a>(&'a self, secrets: &'a Secrets, is_included: impl Fn(usize) -> bool) -> Change<'a> {
-        let files = self.wanted.files.iter().zip(&self.changed).enumerate();
-        let files =
-            files.map(|(index, (file, changed))| (file, changed.as_ref().filter(|_| is_included(index))));
-        Change { order: self.order, secrets: &secrets.values, files: files.collect() }
-    }
-
-    /// The distinct reloads that these files need: a signal, or `None` for the task's own reload.
-    fn reloads(&self, indexes: &[usize]) -> Vec<Option<String>> {
-        let own = match self.order.spec.driver.as_exec().and_then(|exec| exec.reload.as_ref()) {
-            Some(Reload::Signal(name)) => Some(name),
-            Some(Reload::Command(_)) | None => None,
-        };
-        let files = indexes.iter().map(|index| &self.wanted.files[*index]);
-        let signals = files
-            .filter(|file| file.on_change == OnFileChange::Reload)
-            .map(|file| file.signal.as_ref().or(own));
-        let mut signals: Vec<_> =
-            signals.map(|name| name.map(|name| name.trim_start_matches("SIG").to_owned())).collect();
-        signals.sort();
-        signals.dedup();
-        signals
-    }
-
-    fn set_pending(&mut self, indexes: &[usize], reason: &str) {
-        for index in indexes {
-            self.states[*index] = FileState::Pending(reason.to_owned());
-        }
-    }
-
-    fn set_failed(&mut self, indexes: &[usize], error: &FileError) {
-        for index in indexes {
-            self.states[*index] = FileState::Failed(match error {
-                FileError::Failed(Failure { path: Some(path), reason, .. })
-                    if *path == self.wanted.files[*index].path =>
-                {
-                    reason.clone()
-                }
-                error => error.to_string(),
-            });
-        }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use muster_base::clock;
 use muster_core::id::{Generation, ServiceName, SessionId, SlotId, TaskName};
 use muster_guard::protocol::{self as guard, Refusal, Reply, Request, TaskState};
-use muster_runners::files::{Failure, Job, Layout, VALIDATION_TIME};
+use muster_runners::files::{self as runner, Failure, Job, Layout, Rendering, Results, VALIDATION_TIME};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::driver::calls::ORDER_TIME;
@@ -62,21 +63,56 @@ fn slot_of_writers() -> SlotId {
     SlotId { service: ServiceName::new("muster-files").expect("a valid name"), index: u64::MAX }
 }
 
+/// Renders the templates of a task.
+pub(super) async fn render(
+    driver: &UnderGuard,
+    run_dir: &Path,
+    id: &TaskId,
+    rendering: Rendering,
+) -> Result<Results, FileError> {
+    let request = runner::Request::Render(Box::new(rendering));
+    run(driver, run_dir, id, None, &request).await?.map_err(|error| {
+        let reason = match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
+                "the renderer was killed; a template of the task probably exceeds the limit of time or memory"
+                    .to_owned()
+            }
+            _ => format!("the renderer failed: {error}"),
+        };
+        Failure::new(None, reason).into()
+    })
+}
+
 /// Runs a job for a task. With `among_mounts`, the writer belongs to that task's instance and sees its mounts.
-pub(super) async fn run(
+pub(super) async fn write(
     driver: &UnderGuard,
     run_dir: &Path,
     id: &TaskId,
     among_mounts: Option<&StartOrder>,
-    job: &Job,
+    job: Job,
 ) -> Result<(), FileError> {
+    let request = runner::Request::Write(Box::new(job));
+    let answer: io::Result<Result<(), Failure>> = run(driver, run_dir, id, among_mounts, &request).await?;
     let broken = |error: io::Error| Failure {
         is_partial: true,
         ..Failure::new(None, format!("the program that writes the files failed: {error}"))
     };
-    let door = Door::open(run_dir).map_err(broken)?;
+    Ok(answer.map_err(broken)??)
+}
+
+/// The outer error means that the program was not started.
+async fn run<T: DeserializeOwned>(
+    driver: &UnderGuard,
+    run_dir: &Path,
+    id: &TaskId,
+    among_mounts: Option<&StartOrder>,
+    request: &runner::Request,
+) -> Result<io::Result<T>, FileError> {
+    let door = Door::open(run_dir)
+        .map_err(|error| Failure::new(None, format!("cannot listen in {}: {error}", run_dir.display())))?;
+    let kind = if matches!(request, runner::Request::Render(_)) { "render" } else { "write" };
     // One name per task: the guard then refuses a second writer, even one of the next agent.
-    let name = format!("files-{:.16}", blake3::hash(id.to_string().as_bytes()).to_hex().as_str());
+    let name = format!("{kind}-{:.16}", blake3::hash(id.to_string().as_bytes()).to_hex().as_str());
     let (slot, task) = (
         among_mounts.map_or_else(slot_of_writers, |order| order.id.slot.clone()),
         TaskName::new(&name).expect("a valid name"),
@@ -97,7 +133,7 @@ pub(super) async fn run(
     };
     let guard = driver.guard().clone();
     start(&guard, order).await?;
-    let result = tokio::time::timeout(JOB_TIME, exchange(door, job)).await;
+    let result = tokio::time::timeout(JOB_TIME, exchange(door, request)).await;
     let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     if result.is_err() {
         // It may have exited already.
@@ -108,7 +144,7 @@ pub(super) async fn run(
         // Refused while another writer runs, after which it is repeated.
         guard.order(Request::ForgetSlot { slot: slot_of_writers() }, ORDER_TIME).await.ok()
     });
-    Ok(result.map_err(broken)??)
+    Ok(result)
 }
 
 async fn start(guard: &GuardLink, order: guard::StartTask) -> Result<(), FileError> {
@@ -135,14 +171,15 @@ async fn start(guard: &GuardLink, order: guard::StartTask) -> Result<(), FileErr
     }
 }
 
-async fn exchange(door: Door, job: &Job) -> io::Result<Result<(), Failure>> {
+async fn exchange<T: DeserializeOwned>(door: Door, request: &runner::Request) -> io::Result<T> {
     let (mut writer, _) = tokio::time::timeout(START_TIME, door.listener.accept()).await??;
     drop(door);
-    writer.write_all(&serde_json::to_vec(job)?).await?;
+    writer.write_all(&serde_json::to_vec(request)?).await?;
     writer.shutdown().await?;
     let mut answer = Vec::new();
     writer.read_to_end(&mut answer).await?;
-    serde_json::from_slice(&answer).map_err(|_| io::Error::other("it exited without a result"))
+    serde_json::from_slice(&answer)
+        .map_err(|_| io::Error::new(io::ErrorKind::UnexpectedEof, "it exited without a result"))
 }
 
 /// Whether a task may still have processes on this host.

@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: muster
   author: The Muster maintainers
-  description: Installs Muster, makes a cluster of the hosts of a group, and upgrades it while services run
+  description: Installs and upgrades Muster, forms a cluster, and applies its secrets and services
   license: Apache-2.0
   min_ansible_version: "2.14"
   platforms:

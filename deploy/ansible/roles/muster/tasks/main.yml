@@ -46,3 +46,26 @@
 - name: Wait until this host follows a leader
   ansible.builtin.command: musterctl -q --endpoint unix:/run/muster/api.sock --timeout 60s wait cluster --for quorum
   changed_when: false
+
+# After the last host, so that the services can be placed on all of them.
+- name: Apply secrets and services
+  when:
+    - inventory_hostname == ansible_play_hosts_all | last
+    - muster_secrets | length > 0 or muster_services | length > 0
+  delegate_to: "{{ muster_control_host }}"
+  tags: [muster_services]
+  block:
+    - name: Look for the cluster
+      ansible.builtin.stat:
+        path: /var/lib/muster/identity.json
+      register: muster_cluster
+      changed_when: not muster_cluster.stat.exists
+      failed_when: not muster_cluster.stat.exists and not ansible_check_mode
+
+    - name: Apply the secrets
+      ansible.builtin.import_tasks: secrets.yml
+      when: muster_cluster.stat.exists and muster_secrets | length > 0
+
+    - name: Apply the services
+      ansible.builtin.import_tasks: services.yml
+      when: muster_cluster.stat.exists and muster_services | length > 0

@@ -220,8 +220,13 @@ impl Failure {
             Self::Import(ImportError::Duplicate { .. }) => {
                 Some("import the sources separately and rename one of the services".to_owned())
             }
+            Self::Import(ImportError::NoService { .. }) => {
+                Some("copy the commented-out services to a file, and resolve the listed problems".to_owned())
+            }
             Self::Import(_) => Some(
-                "specify a systemd service (nginx.service), a Compose file (*.yaml) or a Procfile".to_owned(),
+                "specify a systemd service (nginx.service), a Compose file (*.yaml), a Procfile, a keepalived file \
+                 (*.conf) or a Pacemaker CIB (*.xml)"
+                    .to_owned(),
             ),
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),

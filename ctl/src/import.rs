@@ -10,7 +10,13 @@ use muster_core::spec::file::{
 use muster_core::spec::{ServiceSpec, delegate};
 
 mod compose;
+mod credential;
+mod draft;
+mod keepalived;
+mod mark;
+mod pacemaker;
 mod procfile;
+mod source;
 mod unit;
 
 /// What was made of a file.
@@ -54,6 +60,14 @@ pub enum ImportError {
         /// What is wrong.
         problem: String,
     },
+    /// The source is well formed, but yields no service that can be applied.
+    #[error("{source_name}: no service can be converted without manual changes:\n{report}")]
+    NoService {
+        /// The source.
+        source_name: String,
+        /// Comments with the reasons and the incomplete services.
+        report: String,
+    },
     /// Two services would have the same name.
     #[error("service {name} is defined twice: in {first} and in {second}")]
     Duplicate {
@@ -71,7 +85,13 @@ pub enum ImportError {
 /// # Errors
 /// As [`read`]; when two have, which.
 pub fn read_all(sources: &[String]) -> Result<Vec<Imported>, ImportError> {
-    let all = sources.iter().map(|source| read(source)).collect::<Result<Vec<_>, _>>()?;
+    // The keepalived files of several hosts describe the same services.
+    let hosts: Vec<_> = sources.iter().filter_map(|source| keepalived::Source::parse(source)).collect();
+    let others = sources.iter().filter(|source| keepalived::Source::parse(source).is_none());
+    let mut all = others.map(|source| read(source)).collect::<Result<Vec<_>, _>>()?;
+    if !hosts.is_empty() {
+        all.push(keepalived::import(&hosts)?);
+    }
     let mut seen: BTreeMap<&ServiceName, &str> = BTreeMap::new();
     for imported in &all {
         for name in imported.services.iter().filter_map(|part| part.entry.name.as_ref()) {
@@ -84,7 +104,7 @@ pub fn read_all(sources: &[String]) -> Result<Vec<Imported>, ImportError> {
     Ok(all)
 }
 
-/// Reads a systemd unit by its name or file, a compose file or a Procfile.
+/// Reads a systemd unit by its name or file, a Compose file, a Procfile or a Pacemaker CIB.
 ///
 /// # Errors
 /// When there is nothing of that name, or it is none of these.
@@ -101,6 +121,9 @@ pub fn read(source: &str) -> Result<Imported, ImportError> {
     if matches!(ending.as_deref(), Some("yaml" | "yml")) {
         let text = std::fs::read_to_string(path).map_err(unread)?;
         return compose::import(source, &text, &folder()?).map_err(wrong);
+    }
+    if matches!(ending.as_deref(), Some("xml" | "cib")) {
+        return pacemaker::import(source, &source::read(path).map_err(unread)?);
     }
     if name == "Procfile" || name.starts_with("Procfile.") || name.ends_with(".Procfile") {
         let text = std::fs::read_to_string(path).map_err(unread)?;

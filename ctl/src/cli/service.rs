@@ -64,7 +64,7 @@ Examples:
         #[arg(default_value = "orders")]
         name: String,
     },
-    /// Convert systemd units, Compose files or Procfiles to a service file and print it
+    /// Convert units, Compose files, Procfiles, or keepalived or Pacemaker configuration to a service file
     #[command(
         after_help = "Unsupported settings appear in the file as comments, with the reasons. Another comment gives the
 command that stops the original service. No cluster is required.
@@ -73,10 +73,12 @@ Examples:
   musterctl service import nginx.service > nginx.toml      import an installed unit and its drop-ins, or a file
   musterctl service import app.service worker.service > app.toml
   musterctl service import compose.yaml > shop.toml        import containers
-  musterctl service import ./Procfile > app.toml"
+  musterctl service import ./Procfile > app.toml
+  musterctl service import n1=n1.conf n2=n2.conf > vip.toml    import the keepalived.conf of two nodes
+  musterctl service import cib.xml > cluster.toml          import the output of 'cibadmin --query'"
     )]
     Import {
-        /// UNIT, compose.yaml or Procfile
+        /// UNIT, compose.yaml, Procfile, keepalived.conf, NODE=keepalived.conf or cib.xml
         #[arg(required = true, value_name = "SOURCE", value_hint = ValueHint::AnyPath)]
         sources: Vec<String>,
     },

@@ -70,8 +70,8 @@ done
 (cd "$root" && ls ./*.md LICENSE && find ./docs -name '*.md' -o -name '*.svg' -o -name '*.png' -o -name '*.json') | while read -r page; do
     put 644 "$root/$page" "/usr/share/doc/muster/${page#./}"
 done
-for example in "$here"/examples/*; do
-    put 644 "$example" "/usr/share/doc/muster/examples/$(basename "$example")"
+(cd "$here" && find examples -type f ! -path '*/.*' ! -name '*.pyc') | while read -r example; do
+    put 644 "$here/$example" "/usr/share/doc/muster/$example"
 done
 
 config=$dest/etc/muster/agent.toml

@@ -79,6 +79,7 @@ pub enum Command {
         after_help = "Examples:\n  muster dev --tour                          demonstrate a failover and exit\n  \
                       muster dev --nodes 5 --dir /tmp/play --keep\n  \
                       muster dev --example postgres              fail over a replicated PostgreSQL database\n  \
+                      sudo muster dev --netns --example shop     kill hosts and a zone of a three-tier shop\n  \
                       sudo muster dev --netns                    give each node its own network namespace\n  \
                       sudo muster dev cut n1                     disconnect n1 from the network\n  \
                       sudo muster dev heal n1\n  \

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
+use muster_core::time::Timing;
 
 /// `muster dev`.
 #[derive(Debug, Args)]
@@ -11,8 +13,8 @@ pub struct Dev {
     /// An act on the cluster that runs.
     #[command(subcommand)]
     pub act: Option<CableAct>,
-    /// Number of agents
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
+    /// Number of agents (the example 'shop' has 5)
+    #[arg(long, default_value_t = 3, default_value_if("example", "shop", "5"), value_parser = clap::value_parser!(u16).range(1..=16))]
     pub nodes: u16,
     /// Directory for the agents' files [default: a new directory in the system's temporary directory]
     #[arg(long)]
@@ -29,13 +31,21 @@ pub struct Dev {
     /// Demonstrate a failover of this example, then keep it running (or exit, with --tour)
     #[arg(long, value_name = "NAME")]
     pub example: Option<Example>,
+    /// Number of times that the example 'shop' repeats its three faults [default: 1]
+    #[arg(long, requires = "example", value_parser = clap::value_parser!(u16).range(1..=100))]
+    pub rounds: Option<u16>,
+    /// Timing profile of a new cluster; use 'cloud' on a busy machine [default: lan]
+    #[arg(long, value_name = "PROFILE", value_parser = PossibleValuesParser::new(Timing::PROFILES.map(|(name, _)| name)))]
+    pub timing: Option<String>,
 }
 
 /// The examples of `muster dev`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Example {
     /// A replicated PostgreSQL database with a writing client (requires PostgreSQL 13 or later)
     Postgres,
+    /// A shop with HAProxy, nginx, PostgreSQL, Redis and RabbitMQ in three zones (requires --netns)
+    Shop,
 }
 
 /// What `muster dev` does to the cable of a node.

@@ -125,8 +125,11 @@ impl Client {
     }
 
     pub(super) async fn apply(&self, spec: v1::ServiceSpec) -> Result<(), DevError> {
-        let request =
-            v1::ApplyRequest { request: None, services: vec![spec], if_revision: None, dry_run: false };
+        self.apply_all(vec![spec]).await
+    }
+
+    pub(super) async fn apply_all(&self, services: Vec<v1::ServiceSpec>) -> Result<(), DevError> {
+        let request = v1::ApplyRequest { request: None, services, if_revision: None, dry_run: false };
         self.ask("apply", |mut c| {
             let request = request.clone();
             async move { c.apply(request).await }

@@ -9,10 +9,11 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use super::example::shop;
 use super::netns::{self, Network};
-use super::node::{self, DevNode, STOP_TIMEOUT};
+use super::node::{self, DevNode, STOP_TIMEOUT, Settings};
 use super::registry::{Entry, Place};
-use super::{Dev, Enrollment};
+use super::{Dev, Enrollment, Example};
 use super::{DevError, earlier, paths, say};
 use muster_base::clock;
 
@@ -30,8 +31,9 @@ pub(super) struct DevCluster {
     exe: PathBuf,
     /// The program that the agents run: `exe`, or a copy of it.
     agent_exe: PathBuf,
-    /// Whether it runs an example. Nodes on loopback then have different addresses, so that their servers can use one port.
-    has_example: bool,
+    /// With an example, agents on loopback have different addresses, so that its servers can use one port.
+    example: Option<Example>,
+    timing: Option<String>,
     names: Vec<String>,
     /// Whether an earlier run left its cluster there.
     is_earlier: bool,
@@ -65,13 +67,18 @@ impl DevCluster {
         if left > 0 && (args.tour || args.example.is_some()) {
             return Err(DevError::NotEmpty { dir });
         }
+        let shop = paths::shop_example(&dir);
+        if args.example == Some(Example::Shop) && shop.symlink_metadata().is_ok() {
+            return Err(DevError::Example(format!("{} already exists: use another --dir", shop.display())));
+        }
         Ok(Self {
             dir,
             own_dir,
             keep: args.keep,
             agent_exe: exe.clone(),
             exe,
-            has_example: args.example.is_some(),
+            example: args.example,
+            timing: args.timing.clone(),
             // Of a cluster that is there no node may be missing: perhaps it votes.
             names: (1..=args.nodes.max(left)).map(|number| format!("n{number}")).collect(),
             is_earlier: left > 0,
@@ -91,8 +98,11 @@ impl DevCluster {
             network.create()?;
         }
         for (number, name) in (1..).zip(&self.names) {
-            let loopback = Ipv4Addr::new(127, 0, 0, if self.has_example { number } else { 1 });
-            self.nodes.push(DevNode::create(&self.dir, name, number, self.network.as_ref(), loopback)?);
+            let loopback = Ipv4Addr::new(127, 0, 0, if self.example.is_some() { number } else { 1 });
+            let zone = shop::ZONES.get(usize::from(number - 1)).filter(|_| self.is_shop());
+            let zone = zone.copied().unwrap_or(name.as_str());
+            let settings = Settings { name, number, zone, timing: self.timing.as_deref(), loopback };
+            self.nodes.push(DevNode::create(&self.dir, &settings, self.network.as_ref())?);
         }
         Ok(())
     }
@@ -143,6 +153,16 @@ impl DevCluster {
         self.is_earlier
     }
 
+    /// Whether it runs the example `shop`.
+    pub(super) fn is_shop(&self) -> bool {
+        self.example == Some(Example::Shop)
+    }
+
+    /// Whether its nodes have their own `/var/lib` and `/run`.
+    pub(super) fn has_private_roots(&self) -> bool {
+        self.nodes.iter().any(|node| node.private_root().is_some())
+    }
+
     /// Whether some node has still to join.
     pub(super) fn lacks_members(&self) -> bool {
         self.nodes.iter().any(|node| !node.is_member())
@@ -169,6 +189,10 @@ impl DevCluster {
     /// The namespaces, if the nodes have some.
     pub(super) fn network(&self) -> Option<&Network> {
         self.network.as_ref()
+    }
+
+    pub(super) fn require_network(&self) -> Result<&Network, DevError> {
+        self.network().ok_or_else(|| DevError::NotNamespaces { dir: self.dir.clone() })
     }
 
     /// Keeps a context; it may hold a key, so it is for its owner alone.
@@ -239,6 +263,20 @@ impl DevCluster {
         self.node_mut(name)?.start(&exe)
     }
 
+    /// Simulates a power failure of these hosts. They are disconnected first, so that their peers get no TCP resets.
+    pub(super) fn power_off(&mut self, names: &[String]) -> Result<(), DevError> {
+        let network = self.require_network()?.clone();
+        names.iter().try_for_each(|name| network.cut(name))?;
+        names.iter().try_for_each(|name| self.node_mut(name)?.crash())?;
+        network.kill_in(&names.iter().map(|name| network.of(name)).collect::<Vec<_>>())
+    }
+
+    /// Reverses [`Self::power_off`].
+    pub(super) fn power_on(&mut self, name: &str) -> Result<(), DevError> {
+        self.require_network()?.heal(name)?;
+        self.start_again(name)
+    }
+
     /// Fails when an agent that should run has ended.
     pub(super) fn check(&mut self) -> Result<(), DevError> {
         self.nodes.iter_mut().try_for_each(DevNode::check)
@@ -271,7 +309,10 @@ impl DevCluster {
         for guard in guards.iter().filter(|g| node::is_alive(**g)) {
             node::end(*guard, Signal::SIGKILL);
         }
-        self.network.as_ref().map_or(Ok(()), Network::remove)
+        let Some(network) = &self.network else { return Ok(()) };
+        // Tasks that outlast their killed guard for a moment could still write files.
+        let killed = network.kill_in(&self.names.iter().map(|name| network.of(name)).collect::<Vec<_>>());
+        network.remove().and(killed)
     }
 
     pub(super) fn remove_files(&self) -> Result<(), DevError> {
@@ -281,12 +322,13 @@ impl DevCluster {
         }
         // A directory of the user's own keeps what was there before.
         let directories = self.names.iter().map(|name| self.dir.join(name)).chain([self.stamps()]);
+        let directories = directories.chain(self.is_shop().then(|| paths::shop_example(&self.dir)));
         for directory in directories.filter(|d| d.exists()) {
             std::fs::remove_dir_all(&directory)
                 .map_err(DevError::io(format!("removing {}", directory.display())))?;
         }
         let mut files = vec![paths::context(&self.dir), paths::example(&self.dir), paths::lock(&self.dir)];
-        if self.has_example {
+        if self.example == Some(Example::Postgres) {
             files.extend([paths::postgres_example(&self.dir), paths::password_file(&self.dir)]);
         }
         for file in files.iter().filter(|f| f.exists()) {

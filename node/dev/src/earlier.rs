@@ -1,6 +1,5 @@
 //! Handles the remains of an earlier `muster dev` in its directory: a cluster to resume, and possibly its processes.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::DevError;
-use super::node::{end, is_alive};
+use super::node::{Addresses, end, is_alive};
 use muster_base::clock;
 
 use muster_storage::seed::Seed;
@@ -29,10 +28,11 @@ pub(super) fn is_member(node: &Path) -> bool {
     Seed::read(&node.join("data")).ok().flatten().is_some()
 }
 
-/// Where the node listened, for agents and for HTTP: the others know it by that.
-pub(super) fn addresses(node: &Path) -> Option<(SocketAddr, SocketAddr)> {
+/// Where the node listened: the others know it by that.
+pub(super) fn addresses(node: &Path) -> Option<Addresses> {
     let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok().filter(|_| is_member(node))?;
-    Some((*config.node.listen.first()?, *config.http.listen.first()?))
+    let dns = config.dns.listen.first().copied();
+    Some(Addresses { grpc: *config.node.listen.first()?, http: *config.http.listen.first()?, dns })
 }
 
 /// Ends agents and guards that a killed `muster dev` left with the files of this node.

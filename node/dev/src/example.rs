@@ -1,7 +1,9 @@
-//! `muster dev --example postgres`: a replicated PostgreSQL database that fails over while a client writes.
+//! `muster dev --example postgres`: a replicated PostgreSQL database that fails over while a client writes. The other
+//! example is in [`shop`].
 
 mod installation;
 mod service;
+pub(super) mod shop;
 mod writer;
 
 use std::io::{IsTerminal, Write};
@@ -14,10 +16,10 @@ use writer::Writer;
 
 use super::client::Client;
 use super::cluster::DevCluster;
-use super::{DevError, paths, say};
+use super::{Dev, DevError, Example, paths, say};
 
 /// A failover needs a majority of the nodes to survive.
-pub(super) const MIN_NODES: u16 = 3;
+const MIN_NODES: u16 = 3;
 /// The limit of each step. `initdb` and the copies are slow on a busy disk.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the client is shown writing before and after the failover.
@@ -26,6 +28,29 @@ const WRITE_TIME: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// The time between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Checks the arguments and the prerequisites of the example, if there is one, and returns the PostgreSQL to use.
+pub(super) fn check(args: &Dev) -> Result<Option<Installation>, DevError> {
+    let problem = match args.example {
+        None => return Ok(None),
+        Some(Example::Postgres) if args.nodes < MIN_NODES => {
+            format!("a failover needs {MIN_NODES} nodes: raise --nodes")
+        }
+        Some(Example::Postgres) if args.rounds.is_some() => {
+            "--rounds applies only to the example 'shop': remove it".to_owned()
+        }
+        Some(Example::Postgres) => return Installation::find().map(Some),
+        Some(Example::Shop) if !args.netns => {
+            "the shop needs a network for its virtual IP: run 'sudo muster dev --netns --example shop'"
+                .to_owned()
+        }
+        Some(Example::Shop) if usize::from(args.nodes) != shop::ZONES.len() => {
+            format!("the shop has {} nodes: remove --nodes", shop::ZONES.len())
+        }
+        Some(Example::Shop) => return shop::check_packages().map(Some),
+    };
+    Err(DevError::Example(problem))
+}
 
 /// Runs the demonstration, and returns the lines that tell the user how to continue with the database.
 pub(super) async fn play(
@@ -105,14 +130,23 @@ async fn until_in_sync(client: &Client) -> Result<String, DevError> {
 
 /// Shows the client's progress until `work` has finished.
 async fn show<T>(writer: &Writer, work: impl Future<Output = T>) -> T {
+    show_progress(PROGRESS_INTERVALS, || writer.progress(), work).await
+}
+
+/// Shows a progress line until `work` has finished.
+async fn show_progress<T>(
+    intervals: (Duration, Duration),
+    progress: impl Fn() -> String,
+    work: impl Future<Output = T>,
+) -> T {
     let is_terminal = std::io::stdout().is_terminal();
-    let interval = if is_terminal { PROGRESS_INTERVALS.0 } else { PROGRESS_INTERVALS.1 };
+    let interval = if is_terminal { intervals.0 } else { intervals.1 };
     let mut work = std::pin::pin!(work);
     let result = loop {
         match tokio::time::timeout(interval, &mut work).await {
             Ok(result) => break result,
-            Err(_) if is_terminal => replace_line(&writer.progress()),
-            Err(_) => say(&writer.progress()),
+            Err(_) if is_terminal => replace_line(&progress()),
+            Err(_) => say(&progress()),
         }
     };
     if is_terminal {
@@ -123,6 +157,6 @@ async fn show<T>(writer: &Writer, work: impl Future<Output = T>) -> T {
 
 fn replace_line(text: &str) {
     let mut stdout = std::io::stdout();
-    // The demonstration continues without a terminal.
-    write!(stdout, "\r\x1b[K{text}").and_then(|()| stdout.flush()).ok();
+    // Line wrapping is off meanwhile, because only one row can be replaced. The demonstration continues without a terminal.
+    write!(stdout, "\r\x1b[K\x1b[?7l{text}\x1b[?7h").and_then(|()| stdout.flush()).ok();
 }

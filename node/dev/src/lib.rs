@@ -15,6 +15,7 @@ mod netns;
 mod node;
 mod paths;
 mod ports;
+mod private_root;
 mod registry;
 mod tour;
 
@@ -201,13 +202,7 @@ pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), 
     if let Some(act) = &args.act {
         return cable::run(act);
     }
-    if args.example.is_some() && args.nodes < example::MIN_NODES {
-        return Err(DevError::Example(format!(
-            "a failover needs {} nodes: raise --nodes",
-            example::MIN_NODES
-        )));
-    }
-    let postgres = args.example.map(|Example::Postgres| Installation::find()).transpose()?;
+    let postgres = example::check(args)?;
     let mut interrupted = signals().map_err(DevError::io("signals"))?;
     let mut cluster = DevCluster::create(args, enrollment)?;
     let outcome = tokio::select! {
@@ -246,6 +241,9 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
     }
     let client = form(cluster, postgres).await?;
     let suggestions = match postgres {
+        Some(installation) if cluster.is_shop() => {
+            example::shop::play(cluster, &client, installation, args.rounds.unwrap_or(1)).await?
+        }
         Some(installation) => example::play(cluster, &client, installation).await?,
         None if args.tour => return tour::play(cluster, &client).await,
         None => {
@@ -270,7 +268,11 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
 async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Result<Client, DevError> {
     let started = muster_base::clock::monotonic();
     cluster.prepare()?;
-    if postgres.is_some_and(|installation| installation.closed_parent(cluster.exe()).is_some()) {
+    if let Some(installation) = postgres.filter(|_| cluster.is_shop()) {
+        example::shop::create_directories(cluster, installation)?;
+    }
+    let is_closed = postgres.is_some_and(|installation| installation.closed_parent(cluster.exe()).is_some());
+    if is_closed || (cluster.has_private_roots() && private_root::hiding(cluster.exe()).is_some()) {
         cluster.use_copy_of_program()?;
     }
     let client = Client::new(cluster.sockets());
@@ -323,10 +325,11 @@ fn invite(cluster: &DevCluster, context: &str, suggestions: &[String]) -> Result
     let context = cluster.write_context(context)?;
     let ctl = paths::musterctl(cluster.exe());
     say(&format!(
-        "\nconnect to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}\n\ntry next:",
+        "\nconnect to it:\n  {ctl} --context {} status\n\nmetrics and health:  {}",
         context.display(),
         metrics(&cluster.nodes()[0])
     ));
+    say(&format!("{}\ntry next:", discovery(&cluster.nodes()[0])));
     say(&format!("  export MUSTER_CONTEXT={}", context.display()));
     for line in suggestions {
         say(&format!("  {line}"));
@@ -361,6 +364,20 @@ fn metrics(node: &DevNode) -> String {
         None => format!("http://{address}/"),
         Some(namespace) => format!("ip netns exec {namespace} curl -s http://{address}/metrics"),
     }
+}
+
+/// Tells where a node answers DNS queries and accepts connections for published ports.
+fn discovery(node: &DevNode) -> String {
+    // A cluster of an older release has neither setting.
+    let Some(dns) = node.dns_address() else { return String::new() };
+    let enter = node.namespace().map(|namespace| format!("ip netns exec {namespace} ")).unwrap_or_default();
+    format!(
+        "DNS:                 {enter}dig @{ip} -p {} SERVICE.service.muster\n\
+         published ports:     {ip}:PORT on {}, and likewise on the other nodes\n",
+        dns.port(),
+        node.name(),
+        ip = dns.ip(),
+    )
 }
 
 /// Prints a line for the person who watches.

@@ -100,9 +100,14 @@ impl Network {
 
     /// Kills whatever runs inside, and waits until it is gone.
     pub(super) fn kill_inside(&self) -> Result<(), DevError> {
+        self.kill_in(&self.existing())
+    }
+
+    /// The same for some of its namespaces.
+    pub(super) fn kill_in(&self, namespaces: &[String]) -> Result<(), DevError> {
         let until = clock::monotonic() + KILL_TIMEOUT;
         loop {
-            let left = self.processes();
+            let left = Self::processes(namespaces);
             if left.is_empty() {
                 return Ok(());
             }
@@ -125,9 +130,8 @@ impl Network {
         names.filter(|name| name.starts_with(&begin)).collect()
     }
 
-    fn processes(&self) -> Vec<Pid> {
+    fn processes(names: &[String]) -> Vec<Pid> {
         let identity = |path: PathBuf| std::fs::metadata(path).ok().map(|m| (m.dev(), m.ino()));
-        let names = self.existing();
         let inside: Vec<_> =
             names.iter().filter_map(|name| identity(Path::new(NAMESPACES).join(name))).collect();
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();

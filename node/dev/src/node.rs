@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 
 use super::netns::{self, Network};
 use super::ports::Reservation;
-use super::{DevError, earlier};
+use super::{DevError, earlier, paths, private_root};
 use muster_base::clock;
 use muster_config::Config;
 
@@ -18,55 +18,87 @@ use muster_config::Config;
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port of the first agent, if it is free; on loopback the others follow in steps of ten.
 const FIRST_PORT: u16 = 7420;
+/// The port of each node's DNS server, if it is free.
+const DNS_PORT: u16 = 8600;
+
+/// The settings of a new node.
+pub(super) struct Settings<'a> {
+    pub name: &'a str,
+    /// From 1.
+    pub number: u8,
+    pub zone: &'a str,
+    pub timing: Option<&'a str>,
+    /// The agent's address if there is no network.
+    pub loopback: Ipv4Addr,
+}
+
+/// The listeners of an agent.
+#[derive(Clone, Copy)]
+pub(super) struct Addresses {
+    pub grpc: SocketAddr,
+    pub http: SocketAddr,
+    pub dns: Option<SocketAddr>,
+}
 
 /// One agent and its guard.
 pub(super) struct DevNode {
     name: String,
     dir: PathBuf,
-    grpc: SocketAddr,
-    http: SocketAddr,
+    addresses: Addresses,
     /// Where its processes live, if not in the host's own namespace.
     namespace: Option<String>,
     agent: Option<Child>,
     _ports: Vec<Reservation>,
 }
 
+impl Settings<'_> {
+    /// The address of its instances, published ports and DNS server if there is no network. Each node has its own, so that
+    /// all can use the same ports.
+    fn service_ip(&self) -> Ipv4Addr {
+        Ipv4Addr::new(127, 0, 0, self.number)
+    }
+}
+
 impl DevNode {
     /// Makes the node's files, and its namespace if there is a network for it. One that an earlier run left goes on with its
-    /// own addresses. Otherwise, without a network, it listens on `loopback`.
+    /// own addresses.
     pub(super) fn create(
         dir: &Path,
-        name: &str,
-        number: u8,
+        settings: &Settings<'_>,
         network: Option<&Network>,
-        loopback: Ipv4Addr,
     ) -> Result<Self, DevError> {
+        let Settings { name, number, loopback, .. } = *settings;
         earlier::end_processes(&dir.join(name))?;
         let known = earlier::addresses(&dir.join(name));
         let mut ports = Vec::new();
-        let (grpc, http) = match (network, known) {
-            (_, Some((grpc, _))) if grpc.ip().is_loopback() == network.is_some() => {
+        let addresses = match (network, known) {
+            (_, Some(known)) if known.grpc.ip().is_loopback() == network.is_some() => {
                 return Err(DevError::OtherNetwork { dir: dir.to_owned(), in_namespaces: network.is_none() });
             }
             (Some(network), _) => {
                 let ip = network.connect(name, number)?;
-                (SocketAddr::new(ip, FIRST_PORT), SocketAddr::new(ip, FIRST_PORT + 1))
+                let [grpc, http, dns] =
+                    [FIRST_PORT, FIRST_PORT + 1, DNS_PORT].map(|port| SocketAddr::new(ip, port));
+                known.unwrap_or(Addresses { grpc, http, dns: Some(dns) })
             }
-            (None, Some((grpc, http))) => {
-                ports.extend([Reservation::exactly(grpc)?, Reservation::exactly(http)?]);
-                (grpc, http)
+            (None, Some(known)) => {
+                for address in [known.grpc, known.http].into_iter().chain(known.dns) {
+                    ports.push(Reservation::exactly(address)?);
+                }
+                known
             }
             (None, None) => {
                 let port = FIRST_PORT + u16::from(number - 1) * 10;
                 ports.extend([Reservation::near(loopback, port)?, Reservation::near(loopback, port + 1)?]);
-                (ports[0].address, ports[1].address)
+                ports.push(Reservation::near(settings.service_ip(), DNS_PORT)?);
+                Addresses { grpc: ports[0].address, http: ports[1].address, dns: Some(ports[2].address) }
             }
         };
         let (namespace, name) = (network.map(|network| network.of(name)), name.to_owned());
-        let node = Self { dir: dir.join(&name), grpc, http, namespace, agent: None, name, _ports: ports };
+        let node = Self { dir: dir.join(&name), addresses, namespace, agent: None, name, _ports: ports };
         std::fs::create_dir_all(&node.dir).map_err(DevError::io(format!("{}", node.dir.display())))?;
         if known.is_none() {
-            node.write_config()?;
+            node.write_config(settings)?;
         }
         Ok(node)
     }
@@ -82,11 +114,11 @@ impl DevNode {
 
     /// Where its agent listens.
     pub(super) fn address(&self) -> String {
-        self.grpc.to_string()
+        self.addresses.grpc.to_string()
     }
 
     pub(super) fn ip(&self) -> IpAddr {
-        self.grpc.ip()
+        self.addresses.grpc.ip()
     }
 
     /// Copies the program into the node's directory, and returns the path of the copy.
@@ -97,7 +129,16 @@ impl DevNode {
     }
 
     pub(super) fn http_address(&self) -> SocketAddr {
-        self.http
+        self.addresses.http
+    }
+
+    pub(super) fn dns_address(&self) -> Option<SocketAddr> {
+        self.addresses.dns
+    }
+
+    /// The parent of its own `/var/lib` and `/run`, if it has them. They remain in use when the cluster is resumed.
+    pub(super) fn private_root(&self) -> Option<PathBuf> {
+        Some(paths::private_root(&self.dir)).filter(|root| root.is_dir())
     }
 
     pub(super) fn namespace(&self) -> Option<&str> {
@@ -108,17 +149,23 @@ impl DevNode {
         self.dir.join("agent.toml")
     }
 
-    fn write_config(&self) -> Result<(), DevError> {
-        let zone = &self.name;
-        let text = format!(
-            "[node]\nname = {:?}\ndata_dir = {:?}\nrun_dir = {:?}\nlisten = [\"{}\"]\n\n[node.labels]\nzone = {zone:?}\n\n\
-             [http]\nlisten = [\"{}\"]\n",
-            self.name,
-            self.dir.join("data").display().to_string(),
-            self.dir.join("run").display().to_string(),
-            self.grpc,
-            self.http
-        );
+    fn write_config(&self, settings: &Settings<'_>) -> Result<(), DevError> {
+        let Addresses { grpc, http, dns } = self.addresses;
+        let shared_ip = self.namespace.is_none().then(|| settings.service_ip());
+        let parts = [
+            Some(format!(
+                "[node]\nname = {:?}\ndata_dir = {:?}\nrun_dir = {:?}\nlisten = [\"{grpc}\"]\n",
+                self.name,
+                self.dir.join("data").display().to_string(),
+                self.dir.join("run").display().to_string(),
+            )),
+            shared_ip.map(|ip| format!("service_address = [\"{ip}\"]\n")),
+            Some(format!("\n[node.labels]\nzone = {:?}\n\n[http]\nlisten = [\"{http}\"]\n", settings.zone)),
+            dns.map(|dns| format!("\n[dns]\nlisten = [\"{dns}\"]\n")),
+            shared_ip.map(|ip| format!("\n[balancer]\nlisten = [\"{ip}\"]\n")),
+            settings.timing.map(|profile| format!("\n[timing]\nprofile = {profile:?}\n")),
+        ];
+        let text: String = parts.into_iter().flatten().collect();
         std::fs::write(self.config_path(), text)
             .map_err(DevError::io(format!("{}", self.config_path().display())))
     }
@@ -145,10 +192,14 @@ impl DevNode {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors);
+        let root = self.private_root();
         let started = match &self.namespace {
             None => command.spawn(),
             // A child lives where the thread lived that started it; its guard will, too.
-            Some(namespace) => netns::inside(namespace, || command.spawn())?,
+            Some(namespace) => netns::inside(namespace, || {
+                root.as_deref().map_or(Ok(()), private_root::enter)?;
+                command.spawn()
+            })?,
         };
         self.agent = Some(started.map_err(DevError::io(format!("starting agent {}", self.name)))?);
         Ok(())

@@ -34,6 +34,16 @@ pub(super) fn postgres_example(dir: &Path) -> PathBuf {
     dir.join("postgres.toml")
 }
 
+/// The files of the shop example.
+pub(super) fn shop_example(dir: &Path) -> PathBuf {
+    dir.join("shop")
+}
+
+/// The parent of a node's own `/var/lib` and `/run`, if it has them.
+pub(super) fn private_root(node_dir: &Path) -> PathBuf {
+    node_dir.join("root")
+}
+
 /// The libpq password file of the PostgreSQL example.
 pub(super) fn password_file(dir: &Path) -> PathBuf {
     dir.join("postgres.pgpass")

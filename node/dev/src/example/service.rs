@@ -72,7 +72,13 @@ impl Database {
         let nodes =
             cluster.nodes().iter().map(|node| (node.name().to_owned(), SocketAddr::new(node.ip(), port)));
         let namespace = cluster.network().map(|network| network.middle());
-        let servers = Servers { nodes: nodes.collect(), namespace, user: user.name.clone(), password };
+        let servers = Servers {
+            nodes: nodes.collect(),
+            namespace,
+            database: "postgres",
+            user: user.name.clone(),
+            password,
+        };
         Ok(Self { servers, connection_string })
     }
 }
@@ -143,7 +149,7 @@ fn free_port(addresses: &[IpAddr]) -> Result<u16, DevError> {
     })
 }
 
-fn random_password() -> Result<String, DevError> {
+pub(super) fn random_password() -> Result<String, DevError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
         .map_err(|error| DevError::Broken(format!("cannot generate a password: {error}")))?;

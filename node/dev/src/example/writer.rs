@@ -29,6 +29,7 @@ pub(super) struct Servers {
     pub nodes: Vec<(String, SocketAddr)>,
     /// The network namespace from which they are reachable.
     pub namespace: Option<String>,
+    pub database: &'static str,
     pub user: String,
     pub password: String,
 }
@@ -123,7 +124,7 @@ async fn insert(servers: Servers, rows: watch::Sender<Vec<Row>>) {
 
 impl Servers {
     /// Connects to the server that accepts writes, and returns its node too.
-    async fn primary(&self) -> Result<(String, Client), DevError> {
+    pub async fn primary(&self) -> Result<(String, Client), DevError> {
         let deadline = clock::monotonic() + STEP_TIMEOUT;
         loop {
             let mut obstacles = Vec::new();
@@ -154,7 +155,7 @@ impl Servers {
         });
         let stream = stream.map_err(DevError::io(format!("connecting to {address}")))?;
         let mut config = Config::new();
-        config.user(&self.user).password(&self.password).dbname("postgres");
+        config.user(&self.user).password(&self.password).dbname(self.database);
         let (session, connection) = limited("logging in", config.connect_raw(stream, NoTls)).await?;
         tokio::spawn(connection);
         if query(&session, "SHOW transaction_read_only").await? == ["off"] {
@@ -165,7 +166,7 @@ impl Servers {
 }
 
 /// Runs a statement, and returns the first column of its result.
-async fn query(session: &Client, statement: &str) -> Result<Vec<String>, DevError> {
+pub(super) async fn query(session: &Client, statement: &str) -> Result<Vec<String>, DevError> {
     let messages = limited("running a statement", session.simple_query(statement)).await?;
     let values = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),

@@ -21,7 +21,7 @@ pub struct Report {
     pub connections: u64,
     /// The most client connections that it accepts.
     pub connection_limit: u64,
-    /// The published ports, and former ones that still have connections.
+    /// The published ports.
     pub ports: Vec<PortReport>,
     /// The addresses on which it cannot listen.
     pub listen_failures: Vec<ListenFailure>,

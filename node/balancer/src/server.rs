@@ -70,9 +70,9 @@ impl Source {
     fn token(self) -> Token {
         Token(match self {
             Self::Client(key) => key << 3,
-            Self::Backend(key) => key << 3 | 1,
-            Self::Listener(key) => key << 3 | 2,
-            Self::Probe(key) => key << 3 | 3,
+            Self::Backend(key) => (key << 3) | 1,
+            Self::Listener(key) => (key << 3) | 2,
+            Self::Probe(key) => (key << 3) | 3,
             Self::Control => 4,
         })
     }

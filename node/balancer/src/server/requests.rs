@@ -91,7 +91,7 @@ impl Server {
     }
 
     fn report(&self) -> Report {
-        let ports = self.ports.iter().map(|(number, port)| {
+        let ports = self.ports.iter().filter(|(_, port)| port.is_listed).map(|(number, port)| {
             let (usable, aside) = port.pool.count_ready(self.now);
             PortReport {
                 number: *number,

@@ -1,0 +1,7 @@
+//! Tests of the load balancer: its policy alone, and the whole server with real sockets.
+
+mod control;
+mod harness;
+mod policy;
+mod relay;
+mod routing;

@@ -6,6 +6,7 @@ All programs run in network namespaces that have no route to anything but the cl
 import contextlib
 import re
 import socket
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -316,8 +317,9 @@ def test_haproxy_drops_a_dead_host_while_it_loses_one_of_its_name_servers() -> N
                 victim.kill()
                 wait_for_values(ask, survivors[0], "web.service.muster", expected=addresses(survivors))
                 load.wait_for_successes(200)
-                failures = len(load.failures)
+                # A request that the host had accepted fails only when it times out, so compare the start times.
+                settled = time.monotonic()
                 load.wait_for_successes(100)
                 victim.start()
                 wait_until_served_by(load, hosts.nodes, "1")
-                assert len(load.failures) == failures, load.summary()
+                assert all(failure.started < settled for failure in load.failures), load.summary()

@@ -223,6 +223,10 @@ def test_a_restart_is_not_done_until_the_replaced_instance_has_drained(cluster):
         assert command.wait(TIMEOUT) == 0, command.stdout.read()
     assert states(cluster, "slow") == ["ready"]
     assert cluster.ctl("service", "rollout", "status", "slow")["state"] == "done"
+    # A stop is no rollout, even while the instance of the last one drains.
+    cluster.run("service", "stop", "slow", "--detach")
+    wait_for(lambda: states(cluster, "slow") != ["ready"], "the stop")
+    assert cluster.ctl("service", "rollout", "status", "slow")["state"] == "done"
 
 
 @pytest.mark.long

@@ -256,6 +256,7 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
     let (outdated, updated): (Vec<_>, Vec<_>) = current.partition(|p| service.is_outdated(p));
     let is_on_trial = |p: &&Placement| {
         p.on_trial
+            && !matches!(p.phase, Phase::Revoking { target: None, .. })
             && p.observed.state != InstanceState::Stopped
             && !p.has_run_for(service.spec.update.min_healthy, now)
     };

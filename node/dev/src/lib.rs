@@ -209,6 +209,9 @@ pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), 
         result = play(&mut cluster, args, postgres.as_ref()) => result,
         _ = interrupted.recv() => Ok(()),
     };
+    if cluster.is_shop() {
+        say("\nstopping the shop ...");
+    }
     let stopped = cluster.stop().await;
     if args.keep || cluster.is_earlier() || (outcome.is_err() && !args.tour) {
         say(&format!("the files are kept in {}", cluster.dir().display()));

@@ -165,6 +165,11 @@ class Server(socketserver.ThreadingTCPServer):
     daemon_threads = True
     request_queue_size = 128
 
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        # nginx closes its connection when it passes a slow request to another instance.
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
 
 if __name__ == "__main__":
     Server(("0.0.0.0", PORT), Handler).serve_forever()

@@ -6,6 +6,7 @@
 //! Each node derives the coordinator from its own state. While two nodes disagree, a drain may get the answer of a single node.
 //! It then relies on the fixed delay that follows, as it does after a timeout.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,8 +80,8 @@ async fn unconfirmed<F: Future<Output = bool>>(
         let call = ask(node);
         async move { (node, timeout(NODE_TIME, call).await == Ok(true)) }
     });
-    let replies: Vec<_> = calls.buffer_unordered(CALLS_MAX).take_until(sleep(ROUND_TIME)).collect().await;
-    let replies: std::collections::BTreeMap<_, _> = replies.into_iter().collect();
+    let replies: BTreeMap<_, _> =
+        calls.buffer_unordered(CALLS_MAX).take_until(sleep(ROUND_TIME)).collect().await;
     nodes.retain(|node| replies.get(node) != Some(&true));
     nodes
 }

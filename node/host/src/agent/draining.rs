@@ -19,12 +19,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Options;
 use crate::connections::{Counts, Namespace, Sockets, Table};
 
-/// The pause between two counts.
-const COUNT_INTERVAL: Duration = Duration::from_millis(200);
+/// The shortest pause between two counts.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+/// The longest one. On an overloaded host, a read is slow because it waits for a CPU, and a longer pause would only delay the stop.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause after a count that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// After reading a table, the pause is at least this multiple of the time that it took: a large table must not occupy a core.
-const PAUSE_FACTOR: u32 = 4;
+/// After reading a table, the pause is this multiple of the time that it took: a large table must not occupy a core.
+const PAUSE_FACTOR: u32 = 2;
 /// Observations that the loop has not taken yet; observers wait when the queue is full.
 const OBSERVATIONS_MAX: usize = 64;
 
@@ -175,7 +177,7 @@ async fn read_after(
     let started = clock::monotonic();
     let table = Arc::new(blocking::run(move || Table::read(namespace)).await.map_err(io::Error::other)??);
     let now = clock::monotonic();
-    let next_read = now + COUNT_INTERVAL.max((now - started) * PAUSE_FACTOR);
+    let next_read = now + ((now - started) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
     *last = Some(Sample { table: Arc::clone(&table), started, next_read });
     Ok(table)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use muster_base::routing::Routers;
 use muster_base::{blocking, clock};
-use muster_core::id::{Generation, SlotId};
+use muster_core::id::{Generation, Revision, SlotId};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::State;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -43,7 +43,7 @@ pub(super) struct Subject {
 /// An observation of a drain.
 #[derive(Debug)]
 pub(super) enum Progress {
-    /// All nodes that respond have seen the revocation.
+    /// All nodes that respond have seen the revocation, or no port is published.
     Routed,
     /// The number of connections has changed, or cannot be determined.
     Counted(Result<Counts, String>),
@@ -106,10 +106,20 @@ impl Drainer {
 }
 
 impl Shared {
-    async fn observe(self: Arc<Self>, slot: SlotId, subject: Subject) {
+    /// Without a published port there is none: the fixed delay of a drain has a margin for DNS servers that lag.
+    fn revision_to_await(&self, slot: &SlotId, subject: &Subject) -> Option<Revision> {
+        let state = self.state.borrow();
+        let current = state.services.get(&slot.service).map(|service| &service.spec);
+        let is_published =
+            current.into_iter().chain([&subject.spec]).any(|spec| spec.published_ports().next().is_some());
         // A revocation changes the topology, and every node publishes such a revision.
-        let revision = self.state.borrow().topology;
-        self.routers.await_revision(revision).await;
+        is_published.then_some(state.topology)
+    }
+
+    async fn observe(self: Arc<Self>, slot: SlotId, subject: Subject) {
+        if let Some(revision) = self.revision_to_await(&slot, &subject) {
+            self.routers.await_revision(revision).await;
+        }
         let mut progress = Progress::Routed;
         let (mut counter, mut reported) = (Counter::default(), None);
         while self.observations.send((slot.clone(), subject.generation, progress)).await.is_ok() {

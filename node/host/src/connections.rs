@@ -14,32 +14,16 @@ use muster_core::id::SlotId;
 use muster_core::spec::ServiceSpec;
 
 pub(crate) use self::table::{Namespace, Table};
-use crate::agent::LocalInstance;
 
 /// The number of open connections, by host port.
 pub(crate) type Counts = BTreeMap<u16, u64>;
-
-/// Counts the connections that clients have open to these host ports of an instance, including those that reach a container
-/// through a port mapping. It blocks, so call it off the runtime.
-///
-/// # Errors
-/// If the kernel's socket table cannot be read, or the container engine does not find a container of the instance.
-pub fn count(instance: &LocalInstance, spec: &ServiceSpec, ports: &BTreeSet<u16>) -> io::Result<u64> {
-    let locating = Sockets::locate(&instance.slot, spec, ports, instance.loopback_address);
-    let sockets = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(locating)?;
-    let mut total = 0;
-    for namespace in sockets.namespaces() {
-        total += sockets.count(namespace, &Table::read(namespace)?).values().sum::<u64>();
-    }
-    Ok(total)
-}
 
 /// The listening sockets behind the host ports of one instance.
 #[derive(Debug)]
 pub(crate) struct Sockets {
     /// The namespace and the port in it, and the host ports that lead there.
     ports: BTreeMap<(Namespace, u16), Vec<u16>>,
-    /// See [`LocalInstance::loopback_address`].
+    /// See [`crate::agent::LocalInstance::loopback_address`].
     loopback_address: Option<IpAddr>,
 }
 

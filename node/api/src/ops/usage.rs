@@ -6,7 +6,7 @@ use futures::future::join_all;
 use muster_base::clock;
 use muster_core::state::State;
 use muster_host::agent::LocalInstance;
-use muster_host::agent::usage::{self, Metric};
+use muster_host::agent::usage::{self, HostTable, Metric};
 use muster_proto::v1;
 
 use super::{CallContext, OpResult, Operations};
@@ -32,10 +32,11 @@ impl Handles {
         }
         let state = self.published.state.borrow().clone();
         let instances = self.agent.local_instances();
+        let host = HostTable::default();
         let mut measurements = Vec::new();
         for instance in instances.iter() {
             if let Some(&metric) = wanted.get(instance.slot.service.as_str()) {
-                measurements.push(measure(&state, instance, metric));
+                measurements.push(measure(&state, instance, metric, &host));
             }
         }
         // The host's clock, because it continues across a restart of the agent, as the counters do.
@@ -44,11 +45,16 @@ impl Handles {
     }
 }
 
-async fn measure(state: &State, instance: &LocalInstance, metric: Metric) -> v1::InstanceUsage {
+async fn measure(
+    state: &State,
+    instance: &LocalInstance,
+    metric: Metric,
+    host: &HostTable,
+) -> v1::InstanceUsage {
     let placement = state.slots.get(&instance.slot).and_then(|slot| slot.placement(instance.generation));
     let value = match state.services.get(&instance.slot.service).zip(placement) {
         Some((service, placement)) => {
-            usage::measure(instance, service.declaration_of(placement), metric).await
+            usage::measure(instance, service.declaration_of(placement), metric, host).await
         }
         None => Err("it is no longer placed on this node".to_owned()),
     };

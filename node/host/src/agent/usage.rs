@@ -11,12 +11,12 @@ use muster_core::spec::ServiceSpec;
 use muster_core::spec::driver::Driver;
 use muster_core::spec::driver::container::ContainerSpec;
 use muster_runners::engine::{Engine, EngineRequest};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 
 use self::cpu::Processes;
 use super::LocalInstance;
-use crate::connections;
+use crate::connections::{Namespace, Sockets, Table};
 
 /// How long the measurement of one instance may take.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +34,10 @@ pub enum Metric {
     Connections,
 }
 
+/// The host's table of connections, which all measurements of one request share. It is read on first use.
+#[derive(Debug, Default)]
+pub struct HostTable(OnceCell<Result<Table, String>>);
+
 /// Measures an instance that runs `spec`.
 ///
 /// # Errors
@@ -42,6 +46,7 @@ pub async fn measure(
     instance: &LocalInstance,
     spec: &Arc<ServiceSpec>,
     metric: Metric,
+    host: &HostTable,
 ) -> Result<u64, String> {
     if instance.pids.is_empty() {
         return Err("none of its tasks is running".to_owned());
@@ -49,17 +54,32 @@ pub async fn measure(
     let measuring = async {
         match metric {
             Metric::Cpu => cpu_time(instance, spec).await,
-            Metric::Connections => {
-                let ports = spec.named_ports.iter().map(|port| port.port).collect();
-                let (instance, spec) = (instance.clone(), Arc::clone(spec));
-                read(move || connections::count(&instance, &spec, &ports)).await
-            }
+            Metric::Connections => connections(instance, spec, host).await,
         }
     };
     let late = |_| {
         format!("it took longer than {} s; check the host's load and its container engine", TIMEOUT.as_secs())
     };
     timeout(TIMEOUT, measuring).await.map_err(late)?
+}
+
+async fn connections(instance: &LocalInstance, spec: &ServiceSpec, host: &HostTable) -> Result<u64, String> {
+    let ports = spec.named_ports.iter().map(|port| port.port).collect();
+    let has_container = spec.tasks.iter().any(|task| task.driver.as_container().is_some());
+    let turn = if has_container { Some(ENGINE_REQUESTS.acquire().await) } else { None };
+    let sockets = Sockets::locate(&instance.slot, spec, &ports, instance.loopback_address).await;
+    drop(turn);
+    let sockets = sockets.map_err(|error| error.to_string())?;
+    let mut total = 0;
+    for namespace in sockets.namespaces() {
+        let reading = read(move || Table::read(namespace));
+        let counts = match namespace {
+            Namespace::Host => sockets.count(namespace, host.0.get_or_init(|| reading).await.as_ref()?),
+            Namespace::Process(_) => sockets.count(namespace, &reading.await?),
+        };
+        total += counts.values().sum::<u64>();
+    }
+    Ok(total)
 }
 
 async fn cpu_time(instance: &LocalInstance, spec: &ServiceSpec) -> Result<u64, String> {
@@ -95,7 +115,7 @@ async fn container_processes(container: &ContainerSpec, name: &str) -> Result<Pr
     Ok(Processes::Container { pid, id: id.to_owned() })
 }
 
-async fn read(work: impl FnOnce() -> io::Result<u64> + Send + 'static) -> Result<u64, String> {
+async fn read<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, String> {
     let turn = READERS.acquire().await;
     let result = muster_base::blocking::run(move || {
         let _turn = turn;

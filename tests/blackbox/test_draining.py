@@ -96,7 +96,7 @@ class Web:
         )
 
     def apply(self, **changes: Any) -> None:
-        self.hosts.apply(self.file(**changes))
+        self.hosts.apply(self.file(**changes), "--timeout", f"{2.5 * TIMEOUT:g}s")
         self.wait_settled()
 
     def instances(self) -> list[dict[str, Any]]:
@@ -191,7 +191,7 @@ def assert_still_served(connection: socket.socket) -> None:
 
 
 def balancers(node: Host) -> set[int]:
-    return {pid for pid in node.pids() if support.arguments_of(pid)[1:2] == ["balance"]}
+    return {pid for pid in node.namespace.pids() if support.arguments_of(pid)[1:2] == ["balance"]}
 
 
 def versions(loads: dict[str, Load]) -> set[str]:
@@ -342,7 +342,7 @@ def test_a_drain_does_not_outlast_the_lease(hosts: Hosts, web: Web) -> None:
     web.apply(mode="exclusive", count=1, drain="1h")
     [node] = web.nodes()
     with web.connect(node) as connection:
-        pid = next(pid for pid in node.pids() if str(web.port) in support.arguments_of(pid))
+        pid = next(pid for pid in node.namespace.pids() if str(web.port) in support.arguments_of(pid))
         hosts.run("service", "restart", web.name, "--detach")
         web.wait_draining()
         request(connection)

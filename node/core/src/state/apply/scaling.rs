@@ -1,10 +1,12 @@
 //! Decisions of the autoscaler, and its pause.
 
+use std::sync::Arc;
+
 use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
 use crate::id::ServiceName;
 use crate::refusal::Refusal;
-use crate::spec::{Mode, ServiceSpec};
+use crate::spec::Mode;
 use crate::state::State;
 use crate::state::scaling::{MAX_REASON_BYTES, ScalingCommand};
 
@@ -50,8 +52,11 @@ impl State {
         reason: &str,
         events: &mut Vec<Event>,
     ) -> Effect {
-        let Some(service) = self.services.get(name).filter(|_| from != to) else { return Effect::NONE };
-        self.declare_count(ServiceSpec { mode: Mode::Replicated { count: to }, ..(*service.spec).clone() });
+        let Some(service) = self.existing_service_mut(name).ok().filter(|_| from != to) else {
+            return Effect::NONE;
+        };
+        // `declared` stays, so that `apply --if-revision` fails only after a change by an operator.
+        Arc::make_mut(&mut service.spec).mode = Mode::Replicated { count: to };
         let message = format!("service {name} was scaled automatically from {from} to {to}: {reason}");
         let event = self.service_event(EventKind::ServiceScaled, name, message);
         events.push(event.with("from", from).with("to", to).with("reason", reason));

@@ -227,3 +227,40 @@ fn every_example_is_valid() {
     });
     assert!(checked.count() >= 8);
 }
+
+#[test]
+fn container_options_are_read_printed_and_checked() {
+    let file = |keys: &str| {
+        format!(
+            "[[service]]\nname = 'a'\n[[service.task]]\nname = 't'\n[service.task.container]\nimage = 'i'\n{keys}"
+        )
+    };
+    let specs = read(&file(
+        "cap_add = ['cap_net_admin']\nulimits = { nofile = 5, core = '0:unlimited' }\ndevices = ['/dev/a:r']",
+    ))
+    .unwrap();
+    let printed = toml::to_string(&specs.iter().collect::<muster_core::spec::file::ServiceFile>()).unwrap();
+    assert!(printed.contains("\"NET_ADMIN\"") && printed.contains("\"0:unlimited\""), "{printed}");
+    assert_eq!(read(&printed).unwrap(), specs);
+    assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_12_CONTAINER_OPTIONS);
+    assert!(
+        specs[0].needs().any(|need| need.path() == "/dev/a"),
+        "a host without the device is not eligible"
+    );
+    for (keys, expected) in [
+        ("cap_drop = ['a b']", "container.cap_drop"),
+        ("tmpfs = ['tmp']", "container.tmpfs"),
+        ("devices = ['/dev/a:/dev/b:x']", "container.devices"),
+        ("aliases = ['a:1.2.3.4']", "container.aliases"),
+        ("sysctls = { 'vm.swappiness' = '1' }", "set it on the host"),
+        ("network = 'host'\nsysctls = { 'net.ipv4.ip_forward' = '1' }", "set it on the host"),
+        ("ulimits = { files = 1 }", "container.ulimits"),
+        ("ulimits = { nofile = '2:1' }", "the soft limit exceeds the hard limit"),
+        ("ulimits = { nofile = 'many' }", "is not a limit"),
+        ("labels = { 'muster.task' = 'a' }", "container.labels"),
+        ("pids_max = 0", "container.pids_max"),
+    ] {
+        let error = read(&file(keys)).unwrap_err();
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+}

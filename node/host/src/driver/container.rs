@@ -1,5 +1,7 @@
 //! The `container` driver: a Muster process has the host's engine run the container alongside it.
 
+mod options;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -157,16 +159,22 @@ fn description(
         labels[NETWORK_LABEL] = json!(order.id.slot.to_string());
     }
     let (mut ports, mut names) = (container.ports.clone(), Vec::new());
+    let mut network_of = vec![container];
     match company {
         NetworkMode::Alone => {}
         NetworkMode::Host => {
             let all: Vec<_> = sociable(&order.service).collect();
             ports = all.iter().flat_map(|(_, container)| container.ports.iter().copied()).collect();
-            names = all.iter().map(|(task, _)| format!("{}:{LOCALHOST}", task.name)).collect();
+            let aliases =
+                all.iter().flat_map(|(_, container)| &container.options.aliases).map(String::as_str);
+            let known = all.iter().map(|(task, _)| task.name.as_str()).chain(aliases);
+            names = known.map(|name| format!("{name}:{LOCALHOST}")).collect();
+            network_of = all.iter().map(|(_, container)| *container).collect();
         }
         NetworkMode::Guest(of) => {
             host["NetworkMode"] = json!(format!("container:{}", name_of(&order.id.slot, &of)));
             ports.clear();
+            network_of.clear();
         }
     }
     if let Some(network) = &container.network {
@@ -190,6 +198,13 @@ fn description(
         "StopTimeout": order.stop_timeout.as_millis().div_ceil(1000),
         "HostConfig": host,
     });
+    options::add(&mut all, container, &network_of);
+    add_program(&mut all, container);
+    all
+}
+
+/// Adds the settings that replace those of the image.
+fn add_program(all: &mut Value, container: &ContainerSpec) {
     for (key, words) in [("Cmd", &container.command), ("Entrypoint", &container.entrypoint)] {
         if !words.is_empty() {
             all[key] = json!(words);
@@ -203,7 +218,6 @@ fn description(
     if let Some(name) = &container.stop_signal {
         all["StopSignal"] = json!(format!("SIG{}", name.strip_prefix("SIG").unwrap_or(name)));
     }
-    all
 }
 
 fn inside(port: &PublishedPort) -> String {

@@ -1,7 +1,7 @@
 //! The driver `container`.
 
 use muster_core::spec::ContainerSpec;
-use muster_core::spec::driver::container::{Engine, PublishedPort, Pull};
+use muster_core::spec::driver::container::{ContainerOptions, Engine, PublishedPort, Pull, Ulimit};
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, secret_name};
@@ -21,6 +21,8 @@ pub(super) fn container_to_proto(container: &ContainerSpec) -> v1::ContainerSpec
         stop_signal: container.stop_signal.clone(),
         memory_max_bytes: container.memory_max_bytes,
         cpu_max_percent: container.cpu_max_percent,
+        options: (container.options != ContainerOptions::default())
+            .then(|| options_to_proto(container.options.clone())),
         engine: match container.engine {
             Engine::Auto => v1::ContainerEngine::Auto,
             Engine::Podman => v1::ContainerEngine::Podman,
@@ -53,6 +55,7 @@ pub(super) fn container_from_proto(container: v1::ContainerSpec) -> Result<Conta
         stop_signal: container.stop_signal,
         memory_max_bytes: container.memory_max_bytes,
         cpu_max_percent: container.cpu_max_percent,
+        options: container.options.map(options_from_proto).unwrap_or_default(),
         engine: match known(container.engine, "container.engine")? {
             v1::ContainerEngine::Auto => Engine::Auto,
             v1::ContainerEngine::Podman => Engine::Podman,
@@ -64,4 +67,46 @@ pub(super) fn container_from_proto(container: v1::ContainerSpec) -> Result<Conta
             v1::ImagePull::Never => Pull::Never,
         },
     })
+}
+
+fn options_to_proto(options: ContainerOptions) -> v1::ContainerOptions {
+    v1::ContainerOptions {
+        cap_add: options.cap_add.into_iter().collect(),
+        cap_drop: options.cap_drop.into_iter().collect(),
+        no_new_privileges: options.no_new_privileges,
+        read_only: options.read_only,
+        tmpfs: options.tmpfs,
+        devices: options.devices,
+        shm_size_bytes: options.shm_size_bytes,
+        pids_max: options.pids_max,
+        aliases: options.aliases.into_iter().collect(),
+        sysctls: options.sysctls,
+        ulimits: options
+            .ulimits
+            .into_iter()
+            .map(|(name, l)| (name, v1::Ulimit { soft: l.soft, hard: l.hard }))
+            .collect(),
+        labels: options.labels,
+    }
+}
+
+fn options_from_proto(options: v1::ContainerOptions) -> ContainerOptions {
+    ContainerOptions {
+        cap_add: options.cap_add.into_iter().collect(),
+        cap_drop: options.cap_drop.into_iter().collect(),
+        no_new_privileges: options.no_new_privileges,
+        read_only: options.read_only,
+        tmpfs: options.tmpfs,
+        devices: options.devices,
+        shm_size_bytes: options.shm_size_bytes,
+        pids_max: options.pids_max,
+        aliases: options.aliases.into_iter().collect(),
+        sysctls: options.sysctls,
+        ulimits: options
+            .ulimits
+            .into_iter()
+            .map(|(name, l)| (name, Ulimit { soft: l.soft, hard: l.hard }))
+            .collect(),
+        labels: options.labels,
+    }
 }

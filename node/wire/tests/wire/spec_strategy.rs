@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::id::{SecretName, ServiceName, TaskName};
-use muster_core::spec::driver::container::{Engine, Protocol, PublishedPort, Pull};
+use muster_core::spec::driver::container::{ContainerOptions, Engine, Protocol, PublishedPort, Pull, Ulimit};
 use muster_core::spec::mount::Device;
 use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
@@ -179,6 +179,38 @@ pub fn host_paths() -> impl Strategy<Value = BTreeSet<HostPath>> {
     prop::collection::btree_set(prop_oneof![host_path(), unit], 0..3)
 }
 
+fn container_options() -> BoxedStrategy<ContainerOptions> {
+    let (set, map) =
+        (|| prop::collection::btree_set(text(), 0..2), || prop::collection::btree_map(text(), text(), 0..2));
+    let ulimit = any::<[Option<u64>; 2]>().prop_map(|[soft, hard]| Ulimit { soft, hard });
+    let ulimits = prop::collection::btree_map(text(), ulimit, 0..2);
+    (
+        [set(), set(), set()],
+        [texts(), texts()],
+        [map(), map()],
+        ulimits,
+        any::<(bool, bool, Option<u64>, Option<u32>)>(),
+    )
+        .prop_map(|([cap_add, cap_drop, aliases], [tmpfs, devices], [sysctls, labels], ulimits, scalars)| {
+            let (no_new_privileges, read_only, shm_size_bytes, pids_max) = scalars;
+            ContainerOptions {
+                cap_add,
+                cap_drop,
+                no_new_privileges,
+                read_only,
+                tmpfs,
+                devices,
+                shm_size_bytes,
+                pids_max,
+                aliases,
+                sysctls,
+                ulimits,
+                labels,
+            }
+        })
+        .boxed()
+}
+
 fn container() -> impl Strategy<Value = ContainerSpec> {
     let texts = || prop::collection::vec(text(), 0..3);
     let secrets = prop::collection::btree_map(text(), "[a-z]{1,3}", 0..2);
@@ -191,8 +223,8 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
     let engine = select(vec![Engine::Auto, Engine::Podman, Engine::Docker]);
     let pull = select(vec![Pull::Missing, Pull::Always, Pull::Never]);
     let program = (text(), texts(), texts(), prop::collection::btree_map(text(), text(), 0..2), secrets);
-    (program, place, limits, option::of(text()), engine, pull).prop_map(
-        |(program, place, limits, directory, engine, pull)| {
+    (program, place, limits, option::of(text()), engine, pull, container_options()).prop_map(
+        |(program, place, limits, directory, engine, pull, options)| {
             let (image, command, entrypoint, env, secrets) = program;
             let (ports, volumes, network, user) = place;
             let (stop_signal, memory_max_bytes, cpu_max_percent) = limits;
@@ -214,6 +246,7 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
                 cpu_max_percent,
                 engine,
                 pull,
+                options,
             }
         },
     )

@@ -42,6 +42,12 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
         stage.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
         stage.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
+        stage.shared("drivers::container_podman_options", |c| {
+            container::with(Brand::Podman, c, container::options::apply)
+        }),
+        stage.shared("drivers::container_docker_options", |c| {
+            container::with(Brand::Docker, c, container::options::apply)
+        }),
         stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
         stage.shared("drivers::container_docker_in_time", |c| container::ends_in_time(c, Brand::Docker)),
         stage.shared("drivers::container_docker_company", |c| container::keeps_company(c, Brand::Docker)),

@@ -2,6 +2,7 @@
 
 mod check;
 pub(in crate::spec) mod file;
+pub mod options;
 mod port;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, 
 use crate::spec::validate::SpecError;
 use crate::spec::{Check, Enforcement, HealthSpec};
 use crate::state::features;
+pub use options::{ContainerOptions, Ulimit};
 pub use port::{Protocol, PublishedPort};
 
 /// With these statuses its task ends when there is no container engine on the host,
@@ -74,6 +76,8 @@ pub struct ContainerSpec {
     pub engine: Engine,
     /// When its hosts fetch the image.
     pub pull: Pull,
+    /// Privileges, kernel parameters, limits and names.
+    pub options: ContainerOptions,
 }
 
 /// Who runs containers on a host.
@@ -101,10 +105,11 @@ pub enum Pull {
 }
 
 impl ContainerSpec {
-    /// What its volumes need on the host: an engine would make an empty folder of what is missing.
+    /// The host paths of its volumes and devices. An engine would create an empty directory for a missing volume.
     pub fn folders(&self) -> impl Iterator<Item = &str> {
         let sources = self.volumes.iter().filter_map(|volume| volume.split(':').next());
-        sources.filter(|source| source.starts_with('/'))
+        let devices = self.options.devices.iter().map(|device| options::device_parts(device).0);
+        sources.filter(|source| source.starts_with('/')).chain(devices)
     }
 
     /// Whether it shares a network with the other containers of its instance, in which they know each other by name.
@@ -124,7 +129,11 @@ impl DriverTable for ContainerSpec {
     }
 
     fn features(&self) -> u32 {
-        features::LEVEL_6_DRIVERS
+        if self.options == ContainerOptions::default() {
+            features::LEVEL_6_DRIVERS
+        } else {
+            features::LEVEL_12_CONTAINER_OPTIONS
+        }
     }
 
     fn print(&self, task: &mut TaskEntry) {
@@ -132,7 +141,8 @@ impl DriverTable for ContainerSpec {
     }
 
     fn check(&self, at: &str) -> Result<(), SpecError> {
-        check::check(self, at)
+        check::check(self, at)?;
+        self.options.check(at, self.network.as_deref())
     }
 
     fn warning(&self, at: &str) -> Option<String> {

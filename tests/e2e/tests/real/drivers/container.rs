@@ -1,5 +1,6 @@
 //! A container that stamps the clock, run by a real engine.
 
+pub mod options;
 pub mod restarts;
 
 use std::fs;

@@ -1,8 +1,9 @@
 //! `[service.task.container]` of a service file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ContainerSpec, Engine, PublishedPort, Pull};
+use super::options::capability;
+use super::{ContainerOptions, ContainerSpec, Engine, PublishedPort, Pull, Ulimit};
 use crate::id::SecretName;
 use crate::spec::file::print::unless;
 use crate::spec::file::read::missing;
@@ -39,6 +40,30 @@ table!(
         engine: Option<Choice<Engine>>,
         /// Default: missing.
         pull: Option<Choice<Pull>>,
+        /// Capabilities to add.
+        cap_add: BTreeSet<String>,
+        /// Capabilities to remove.
+        cap_drop: BTreeSet<String>,
+        /// Whether set-user-ID programs gain no privileges.
+        no_new_privileges: bool,
+        /// Whether the root file system is read-only.
+        read_only: bool,
+        /// Texts such as "/tmp:size=64m".
+        tmpfs: Vec<String>,
+        /// Texts such as "/dev/net/tun".
+        devices: Vec<String>,
+        /// Default: the engine's.
+        shm_size: Option<Size>,
+        /// Default: the engine's.
+        pids_max: Option<u32>,
+        /// Further host names.
+        aliases: BTreeSet<String>,
+        /// Kernel parameters.
+        sysctls: BTreeMap<String, String>,
+        /// Resource limits.
+        ulimits: BTreeMap<String, Ulimit>,
+        /// Labels in the engine.
+        labels: BTreeMap<String, String>,
         /// Environment variables.
         env: BTreeMap<String, EnvEntry>,
         /// Files below `/run/secrets`, each with the name of a secret.
@@ -91,6 +116,20 @@ impl ContainerEntry {
             cpu_max_percent: self.cpu_max.map(|share| share.0),
             engine: self.engine.map_or_else(Engine::default, |choice| choice.0),
             pull: self.pull.map_or_else(Pull::default, |choice| choice.0),
+            options: ContainerOptions {
+                cap_add: self.cap_add.iter().map(|name| capability(name)).collect(),
+                cap_drop: self.cap_drop.iter().map(|name| capability(name)).collect(),
+                no_new_privileges: self.no_new_privileges,
+                read_only: self.read_only,
+                tmpfs: self.tmpfs,
+                devices: self.devices,
+                shm_size_bytes: self.shm_size.map(|size| size.0),
+                pids_max: self.pids_max,
+                aliases: self.aliases,
+                sysctls: self.sysctls,
+                ulimits: self.ulimits,
+                labels: self.labels,
+            },
         })
     }
 }
@@ -110,6 +149,7 @@ fn text(path: &str, name: String, value: EnvEntry) -> Result<(String, String), S
 impl From<&ContainerSpec> for ContainerEntry {
     fn from(container: &ContainerSpec) -> Self {
         let text = |(name, text): (&String, &String)| (name.clone(), EnvEntry::Text(text.clone()));
+        let options = container.options.clone();
         Self {
             image: Some(container.image.clone()),
             command: CommandEntry(container.command.clone()),
@@ -126,6 +166,18 @@ impl From<&ContainerSpec> for ContainerEntry {
             pull: unless(container.pull, &Pull::default()).map(Choice),
             env: container.env.iter().map(text).collect(),
             secrets: container.secrets.clone(),
+            cap_add: options.cap_add,
+            cap_drop: options.cap_drop,
+            no_new_privileges: options.no_new_privileges,
+            read_only: options.read_only,
+            tmpfs: options.tmpfs,
+            devices: options.devices,
+            shm_size: options.shm_size_bytes.map(Size),
+            pids_max: options.pids_max,
+            aliases: options.aliases,
+            sysctls: options.sysctls,
+            ulimits: options.ulimits,
+            labels: options.labels,
         }
     }
 }

@@ -1,258 +1,240 @@
-//! What compose says of one container, as the driver `container` has it.
+//! Converts the settings of a Compose service to those of the driver `container`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use muster_core::id::SecretName;
-use muster_core::spec::driver::container::{Engine, PublishedPort};
+use muster_core::spec::driver::container::options::capability;
+use muster_core::spec::driver::container::{PublishedPort, Pull, Ulimit};
 use muster_core::spec::file::{Choice, CommandEntry, ContainerEntry, EnvEntry, Percent, Size};
 use muster_core::spec::validate::STOP_SIGNALS;
 use serde_yaml_ng::Value;
 
-use super::values::{Table, items, millis, pairs, size, text};
-use super::{NO_SETTING, Place, shown};
+use super::notes::Notes;
+use super::values::{Table, flag, items, millis, number, shown, size, text};
 
-/// What a volume of Muster's may have behind its target.
-const OPTIONS: [&str; 4] = ["ro", "rw", "z", "Z"];
-
-/// Takes out of its table what has a place in the driver's. `limits`: those of `deploy`.
-pub fn read(
-    name: &str,
-    table: &mut Table,
-    mut limits: Table,
-    place: &Place<'_>,
-    notes: &mut Vec<String>,
-) -> ContainerEntry {
-    let mut one = |key: &str| table.take(key).and_then(|value| text(&value));
-    let (user, directory, network) = (one("user"), one("working_dir"), one("network_mode"));
-    let memory = table.take("mem_limit").or(limits.take("memory")).and_then(|memory| size(&memory));
-    let cpus = table.take("cpus").or(limits.take("cpus")).and_then(|cpus| millis(&cpus));
-    notes.extend(
-        limits.0.iter().map(|(key, value)| format!("deploy.resources, {key}={}: {NO_SETTING}", shown(value))),
-    );
-    let is_known = |network: &String| ["host", "none"].contains(&network.as_str());
-    notes.extend(
-        network
-            .iter()
-            .filter(|network| !is_known(network))
-            .map(|network| format!("network_mode={network}: the containers of a service share one network")),
-    );
-    ContainerEntry {
-        image: Some(image(name, table, place, notes)),
-        command: CommandEntry(table.take("command").map(|value| command(&value)).unwrap_or_default()),
-        entrypoint: CommandEntry(table.take("entrypoint").map(|value| command(&value)).unwrap_or_default()),
-        user,
-        directory,
+/// Takes the container's settings out of `table`, and its limits out of `limits`. `built`: the image's name if it is built.
+pub fn read(table: &mut Table, limits: &mut Table, built: &str, notes: &mut Notes) -> ContainerEntry {
+    let memory = table.convert("mem_limit", size).max(limits.convert("memory", size));
+    let cpus = table.convert("cpus", millis).max(limits.convert("cpus", millis));
+    let pids = |value: &Value| if text(value)? == "-1" { Some(0) } else { number(value) };
+    let network =
+        |value: &Value| text(value).filter(|mode| ["host", "none", "bridge"].contains(&mode.as_str()));
+    let capabilities = |value: &Value| Some(items(value)?.iter().map(|name| capability(name)).collect());
+    let mut container = ContainerEntry {
+        user: table.convert("user", text),
+        directory: table.convert("working_dir", text),
         ports: ports(table, notes),
-        volumes: volumes(table, place, notes),
-        network: network.filter(is_known),
-        stop_signal: stop_signal(table, notes),
-        memory_max: memory.map(|mib| Size(u64::from(mib) << 20)),
-        cpu_max: cpus.map(|millis| Percent(millis.div_ceil(10))),
-        env: environment(table, place.folder, notes),
-        secrets: secrets(table, notes),
-        // Where the data is, and one engine for all: they share a network.
-        engine: (!place.volumes.is_empty()).then_some(Choice(Engine::Docker)),
+        network: table.convert("network_mode", network),
+        stop_signal: table.convert("stop_signal", stop_signal),
+        memory_max: memory.filter(|bytes| *bytes > 0).map(Size),
+        cpu_max: cpus.filter(|millis| *millis > 0).map(|millis| Percent(millis.div_ceil(10))),
+        env: environment(table, notes),
+        cap_add: table.convert("cap_add", capabilities).unwrap_or_default(),
+        cap_drop: table.convert("cap_drop", capabilities).unwrap_or_default(),
+        no_new_privileges: no_new_privileges(table, notes),
+        read_only: table.convert("read_only", flag).unwrap_or_default(),
+        tmpfs: table.convert("tmpfs", items).unwrap_or_default(),
+        devices: table
+            .convert("devices", |all| all.as_sequence()?.iter().map(device).collect())
+            .unwrap_or_default(),
+        shm_size: table.convert("shm_size", size).filter(|bytes| *bytes > 0).map(Size),
+        pids_max: table
+            .convert("pids_limit", pids)
+            .max(limits.convert("pids", pids))
+            .filter(|most| *most > 0),
+        sysctls: table.convert("sysctls", |all| each(all, text)).unwrap_or_default(),
+        ulimits: table.convert("ulimits", |all| each(all, ulimit)).unwrap_or_default(),
+        labels: table.convert("labels", |all| each(all, label)).unwrap_or_default(),
         ..ContainerEntry::default()
+    };
+    // These values are the defaults.
+    for key in ["privileged", "tty", "stdin_open"] {
+        table.convert(key, |value| flag(value).filter(|is| !is));
+    }
+    // The task's init process reaps orphans, and no terminal is attached.
+    for key in ["init", "attach"] {
+        table.convert(key, flag);
+    }
+    if container.network.as_deref() == Some("host") && !std::mem::take(&mut container.ports).is_empty() {
+        notes.tell("ports are omitted: they have no effect on the host network");
+    }
+    image(&mut container, table, built, notes);
+    program(&mut container, table, notes);
+    container
+}
+
+fn each<T>(table: &Value, convert: fn(&Value) -> Option<T>) -> Option<BTreeMap<String, T>> {
+    Table::of(table)?.0.into_iter().map(|(name, value)| Some((name, convert(&value)?))).collect()
+}
+
+fn label(value: &Value) -> Option<String> {
+    if value.is_null() { Some(String::new()) } else { text(value) }
+}
+
+fn ulimit(value: &Value) -> Option<Ulimit> {
+    let both = || Some(format!("{}:{}", text(value.get("soft")?)?, text(value.get("hard")?)?));
+    text(value).or_else(both)?.parse().ok()
+}
+
+/// Devices that are named by a CDI specification have no path, and are not converted.
+fn device(value: &Value) -> Option<String> {
+    let long = || {
+        let (source, part) = (text(value.get("source")?)?, |key| value.get(key).and_then(text));
+        let target = part("target").unwrap_or_else(|| source.clone());
+        Some(format!("{source}:{target}:{}", part("permissions").unwrap_or_else(|| "rwm".to_owned())))
+    };
+    text(value).or_else(long).filter(|device| device.starts_with('/'))
+}
+
+fn no_new_privileges(table: &mut Table, notes: &mut Notes) -> bool {
+    let mut is_set = false;
+    for option in table.convert("security_opt", items).unwrap_or_default() {
+        match option.strip_prefix("no-new-privileges") {
+            Some("" | ":true" | "=true") => is_set = true,
+            Some(":false" | "=false") => {}
+            _ => notes.lose(&format!("security_opt={option}"), "the engine's default profile applies"),
+        }
+    }
+    is_set
+}
+
+fn stop_signal(value: &Value) -> Option<String> {
+    let signal = text(value)?.to_ascii_uppercase().trim_start_matches("SIG").to_owned();
+    STOP_SIGNALS.contains(&signal.as_str()).then_some(signal)
+}
+
+fn image(container: &mut ContainerEntry, table: &mut Table, built: &str, notes: &mut Notes) {
+    container.image = table.convert("image", text);
+    let policy = table.convert("pull_policy", |value| match text(value)?.as_str() {
+        "always" => Some(Pull::Always),
+        "never" | "build" => Some(Pull::Never),
+        "missing" | "if_not_present" => Some(Pull::Missing),
+        _ => None,
+    });
+    container.pull = policy.filter(|pull| *pull != Pull::default()).map(Choice);
+    if let Some(build) = table.take("build") {
+        let image = container.image.get_or_insert_with(|| format!("localhost/{built}"));
+        let context = build.get("context").map_or_else(|| ".".to_owned(), shown);
+        let advice = format!("build {image} and copy it to every host, or push it to a registry");
+        notes.lose(&format!("build={context}"), &advice);
     }
 }
 
-fn image(name: &str, table: &mut Table, place: &Place<'_>, notes: &mut Vec<String>) -> String {
-    let image = table.take("image").and_then(|image| text(&image));
-    let Some(build) = table.take("build") else { return image.unwrap_or_default() };
-    let image = image.unwrap_or_else(|| format!("localhost/{}-{name}", place.project));
-    notes.push(format!(
-        "build={}: build {image} and copy it to every host, or push it to a registry",
-        shown(&build)
-    ));
-    image
-}
-
-/// A text is split as by a shell, a list is taken as it is.
-fn command(value: &Value) -> Vec<String> {
-    match value {
-        Value::String(line) => shlex::split(line).unwrap_or_else(|| vec![line.clone()]),
-        other => items(other),
+fn program(container: &mut ContainerEntry, table: &mut Table, notes: &mut Notes) {
+    let words = |value: &Value| value.as_str().map_or_else(|| items(value), split_words);
+    let (command, entrypoint) = (table.convert("command", words), table.convert("entrypoint", words));
+    let is_cleared =
+        |words: &Option<Vec<String>>| words.as_ref().is_some_and(|all| all.iter().all(String::is_empty));
+    if is_cleared(&entrypoint) {
+        // In Muster, an entry point replaces both the image's entry point and its command.
+        container.entrypoint = CommandEntry(command.unwrap_or_default());
+        if container.entrypoint.0.is_empty() {
+            notes.lose("entrypoint=[]", "set entrypoint to the image's command");
+        }
+        return;
     }
+    if command.as_ref().is_some_and(Vec::is_empty) && entrypoint.is_none() {
+        notes
+            .lose("command=[]", "set entrypoint to the image's entry point, which omits the image's command");
+    }
+    container.command = CommandEntry(command.unwrap_or_default());
+    container.entrypoint = CommandEntry(entrypoint.unwrap_or_default());
 }
 
-/// The port of the host that is taken; none if it is another one each time.
-pub fn outside(port: &str) -> Option<u16> {
-    port.parse::<PublishedPort>().ok().map(|port| port.outside)
+/// Splits a command line as Compose does: with quotes and backslashes, but without comments. Compose ignores everything after an
+/// unquoted shell operator; such a line is not converted.
+fn split_words(line: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote, mut chars) = (Vec::new(), None::<String>, None, line.chars());
+    while let Some(c) = chars.next() {
+        match (quote, c) {
+            (Some(open), c) if c == open => quote = None,
+            (None | Some('"'), '\\') => word.get_or_insert_default().push(chars.next()?),
+            (None, '"' | '\'') => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (None, ' ' | '\t' | '\r' | '\n') => words.extend(word.take()),
+            (None, ';' | '&' | '|' | '<' | '>') => return None,
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    quote.is_none().then_some(words)
 }
 
-fn ports(table: &mut Table, notes: &mut Vec<String>) -> Vec<String> {
-    let ports = table.take("ports").and_then(|ports| ports.as_sequence().cloned()).unwrap_or_default();
+fn ports(table: &mut Table, notes: &mut Notes) -> Vec<String> {
     let mut published = Vec::new();
-    for port in ports {
-        let written = written_short(&port);
-        for one in each_of_range(&written) {
-            if one.parse::<PublishedPort>().is_ok() {
-                published.push(one);
-            } else {
-                notes.push(format!("port {written}: specify the host port too: \"8080:{written}\""));
+    for written in table.list("ports").iter().map(short_port) {
+        let parsed: Result<Vec<PublishedPort>, _> =
+            each_of_range(&written).iter().map(|one| one.parse()).collect();
+        let Ok(parsed) = parsed else {
+            notes.lose(
+                &format!("port {written}"),
+                "name one host port for each container port, as in \"8080:80\"",
+            );
+            continue;
+        };
+        for port in parsed.iter().map(ToString::to_string) {
+            if !published.contains(&port) {
+                published.push(port);
             }
         }
     }
     published
 }
 
-fn written_short(port: &Value) -> String {
-    let Some(mut long) = Table::of(port) else { return text(port).unwrap_or_default() };
-    let mut part = |key: &str| long.take(key).and_then(|value| text(&value));
+fn short_port(port: &Value) -> String {
+    if !port.is_mapping() {
+        return shown(port);
+    }
+    let part = |key: &str| port.get(key).and_then(text);
     let protocol =
         part("protocol").filter(|protocol| protocol != "tcp").map(|protocol| format!("/{protocol}"));
-    let parts = [part("host_ip"), part("published"), part("target")];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(":") + &protocol.unwrap_or_default()
+    let address = part("host_ip").map(|ip| if ip.contains(':') { format!("[{ip}]") } else { ip });
+    [address, part("published"), part("target")].into_iter().flatten().collect::<Vec<_>>().join(":")
+        + &protocol.unwrap_or_default()
 }
 
-/// `3000-3002:4000-4002` as three pairs; anything else as it is.
+/// Splits `3000-3002:4000-4002` into three mappings. Anything else, including more than a container may have, stays as it is.
 fn each_of_range(port: &str) -> Vec<String> {
     let range = |text: &str| {
         let (from, to) = text.split_once('-')?;
-        Some((from.parse::<u16>().ok()?, to.parse::<u16>().ok()?))
+        Some(from.parse::<u16>().ok()?..=to.parse::<u16>().ok()?)
+            .filter(|range| (1..=32).contains(&range.len()))
     };
-    let (pair, protocol) =
-        port.split_once('/').map_or((port, String::new()), |(pair, of)| (pair, format!("/{of}")));
+    let (pair, protocol) = port.split_at(port.find('/').unwrap_or(port.len()));
     let ranges = pair.rsplit_once(':').and_then(|(rest, inside)| {
-        let (address, outside) =
-            rest.rsplit_once(':').map_or(("", rest), |(address, outside)| (address, outside));
+        let (address, outside) = rest.split_at(rest.rfind(':').map_or(0, |at| at + 1));
         Some((address, range(outside)?, range(inside)?))
+            .filter(|(_, outside, inside)| outside.len() == inside.len())
     });
     match ranges {
-        Some((address, (from, to), (inside, _))) if from <= to => {
-            let address = if address.is_empty() { String::new() } else { format!("{address}:") };
-            let inner = |port: u16| inside.saturating_add(port - from);
-            (from..=to).map(|port| format!("{address}{port}:{}{protocol}", inner(port))).collect()
-        }
-        _ => vec![port.to_owned()],
+        Some((address, outside, inside)) => outside
+            .zip(inside)
+            .map(|(outside, inside)| format!("{address}{outside}:{inside}{protocol}"))
+            .collect(),
+        None => vec![port.to_owned()],
     }
 }
 
-/// Where a path of the file is.
-pub fn on_host(path: &str, folder: &Path) -> String {
-    match path.strip_prefix("~/") {
-        Some(path) => std::env::home_dir().unwrap_or_default().join(path).display().to_string(),
-        None if path == "." => folder.display().to_string(),
-        None => folder.join(path.trim_start_matches("./")).display().to_string(),
-    }
-}
-
-fn volumes(table: &mut Table, place: &Place<'_>, notes: &mut Vec<String>) -> Vec<String> {
-    let all = table.take("volumes").and_then(|volumes| volumes.as_sequence().cloned()).unwrap_or_default();
-    all.iter().filter_map(|volume| mounted(volume, place, notes)).collect()
-}
-
-fn mounted(volume: &Value, place: &Place<'_>, notes: &mut Vec<String>) -> Option<String> {
-    let (source, target, options) = if let Some(mut long) = Table::of(volume) {
-        let mut part = |key: &str| long.take(key).and_then(|value| text(&value));
-        let is_read_only = part("read_only").as_deref() == Some("true");
-        let source = part("source").filter(|_| part("type").as_deref() != Some("tmpfs"));
-        (
-            source,
-            part("target").unwrap_or_default(),
-            if is_read_only { "ro".to_owned() } else { String::new() },
-        )
-    } else {
-        let short = text(volume).unwrap_or_default();
-        let mut parts = short.splitn(3, ':').map(str::to_owned);
-        match (parts.next().unwrap_or_default(), parts.next(), parts.next()) {
-            (target, None, _) => (None, target, String::new()),
-            (source, Some(target), options) => (Some(source), target, options.unwrap_or_default()),
+fn environment(table: &mut Table, notes: &mut Notes) -> BTreeMap<String, EnvEntry> {
+    let (mut env, mut unset) = (BTreeMap::new(), Vec::new());
+    for (name, value) in table.table("environment").0 {
+        match text(&value) {
+            Some(value) => drop(env.insert(name, EnvEntry::Text(value))),
+            None => unset.push(name),
         }
+    }
+    if !unset.is_empty() {
+        notes.tell(format!("these variables have no value, and stay unset: {}", unset.join(", ")));
+    }
+    let is_secret = |name: &&String| {
+        !name.ends_with("_FILE") && ["PASSWORD", "SECRET", "TOKEN"].iter().any(|word| name.contains(word))
     };
-    let Some(source) = source else {
-        notes.push(format!(
-            "volume {target}: anonymous volume omitted; it would be recreated at each start, so the data stays in the container"
-        ));
-        return None;
-    };
-    let (kept, lost): (Vec<&str>, Vec<&str>) =
-        options.split(',').filter(|option| !option.is_empty()).partition(|option| OPTIONS.contains(option));
-    notes.extend(lost.iter().map(|option| format!("volume {target}, option {option}: {NO_SETTING}")));
-    let options = if kept.is_empty() { String::new() } else { format!(":{}", kept.join(",")) };
-    let source = if source.starts_with(['/', '.', '~']) {
-        let path = on_host(&source, place.folder);
-        notes.push(format!(
-            "volume {path}: must exist with the same contents on every host that may run this service"
-        ));
-        path
-    } else {
-        let source = place.volumes.get(&source).cloned().unwrap_or(source);
-        notes.push(format!("volume {source}: local to each host; its data does not move with the service"));
-        source
-    };
-    Some(format!("{source}:{target}{options}"))
-}
-
-fn stop_signal(table: &mut Table, notes: &mut Vec<String>) -> Option<String> {
-    let signal = table.take("stop_signal").and_then(|signal| text(&signal))?;
-    let bare = signal.trim_start_matches("SIG").to_owned();
-    if !STOP_SIGNALS.contains(&bare.as_str()) {
-        notes.push(format!("stop_signal={signal}: must be one of {}", STOP_SIGNALS.join(", ")));
-        return None;
-    }
-    Some(bare)
-}
-
-/// Its variables, those of its files included: hosts have no such files.
-fn environment(table: &mut Table, folder: &Path, notes: &mut Vec<String>) -> BTreeMap<String, EnvEntry> {
-    let mut env = BTreeMap::new();
-    for file in table.take("env_file").map(|files| files_of(&files)).unwrap_or_default() {
-        let path = on_host(&file, folder);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => {
-                env.extend(
-                    super::Variables::read(&text)
-                        .file
-                        .into_iter()
-                        .map(|(name, value)| (name, EnvEntry::Text(value))),
-                );
-                notes.push(format!(
-                    "env_file={file}: its variables were copied to env; store passwords as secrets instead"
-                ));
-            }
-            Err(error) => notes.push(format!("env_file={file}: {error}; add its variables to env")),
-        }
-    }
-    for (variable, value) in table.take("environment").map(|env| pairs(&env)).unwrap_or_default() {
-        match value {
-            Some(value) => drop(env.insert(variable, EnvEntry::Text(value))),
-            None => notes.push(format!("environment {variable}: set its value in env")),
-        }
+    let secrets: Vec<&str> = env.keys().filter(is_secret).map(String::as_str).collect();
+    if !secrets.is_empty() {
+        notes.tell(format!("every user of the cluster can read env; use secrets for {}", secrets.join(", ")));
     }
     env
-}
-
-/// A path, several, or tables with one each.
-fn files_of(value: &Value) -> Vec<String> {
-    let one =
-        |value: &Value| Table::of(value).map_or_else(|| text(value), |mut long| text(&long.take("path")?));
-    match value {
-        Value::Sequence(all) => all.iter().filter_map(one).collect(),
-        other => one(other).into_iter().collect(),
-    }
-}
-
-fn secrets(table: &mut Table, notes: &mut Vec<String>) -> BTreeMap<String, SecretName> {
-    let all = table.take("secrets").and_then(|secrets| secrets.as_sequence().cloned()).unwrap_or_default();
-    let mut used = BTreeMap::new();
-    for secret in &all {
-        let (source, target) = match Table::of(secret) {
-            Some(mut long) => {
-                let source = long.take("source").and_then(|source| text(&source)).unwrap_or_default();
-                let target = long.take("target").and_then(|target| text(&target));
-                (source.clone(), target.unwrap_or(source))
-            }
-            None => (text(secret).unwrap_or_default(), text(secret).unwrap_or_default()),
-        };
-        let file = target.trim_start_matches("/run/secrets/").to_owned();
-        match SecretName::new(&source) {
-            Ok(name) => drop(used.insert(file, name)),
-            Err(error) => notes.push(format!("secret {source}: {error}")),
-        }
-    }
-    used
 }
 
 #[cfg(test)]
@@ -260,15 +242,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_ports_are_taken_apart() {
+    fn ranges_of_ports_are_split() {
         assert_eq!(each_of_range("3000-3001:4000-4001/udp"), ["3000:4000/udp", "3001:4001/udp"]);
         assert_eq!(each_of_range("127.0.0.1:5-5:6-6"), ["127.0.0.1:5:6"]);
-        assert_eq!(each_of_range("80:80"), ["80:80"]);
+        for unchanged in ["80:80", "1-2:1-3", "1-9999:1-9999"] {
+            assert_eq!(each_of_range(unchanged), [unchanged]);
+        }
     }
 
     #[test]
-    fn long_ports_are_written_short() {
-        let port: Value = serde_yaml_ng::from_str("{target: 53, published: 5353, protocol: udp}").unwrap();
-        assert_eq!(written_short(&port), "5353:53/udp");
+    fn a_command_line_has_quotes_but_no_comments() {
+        assert_eq!(
+            split_words(r#"a #b 'c \d' "e\"f" '' g\ h"#).unwrap(),
+            ["a", "#b", r"c \d", "e\"f", "", "g h"]
+        );
+        assert_eq!([split_words("a && b"), split_words("a 'b")], [None, None]);
     }
 }

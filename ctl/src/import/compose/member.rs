@@ -1,0 +1,221 @@
+//! Converts one Compose service to a task, and collects the settings that concern the whole Muster service.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_core::id::TaskName;
+use muster_core::spec::Restart;
+use muster_core::spec::driver::container::PublishedPort;
+use muster_core::spec::duration::Time;
+use muster_core::spec::file::{Choice, CommandEntry, HealthEntry, ModeName, ResourcesEntry, TaskEntry};
+use muster_core::spec::task::DEFAULT_START_TIMEOUT;
+use serde_yaml_ng::Value;
+
+use super::super::service_name;
+use super::container;
+use super::notes::Notes;
+use super::storage::Storage;
+use super::values::{Table, duration, flag, items, millis, number, size, text};
+
+/// Docker's default interval and timeout of a health check.
+const CHECK_TIME: Duration = Duration::from_secs(30);
+
+/// The condition of a `depends_on` entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// One Compose service.
+pub struct Member {
+    pub name: String,
+    pub mode: ModeName,
+    pub count: Option<u32>,
+    pub task: TaskEntry,
+    pub stop_timeout: Option<Time>,
+    pub resources: ResourcesEntry,
+    pub depends_on: Vec<(String, Condition)>,
+    /// The Compose networks that it joins.
+    pub networks: BTreeSet<String>,
+    /// The names by which it reaches others, as pairs of a service and an alias.
+    pub links: Vec<(String, String)>,
+    /// The ports on which it is known to listen, such as `80/tcp`.
+    pub listens: BTreeSet<String>,
+    pub notes: Notes,
+}
+
+impl Member {
+    pub fn read(name: String, mut table: Table, project: &str, storage: &Storage) -> Result<Self, String> {
+        let mut notes = Notes::default();
+        let mut deploy = table.table("deploy");
+        let mut resources = deploy.table("resources");
+        let (mut limits, mut reservations) = (resources.table("limits"), resources.table("reservations"));
+        let (mode, count) = mode(&mut table, &mut deploy);
+        let mut container =
+            container::read(&mut table, &mut limits, &format!("{project}-{name}"), &mut notes);
+        let ports: Vec<PublishedPort> = container.ports.iter().filter_map(|port| port.parse().ok()).collect();
+        let exposed = table.convert("expose", items).unwrap_or_default();
+        let listens = exposed.into_iter().map(|port| if port.contains('/') { port } else { port + "/tcp" });
+        let listens =
+            listens.chain(ports.iter().map(|port| format!("{}/{}", port.inside, port.protocol.as_str())));
+        let memory = table.convert("mem_reservation", size).max(reservations.convert("memory", size));
+        let reserved = ResourcesEntry {
+            cpu_millis: reservations.convert("cpus", millis).unwrap_or_default(),
+            memory_mib: u32::try_from(memory.unwrap_or_default().div_ceil(1 << 20)).unwrap_or(u32::MAX),
+            ports: ports.iter().map(|port| port.outside).collect(),
+        };
+        let task_name = TaskName::new(service_name(&name)?.as_str()).map_err(|error| error.to_string())?;
+        let networks = names(&name, &mut table, &mut container.aliases, &mut notes);
+        container.aliases.retain(|alias| !alias.eq_ignore_ascii_case(task_name.as_str()));
+        let mut task = TaskEntry {
+            name: Some(task_name),
+            container: Some(container),
+            health: health(&mut table, &mut notes),
+            restart: restart(&mut table, &mut deploy, &mut notes),
+            ..TaskEntry::default()
+        };
+        storage.attach(&name, &mut table, &mut task, &mut notes);
+        let stop_timeout = table.convert("stop_grace_period", duration).map(Time);
+        let link = |link: String| {
+            link.split_once(':').map_or((link.clone(), link.clone()), |(to, alias)| (to.into(), alias.into()))
+        };
+        let links: Vec<_> = table.convert("links", items).unwrap_or_default().into_iter().map(link).collect();
+        let mut depends_on: Vec<_> =
+            table.table("depends_on").0.into_iter().map(|(name, how)| (name, condition(&how))).collect();
+        depends_on.extend(links.iter().map(|(to, _)| (to.clone(), Condition::Started)));
+        resources.put_back("limits", limits);
+        resources.put_back("reservations", reservations);
+        deploy.put_back("resources", resources);
+        table.put_back("deploy", deploy);
+        notes.lose_rest("", table);
+        let listens = listens.collect();
+        Ok(Self {
+            name,
+            mode,
+            count,
+            task,
+            stop_timeout,
+            resources: reserved,
+            depends_on,
+            networks,
+            links,
+            listens,
+            notes,
+        })
+    }
+
+    /// Whether it runs on the network that the containers of an instance share.
+    pub fn shares_network(&self) -> bool {
+        self.task.container.as_ref().is_some_and(|container| container.network.is_none())
+    }
+
+    /// Whether its health check names this host.
+    pub fn checks(&self, host: &str) -> bool {
+        let command = self.task.health.iter().flat_map(|health| &health.exec).flat_map(|command| &command.0);
+        command.flat_map(|word| word.split(['/', ':', ' ', '=', '@'])).any(|word| word == host)
+    }
+}
+
+fn mode(table: &mut Table, deploy: &mut Table) -> (ModeName, Option<u32>) {
+    let replicas = deploy.convert("replicas", number).max(table.convert("scale", number));
+    let mode =
+        deploy.convert("mode", |mode| text(mode).filter(|mode| mode == "global" || mode == "replicated"));
+    match replicas {
+        _ if mode.as_deref() == Some("global") => (ModeName::Everywhere, None),
+        Some(count) if count != 1 => (ModeName::Replicated, Some(count)),
+        _ => (ModeName::Exclusive, None),
+    }
+}
+
+/// Collects the container's host names in `aliases`, and returns its networks.
+fn names(
+    name: &str,
+    table: &mut Table,
+    aliases: &mut BTreeSet<String>,
+    notes: &mut Notes,
+) -> BTreeSet<String> {
+    aliases.extend(table.convert("container_name", text).into_iter().chain([name.to_owned()]));
+    if let Some(hostname) = table.convert("hostname", text) {
+        notes.lose(
+            &format!("hostname={hostname}"),
+            "other containers reach it by this name, but its own host name differs",
+        );
+        aliases.insert(hostname);
+    }
+    let mut networks = BTreeSet::new();
+    for (network, settings) in table.table("networks").0 {
+        let mut settings = Table::of(&settings).unwrap_or_default();
+        aliases.extend(settings.convert("aliases", items).unwrap_or_default());
+        notes.lose_rest(&format!("network {network}: "), settings);
+        networks.insert(network);
+    }
+    if networks.is_empty() { ["default".to_owned()].into() } else { networks }
+}
+
+fn condition(how: &Value) -> Condition {
+    match how.get("condition").and_then(Value::as_str) {
+        Some("service_healthy") => Condition::Healthy,
+        Some("service_completed_successfully") => Condition::Completed,
+        _ => Condition::Started,
+    }
+}
+
+fn health(table: &mut Table, notes: &mut Notes) -> Option<HealthEntry> {
+    let mut check = table.convert("healthcheck", Table::of)?;
+    let shell = |words: &[String]| [&["/bin/sh".to_owned(), "-c".to_owned()], words].concat();
+    let command = check.convert("test", |test| match (test.is_string(), items(test)?.as_slice()) {
+        (true, line) => Some(shell(line)),
+        (false, [kind, words @ ..]) if kind == "CMD" => Some(words.to_vec()),
+        (false, [kind, words @ ..]) if kind == "CMD-SHELL" => Some(shell(words)),
+        (false, [kind, ..]) if kind == "NONE" => Some(Vec::new()),
+        _ => None,
+    });
+    if check.convert("disable", flag) == Some(true) || command.as_ref().is_some_and(Vec::is_empty) {
+        return None;
+    }
+    let Some(command) = command else {
+        notes.lose("healthcheck", "the image's own check is not used; add [service.task.health]");
+        return None;
+    };
+    let mut time =
+        |key| Some(Time(check.convert(key, duration).filter(|time| !time.is_zero()).unwrap_or(CHECK_TIME)));
+    let (interval, timeout) = (time("interval"), time("timeout"));
+    let entry = HealthEntry {
+        exec: Some(CommandEntry(command)),
+        interval,
+        timeout,
+        failures: check.convert("retries", number).filter(|count| *count > 0),
+        // Failures do not count until the first success, for at least this long.
+        start_timeout: check
+            .convert("start_period", duration)
+            .filter(|time| *time > DEFAULT_START_TIMEOUT)
+            .map(Time),
+        ..HealthEntry::default()
+    };
+    // A starting task is checked more often in any case.
+    check.take("start_interval");
+    notes.lose_rest("healthcheck.", check);
+    Some(entry)
+}
+
+fn restart(table: &mut Table, deploy: &mut Table, notes: &mut Notes) -> Option<Choice<Restart>> {
+    let read = |value: &Value| match text(value)?.as_str() {
+        // YAML 1.1 reads a plain `no` as false.
+        "no" | "false" | "none" => Some((Restart::Never, false)),
+        "always" | "unless-stopped" | "any" => Some((Restart::Always, false)),
+        policy => policy.strip_prefix("on-failure").map(|limit| (Restart::OnFailure, !limit.is_empty())),
+    };
+    let mut policy = deploy.table("restart_policy");
+    let (own, deployed) = (table.convert("restart", read), policy.convert("condition", read));
+    deploy.put_back("restart_policy", policy);
+    let Some((restart, has_limit)) = deployed.or(own) else {
+        notes.tell("restart is not set: Muster restarts a container when it exits; set restart = \"never\" to prevent that");
+        return None;
+    };
+    if has_limit {
+        notes.lose("the retry limit of restart", "see attempts in [service.restart]");
+    }
+    (restart != Restart::Always).then_some(Choice(restart))
+}

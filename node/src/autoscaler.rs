@@ -6,7 +6,6 @@
 mod holds;
 mod meter;
 mod nodes;
-mod policy;
 mod prometheus;
 mod service;
 

@@ -4,6 +4,7 @@
 #![warn(clippy::iter_over_hash_type, clippy::float_arithmetic, clippy::wildcard_enum_match_arm)]
 
 pub mod audit;
+pub mod autoscale;
 pub mod calendar;
 pub mod check;
 pub mod clock_skew;

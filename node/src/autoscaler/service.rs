@@ -1,6 +1,7 @@
 //! The autoscaling of one service: its schedule, its history, and the texts that explain its decisions.
 
 use muster_api::autoscaler_status::Latest;
+use muster_core::autoscale::{Decision, History, Rules, Sample, Step};
 use muster_core::spec::{ScaleMetric, ScaleSpec};
 use muster_core::state::scaling::ScalingCommand;
 use muster_core::state::service::Service;
@@ -10,7 +11,6 @@ use super::holds::Conditions;
 use super::meter::{self, CpuMeter, Load};
 use super::millis;
 use super::nodes::{ReadyInstance, Replies};
-use super::policy::{Decision, History, Rules, Sample, Step};
 use super::prometheus::QueryError;
 
 /// The longest time before a missing sample is tried again.

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use super::image::{Pins, Version};
 use super::slot::Placement;
 use crate::id::Revision;
-use crate::spec::ServiceSpec;
+use crate::spec::{FileSpec, ServiceSpec};
 use crate::time::Timestamp;
 
 /// How many former declarations are kept for `rollback`.
@@ -110,7 +110,12 @@ impl Service {
 
     /// The former declaration that an instance runs, if its tasks are others than now.
     fn former_of(&self, placement: &Placement) -> Option<Version<'_>> {
-        self.former_version(placement.made)
+        let started = self.former_version(placement.made)?;
+        // An instance follows changes of live files, so its last version may be newer than the one that it was started with.
+        let has_live_files = started.spec.files().any(FileSpec::is_live);
+        let followed =
+            self.former.iter().rfind(|former| has_live_files && !former.spec.needs_rollout(started.spec));
+        Some(Version { spec: followed.map_or(started.spec, |former| &former.spec), ..started })
     }
 
     fn former_version(&self, made: Revision) -> Option<Version<'_>> {

@@ -80,3 +80,16 @@ fn the_files_of_all_services_have_a_limit() {
     assert!(world.put(with_file("one-more", "x", OnFileChange::None, &[])).reply.is_err());
     world.put(with_file("s0", &content.replace('x', "y"), OnFileChange::None, &[])).reply.unwrap();
 }
+
+#[test]
+fn an_instance_that_waits_for_an_update_keeps_the_last_files_that_it_followed() {
+    let mut world = World::new(2, 1);
+    world.put(with_file("web", "1", OnFileChange::None, &[])).reply.unwrap();
+    world.come_to_rest();
+    world.put(with_file("web", "2", OnFileChange::None, &[])).reply.unwrap();
+    let mut restarting = with_file("web", "3", OnFileChange::None, &[]);
+    restarting.tasks[0].driver.as_exec_mut().unwrap().command.push("new".to_owned());
+    world.put(restarting).reply.unwrap();
+    let running = world.state.services[&name("web")].declaration_of(&current(&world, &slot("web", 0)));
+    assert_eq!(&*running.tasks[0].files[0].content, "2");
+}

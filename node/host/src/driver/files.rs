@@ -169,6 +169,7 @@ impl Lock<'_> {
         let mut record = Record::new(&order.id, order.generation);
         let mut before = records.get(&order.id).map(|record| record.files).unwrap_or_default();
         record.is_container = order.spec.driver.as_container().is_some();
+        record.revision = self.files.state.borrow().revision;
         let layout = self.files.layout(&order.id, record.is_container);
         for (file, rendered) in &change.files {
             let written = rendered.map(|rendered| Entry {

@@ -18,7 +18,7 @@ use super::round::{Round, Wanted};
 use super::secrets::Secrets;
 use super::{FileState, Files, Report};
 use crate::agent::AgentHandle;
-use crate::driver::files::{FileError, Renderer, TaskFiles, current_files};
+use crate::driver::files::{FileError, Renderer, TaskFiles};
 use crate::driver::{DriverError, StartOrder, TaskId};
 
 /// Changes within this time are applied together.
@@ -119,11 +119,14 @@ impl Keeper {
         let mut requests = self.files.reports.requests.subscribe();
         let mut last: Option<(Wanted, Vec<FileState>)> = None;
         loop {
+            let written_at = self.written_at();
             let state = Arc::clone(&states.borrow_and_update());
             local.mark_unchanged();
             requests.mark_unchanged();
             let is_due = self.due.take_if(|due| *due <= clock::monotonic()).is_some();
-            last = match (self.wanted(&state), last) {
+            // A restarted agent can begin with an old state, from which it would restore old contents and endpoints.
+            let is_behind = state.revision < written_at;
+            last = match (self.wanted(&state).filter(|_| !is_behind), last) {
                 (Some(wanted), Some(last)) if !is_due && wanted == last.0 => Some(last),
                 (Some(wanted), _) => self.examine(&state, &wanted).await.map(|states| (wanted, states)),
                 (None, _) => None,
@@ -146,7 +149,7 @@ impl Keeper {
                 changed = states.changed() => changed,
                 changed = local.changed() => changed,
                 changed = requests.changed() => changed,
-                () = observed, if follows_endpoints => Ok(()),
+                () = observed, if follows_endpoints || is_behind => Ok(()),
                 () = tokio::time::sleep_until(self.due.unwrap_or(self.replace_at)), if self.due.is_some() => Ok(()),
             };
             if changed.is_err() {
@@ -154,6 +157,12 @@ impl Keeper {
             }
             tokio::time::sleep(DEBOUNCE).await;
         }
+    }
+
+    /// The revision at which the task's files were last written.
+    fn written_at(&self) -> Revision {
+        let record = self.store.record(&self.id).filter(|record| record.generation == self.generation);
+        record.map(|record| record.revision).unwrap_or_default()
     }
 
     fn wake_at(&mut self, time: Instant) {
@@ -174,11 +183,10 @@ impl Keeper {
         let service = state.services.get(&self.id.slot.service)?;
         let placement = state.slots.get(&self.id.slot)?.placement(self.generation)?;
         let task = service.declaration_of(placement).tasks.iter().find(|task| task.name == self.id.task)?;
-        let files = current_files(state, &self.id, self.generation)?;
         // Validation commands get the task's own secrets too.
-        let names = task.secrets().into_iter().chain(files.iter().flat_map(|file| &file.secrets));
+        let (files, names) = (&task.files, task.secrets().into_iter());
         Some(Wanted {
-            files: files.to_vec(),
+            files: files.clone(),
             inputs: self.store.inputs(state, &self.id, task.driver.as_container().is_some(), files),
             secrets: names.map(|name| (name.clone(), state.secrets.get(name).map(|s| s.revision))).collect(),
             pid,

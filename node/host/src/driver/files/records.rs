@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use muster_base::blocking;
-use muster_core::id::{Generation, SlotId, TaskName};
+use muster_core::id::{Generation, Revision, SlotId, TaskName};
 use muster_runners::files::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -26,6 +26,8 @@ pub(crate) struct Record {
     slot: SlotId,
     task: TaskName,
     pub generation: Generation,
+    /// The files were rendered from a state that is not newer than this.
+    pub revision: Revision,
     pub is_container: bool,
     /// By declared path.
     pub files: BTreeMap<String, Entry>,
@@ -45,7 +47,7 @@ pub(crate) struct Entry {
 impl Record {
     pub(super) fn new(id: &TaskId, generation: Generation) -> Self {
         let (slot, task) = (id.slot.clone(), id.task.clone());
-        Self { slot, task, generation, is_container: false, files: BTreeMap::new() }
+        Self { slot, task, generation, revision: Revision(0), is_container: false, files: BTreeMap::new() }
     }
 
     pub fn id(&self) -> TaskId {
@@ -61,7 +63,7 @@ impl Record {
         let entry = Entry { has_secrets: true, is_on_host: true, ..Entry::default() };
         let kept = self.files.iter().filter(|(_, entry)| entry.has_secrets && entry.is_on_host);
         let files: BTreeMap<_, _> = kept.map(|(path, _)| (path.clone(), entry.clone())).collect();
-        (!files.is_empty()).then(|| Self { files, ..self.clone() })
+        (!files.is_empty()).then(|| Self { files, revision: Revision(0), ..self.clone() })
     }
 }
 

@@ -18,9 +18,6 @@ const REFERENCE: &str = "${MUSTER_FILES}";
 const CANDIDATE: &str = "{file}";
 
 /// The files that a task of a placement is to have.
-///
-/// Changes to live files make new versions that an instance follows without a restart. While a rolling update has not reached the
-/// instance, it therefore keeps the last version that it followed, which may be newer than the one that it was started with.
 pub(crate) fn current_files<'a>(
     state: &'a State,
     id: &TaskId,
@@ -28,11 +25,7 @@ pub(crate) fn current_files<'a>(
 ) -> Option<&'a [FileSpec]> {
     let service = state.services.get(&id.slot.service)?;
     let placement = state.slots.get(&id.slot)?.placement(generation)?;
-    let mut spec = service.declaration_of(placement);
-    if service.runs_former(placement) {
-        let mut newest_first = service.former.iter().rev().map(|former| &former.spec);
-        spec = newest_first.find(|former| !former.needs_rollout(spec)).unwrap_or(spec);
-    }
+    let spec = service.declaration_of(placement);
     spec.tasks.iter().find(|task| task.name == id.task).map(|task| task.files.as_slice())
 }
 

@@ -78,7 +78,6 @@ forwardable! {
     cluster.put_secret(PutSecretRequest) -> PutSecretReply;
     cluster.rotate_secret_key(RotateSecretKeyRequest) -> ActReply;
     cluster.list_processes(ListProcessesRequest) -> ListProcessesReply;
-    cluster.list_endpoints(ListEndpointsRequest) -> ListEndpointsReply;
     cluster.list_files(ListFilesRequest) -> ListFilesReply;
     cluster.signal(SignalRequest) -> CallReply;
     cluster.reload(ReloadRequest) -> CallReply;

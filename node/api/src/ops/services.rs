@@ -309,8 +309,19 @@ fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     Err(ApiError::NotInForce(spec.name.to_string()))
 }
 
-/// A node's own address would go to another host with the first failover.
+/// A node's own address would go to another host with the first failover, and a load balancer could take an agent's port.
 fn check_addresses(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+    for port in spec.published_ports() {
+        let suffix = format!(":{port}");
+        let uses_it = |addresses: &[String]| addresses.iter().any(|address| address.ends_with(&suffix));
+        if let Some(node) = state.nodes.values().find(|node| uses_it(&node.description.addresses)) {
+            let why = format!(
+                "port {port} cannot be published: the agent of {} listens on it; use another port",
+                node.name
+            );
+            return Err(Refusal::InvalidService { service: spec.name.clone(), why }.into());
+        }
+    }
     for task in &spec.tasks {
         let Driver::Vip(vip) = &task.driver else { continue };
         let is_it = |text: &String| {

@@ -176,3 +176,15 @@ fn named_ports_wait_for_all_agents_to_be_upgraded() {
     let mut world = World::with_features(2, 1, features::LEVEL_11_HOOKS);
     assert!(world.put(web(1, 1)).reply.is_err());
 }
+
+#[test]
+fn a_port_cannot_be_published_while_a_previous_version_uses_it() {
+    let mut world = running(2, web(2, 1));
+    let mut moved = web(2, 2);
+    (moved.ports, moved.named_ports[0].port) = ([9090].into(), 9090);
+    world.put(moved).reply.unwrap();
+    let api = with_port(spec("api", Mode::Exclusive), 9000, Some(8080));
+    assert!(world.put(api.clone()).reply.unwrap_err().to_string().contains("while instance web/0 uses it"));
+    fewest_ready(&mut world);
+    world.put(api).reply.unwrap();
+}

@@ -31,7 +31,36 @@ impl State {
             });
         }
         check_published_ports(&all, new)?;
+        self.check_ports_of_former_versions(new)?;
         check_restart_cycles(&all, new)
+    }
+
+    /// Until its rolling update has ended, a service needs the ports of its previous version.
+    fn check_ports_of_former_versions(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
+        let is_new = |spec: &ServiceSpec, port: u16| {
+            self.services
+                .get(&spec.name)
+                .is_none_or(|known| known.spec.published_ports().all(|old| old != port))
+        };
+        let added = new.iter().flat_map(|spec| spec.published_ports().map(move |port| (port, spec)));
+        let added: BTreeMap<u16, &ServiceSpec> = added.filter(|(port, spec)| is_new(spec, *port)).collect();
+        if added.is_empty() {
+            return Ok(());
+        }
+        for (service, id, slot) in self.slots_with_services() {
+            let running =
+                service.into_iter().flat_map(|s| slot.placements.iter().map(|p| s.declaration_of(p)));
+            let mut conflicts =
+                running.flat_map(|spec| &spec.ports).filter_map(|port| added.get_key_value(port));
+            if let Some((port, spec)) = conflicts.next() {
+                let why = format!(
+                    "port {port} cannot be published while instance {id} uses it; move that service to another port, and \
+                     publish this one when its update has finished"
+                );
+                return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+            }
+        }
+        Ok(())
     }
 }
 

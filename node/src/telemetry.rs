@@ -60,8 +60,11 @@ pub fn end_on_panic() {
         print(info);
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default();
-        // The history is derived data: sled may panic, and nothing else fails with it.
-        if !muster_storage::history::survives_panics(name) && !musterctl::http::execute::is_shared_thread() {
+        // These threads hold no state that the agent relies on, and their owners recover.
+        let is_isolated = muster_storage::history::survives_panics(name)
+            || musterctl::http::execute::is_shared_thread()
+            || matches!(name, "dns" | "template");
+        if !is_isolated {
             std::process::abort();
         }
     }));

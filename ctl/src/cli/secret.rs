@@ -20,7 +20,7 @@ Examples:
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
     },
-    /// Change a secret's value; services receive it at their next start
+    /// Change a secret's value; tasks receive it at their next start, or at once in files
     #[command(after_help = "Examples:
   musterctl secret set db-password --from-file password.txt
   musterctl secret set db-password --from-file password.txt --create

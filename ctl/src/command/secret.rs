@@ -39,7 +39,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                 let restarts: String = put.used_by.iter().map(restart).collect();
                 let names = put.used_by.join(", ");
                 run.out.note(&format!(
-                    "these services receive the new value at their next start: {names}{restarts}"
+                    "unless they use it in a file, these services receive the new value at their next start: {names}{restarts}"
                 ));
             }
             let restarted = if restart { put.used_by } else { Vec::new() };

@@ -25,7 +25,9 @@ pub(super) const SECRETS: &[Route] = &[
         .input(Input::Secret)
         .returns::<SecretPut>(),
     Route::new("putSecret", "PUT /v1/secrets/{secret}", "secret set")
-        .summary("Create a secret or change its value; services receive it at their next start")
+        .summary(
+            "Create a secret or change its value; tasks receive it at their next start, or at once in files",
+        )
         .operator(&["PutSecret"])
         .named()
         .input(Input::Secret)

@@ -9,6 +9,8 @@ use crate::spec::validate::{SpecError, wrong};
 const GIVEN: &[&str] = &["PATH", "LANG", "HOME", "USER", "LOGNAME", "SHELL"];
 /// What the variables of Muster's own begin with.
 const OWN: &str = "MUSTER_";
+/// The agent expands this reference.
+const FILES: &str = "${MUSTER_FILES}";
 /// Programs that replace variables themselves, beside the shells.
 const REPLACING: &[&str] = &["envsubst"];
 
@@ -63,7 +65,10 @@ fn unreplaced(exec: &ExecSpec) -> Option<(&str, &str)> {
             || GIVEN.contains(name)
             || name.starts_with(OWN)
     };
-    exec.command.iter().find_map(|word| Some((word.as_str(), variables(word).find(is_set)?)))
+    exec.command.iter().find_map(|word| {
+        let name = word.split(FILES).flat_map(variables).find(is_set)?;
+        Some((word.as_str(), name))
+    })
 }
 
 /// The names behind each `$`, also in braces.

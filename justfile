@@ -21,7 +21,7 @@ real-long:
         MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
     done
 
-# Lints and tests of the HTTP API, the dashboard, hooks and monitoring, against the built programs (tests/blackbox/README.md).
+# Lints and tests that drive the built programs with real clients (tests/blackbox/README.md).
 blackbox:
     cargo build -p muster -p musterctl
     tests/blackbox/run
@@ -75,7 +75,7 @@ soak MINUTES="60" *ARGS:
     just real-long
     just real-postgres
     MUSTER_LONG=1 just blackbox
-    MUSTER_LONG=1 cargo test --workspace --test promotion
+    MUSTER_LONG=1 cargo test --workspace --test promotion --test balancer --test import
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 

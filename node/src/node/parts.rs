@@ -10,6 +10,7 @@ use muster_auth::principal::Caller;
 use muster_auth::recorder::Recorder;
 use muster_auth::store::Store;
 use muster_base::notify;
+use muster_base::problems::Problems;
 use muster_cluster::address_book::AddressBook;
 use muster_cluster::follow;
 use muster_cluster::followers::Followers;
@@ -84,8 +85,7 @@ impl Parts {
         I: Stream<Item = std::io::Result<C>> + Send + 'static,
         C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
     {
-        let me = self.origin.me;
-        let state = self.published.state.clone();
+        let (me, state) = (self.origin.me, self.published.state.clone());
         let peers = Peers::new(self.address_book.clone(), node_io.agent_dialer);
         let (rejections, recorder) = (node_io.rejections, Recorder::default());
         let name = self.origin.identity.node_name.as_str();
@@ -96,9 +96,7 @@ impl Parts {
         let (healths, healths_rx) = watch::channel(Healths::default());
         let heartbeats =
             (node_io.heartbeats)(self.lease_voter.clone(), fenced_tx.clone()).map_err(NodeError::Thread)?;
-        let options = self.agent_options(node_io.guard, &peers);
-        let problems = options.problems.clone();
-        let agent = self.start_agent(options, &proposer);
+        let (agent, problems) = self.start_agent(self.agent_options(node_io.guard, &peers), &proposer);
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
@@ -152,22 +150,22 @@ impl Parts {
         tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
         tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
-        let follower = self.follower(follower, peers.clone(), is_in_touch);
-        tasks.spawn(follower.run(running.clone()));
+        tasks.spawn(self.follower(follower, peers.clone(), is_in_touch).run(running.clone()));
         self.start_duties(&proposer, peers, running, tasks)?;
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent is listening");
         Ok(Started { agent, heartbeats })
     }
 
-    /// Starts the reconciler of this host's instances.
-    fn start_agent(&self, options: agent::Options, proposer: &Proposer) -> agent::AgentHandle {
+    /// Starts the reconciler of this host's instances. The agent's other components share its list of problems.
+    fn start_agent(&self, options: agent::Options, proposer: &Proposer) -> (agent::AgentHandle, Problems) {
+        let problems = options.problems.clone();
         let agent =
             agent::start(options, self.published.structural_changes.clone(), Arc::new(proposer.clone()));
         if let Some((device, timeout_s)) = self.options.config.guard.watchdog_settings() {
             agent.use_watchdog(agent::WatchdogConfig { device, timeout_s });
         }
-        agent
+        (agent, problems)
     }
 
     /// Starts the tasks that need a real disk, network and process table.
@@ -355,7 +353,7 @@ impl Parts {
             guard,
             secrets: Arc::new(secrets),
             routers: Arc::new(PeerRouters::new(self.origin.me, self.published.state.clone(), peers.clone())),
-            problems: muster_base::problems::Problems::default(),
+            problems: Problems::default(),
         }
     }
 

@@ -163,6 +163,24 @@ fn agent_options(
     }
 }
 
+/// Starts the servers of an agent, which run until the token is cancelled.
+fn serve(
+    handles: &Handles,
+    service: &RaftService,
+    grpc: TcpListener,
+    http: TcpListener,
+) -> (CancellationToken, JoinSet<()>) {
+    let (stop, mut servers) = (CancellationToken::new(), JoinSet::new());
+    servers.spawn(keeper(handles.me, handles).run(stop.clone()));
+    let (live, state) = (handles.live.clone().unwrap(), handles.published.state.clone());
+    let secured =
+        Acceptor::new(live, state, handles.rejections.clone()).open(vec![(grpc, ListenerKind::Any)], &stop);
+    let unix = tokio::net::UnixListener::bind(handles.data_dir.join("api.sock")).unwrap();
+    servers.spawn(muster_api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
+    servers.spawn(http::serve(handles.clone(), vec![http], false, stop.clone()));
+    (stop, servers)
+}
+
 /// Somewhere to listen, and its address.
 async fn listening() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -231,8 +249,8 @@ impl Solo {
             stalled: watch::channel(Default::default()).1,
             report: watch::channel(Arc::default()).1,
             keyring,
-            live: Some(live.clone()),
-            rejections: rejections.clone(),
+            live: Some(live),
+            rejections,
             recorder,
             me,
             name: name.into(),
@@ -257,12 +275,7 @@ impl Solo {
             dns: Default::default(),
             problems: Default::default(),
         };
-        let (stop, mut servers) = (CancellationToken::new(), JoinSet::new());
-        servers.spawn(keeper(id, &handles).run(stop.clone()));
-        let secured = Acceptor::new(live, state, rejections).open(vec![(listener, ListenerKind::Any)], &stop);
-        let unix = tokio::net::UnixListener::bind(directory.path().join("api.sock")).unwrap();
-        servers.spawn(muster_api::serve(handles.clone(), secured, Some(unix), service.clone(), stop.clone()));
-        servers.spawn(http::serve(handles.clone(), vec![http_listener], false, stop.clone()));
+        let (stop, servers) = serve(&handles, &service, listener, http_listener);
         Self {
             authority: member.authority,
             rejections: handles.rejections.clone(),

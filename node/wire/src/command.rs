@@ -75,9 +75,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::NotePaths { node, session, missing, looked } => {
             note_to_proto(*node, *session, missing, *looked)
         }
-        Command::ReportHost { node, report } => {
-            Wire::ReportHost(host_report::command_to_proto(*node, report))
-        }
+        Command::ReportHost { node, report } => report_to_proto(*node, report),
         Command::CorrectClock { to } => Wire::CorrectClock(v1::CorrectClock { to_ms: to.0 }),
         Command::RaiseFeatures { to } => raise_to_proto(*to),
         Command::ApplyPlan(plan) => Wire::ApplyPlan(plan_to_proto(plan)),
@@ -120,11 +118,21 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::Bearer(command) => Wire::Bearer(bearer::command_to_proto(command)),
         Command::Hook(command) => Wire::Hook(hook::command_to_proto(command)),
         Command::Scaling { service, command } => Wire::Scaling(scaling::command_to_proto(service, command)),
-        Command::FilesChanged { node, slot, generation } => {
-            Wire::FilesChanged(task_file::changed_to_proto(*node, slot, *generation))
-        }
+        Command::FilesChanged { node, slot, generation } => files_to_proto(*node, slot, *generation),
         Command::IfUnchanged { since, command } => condition_to_proto(*since, command),
     }
+}
+
+fn report_to_proto(node: NodeId, report: &muster_core::problem::HostReport) -> Wire {
+    Wire::ReportHost(host_report::command_to_proto(node, report))
+}
+
+fn files_to_proto(
+    node: NodeId,
+    slot: &muster_core::id::SlotId,
+    generation: muster_core::id::Generation,
+) -> Wire {
+    Wire::FilesChanged(task_file::changed_to_proto(node, slot, generation))
 }
 
 fn move_to_proto(slot: &muster_core::id::SlotId, to: Option<NodeId>) -> Wire {
@@ -265,10 +273,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::PutSecret(put) => Command::PutSecret(secret::put_from_proto(&put)?),
         Wire::RemoveSecret(remove) => secret::remove_from_proto(&remove)?,
         Wire::RecordCalls(told) => Command::RecordCalls(calls_from_proto(told)?),
-        Wire::PutServices(put) => Command::PutServices {
-            services: put.services.into_iter().map(spec_from_proto).collect::<Result<_, _>>()?,
-            if_revision: put.if_revision.map(Revision),
-        },
+        Wire::PutServices(put) => put_from_proto(put)?,
         Wire::KeepServices(keep) => keep_from_proto(&keep)?,
         Wire::RemoveService(it) => Command::RemoveService { service: name(&it, "remove_service.service")? },
         Wire::SetServiceWanted(set) => wanted_from_proto(&set)?,
@@ -296,6 +301,11 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::FilesChanged(changed) => task_file::changed_from_proto(changed)?,
         Wire::IfUnchanged(condition) => condition_from_proto(*condition)?,
     })
+}
+
+fn put_from_proto(put: v1::PutServices) -> Result<Command, DecodeError> {
+    let services = put.services.into_iter().map(spec_from_proto).collect::<Result<_, _>>()?;
+    Ok(Command::PutServices { services, if_revision: put.if_revision.map(Revision) })
 }
 
 fn founding_from_proto(found: v1::Bootstrap) -> Result<Command, DecodeError> {

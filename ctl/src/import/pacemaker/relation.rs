@@ -111,9 +111,8 @@ fn order(constraint: &Element, index: &Index<'_>) -> Result<Pairs, &'static str>
     let is_supported = |set: &Element| {
         starts(set, "action") && set.take_if("require-all", |all| settings::boolean(all) == Some(true))
     };
-    if !(starts(constraint, "first-action") && starts(constraint, "then-action"))
-        || !constraint.all("resource_set").all(is_supported)
-    {
+    let orders_starts = starts(constraint, "first-action") && starts(constraint, "then-action");
+    if !(orders_starts && constraint.all("resource_set").all(is_supported)) {
         return Err("Muster orders only starts, and waits for all predecessors");
     }
     constraint.take_if("symmetrical", |value| settings::boolean(value).is_some());

@@ -79,6 +79,7 @@ impl OldHostStatus {
 
 /// A step of a disaster recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it is rare, and only exists inside a larger `Command`")]
 pub enum RestoreCommand {
     /// A host has retired its old membership and joins (R18). A node of that name keeps its ID and labels.
     Follow {

@@ -37,11 +37,10 @@ fn origin(command: &Command) -> Origin {
         Command::NotePaths { node, .. } | Command::ReportHost { node, .. } => Origin::Node(*node),
         Command::Stopped(stopped) => Origin::Node(stopped.node),
         Command::Observe(seen) => Origin::Node(seen.node),
-        Command::HoldSecretKey { node, .. } => Origin::Node(*node),
+        Command::HoldSecretKey { node, .. } | Command::FilesChanged { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
         Command::Hook(HookCommand::Progress { .. }) => Origin::Leader,
-        Command::FilesChanged { node, .. } => Origin::Node(*node),
         Command::Scaling { command: ScalingCommand::Set { .. }, .. } => Origin::Leader,
         Command::Scaling { command: ScalingCommand::Resume, .. } => Origin::Caller,
         // The wrapper must not let a node propose a command that it could not propose alone.

@@ -166,7 +166,7 @@ fn agent_options(
 /// Starts the servers of an agent, which run until the token is cancelled.
 fn serve(
     handles: &Handles,
-    service: &RaftService,
+    service: &raft::RaftService,
     grpc: TcpListener,
     http: TcpListener,
 ) -> (CancellationToken, JoinSet<()>) {

@@ -42,7 +42,7 @@ pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToke
     let launcher = Launcher::new(&config, handles.agent.clone());
     let supervisor = Supervisor {
         is_enabled: config.balancer.enabled,
-        tables: Tables::new(config.balancer.listen),
+        tables: Tables::new(&config),
         processes: Processes { label: launcher.label(), ..Processes::default() },
         launcher,
         handles,
@@ -163,6 +163,9 @@ impl Supervisor {
         let name = &self.handles.name;
         let mut problems =
             serving.map(|report| self.inspector.problems(name, report, now)).unwrap_or_default();
+        if self.is_enabled {
+            problems.extend(status::conflict_problems(name, &self.tables.conflicts));
+        }
         self.failing_since = (goal.is_needed && !is_settled).then(|| self.failing_since.unwrap_or(now));
         let is_failing = self.failing_since.is_some_and(|since| now - since >= PROBLEM_AFTER);
         if is_failing || (goal.is_needed && self.launcher.is_crash_looping(now)) {

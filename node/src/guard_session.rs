@@ -56,6 +56,23 @@ pub(crate) async fn end(guard: &dyn GuardDoor, limit: Duration) -> io::Result<()
     tokio::time::timeout(limit, ending).await.map_err(|_| late())?
 }
 
+/// Stops the load balancer, whose table no agent will update any more.
+pub(crate) async fn stop_balancer(guard: &dyn GuardDoor) -> io::Result<()> {
+    let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
+    let Reply::Tasks(tasks) = connection.call(Request::ListTasks).await? else {
+        return Err(io::Error::other("the guard's response does not match the request"));
+    };
+    let mut result = Ok(());
+    for TaskReport { slot, task, state, .. } in tasks {
+        if slot.is_balancer() && !matches!(state, TaskState::Exited { .. }) {
+            let grace_ms = 2 * u64::from(muster_balancer::program::STOP_TIME_MS);
+            let stopped = connection.call(Request::StopTask { slot, task, grace_ms }).await;
+            result = result.and(stopped.map(drop));
+        }
+    }
+    result
+}
+
 /// Fails if no guard is running and the last one left a virtual IP, a mount or another resource of its tasks behind.
 pub(crate) async fn check_nothing_is_left(guard: &LocalGuard) -> io::Result<()> {
     let is_running = Connection::open(guard, ClientRole::Observer).await?.is_some();

@@ -168,6 +168,15 @@ def test_a_port_in_use_is_reported_and_nginx_sees_the_client_through_the_proxy_p
         connect(hosts, host.ip, PROXIED)
 
 
+def test_a_port_of_the_agent_is_left_out_and_reported(hosts):
+    host = hosts.nodes[0]
+    hosts.apply(backend_service("clash", count=1, port=8083, publish=7421, port_extra='drain = "0s"'))
+    wait_for(lambda: f"{host.name} does not open port 7421 of clash" in problems(host), "the problem")
+    assert "7421" not in (host.data_dir / "logs/balancer.log").read_text()
+    hosts.ctl("service", "remove", "clash")
+    wait_for(lambda: not problems(host), "the problem to be resolved")
+
+
 def redis_role(connection: socket.socket) -> str:
     connection.sendall(b"AUTH test\r\nINFO replication\r\n")
     with connection.makefile() as lines:
@@ -274,6 +283,22 @@ def test_after_a_host_crash_only_requests_in_flight_fail(hosts, round):
 def connection_to(hosts: Hosts, entry: Host, target: Host) -> http.client.HTTPConnection | None:
     connection = connect(hosts, entry.ip, WEB)
     return connection if ask(connection)["node"] == target.name else connection.close()
+
+
+@pytest.mark.long
+def test_a_superseded_host_stops_its_balancer():
+    with Hosts(nodes=3) as hosts:
+        hosts.apply(backend_service("web", mode="everywhere", publish=WEB))
+        survivor, old, other = hosts.nodes
+        wait_for(lambda: ask_once(hosts, old.ip, WEB), "the balancer")
+        for host in hosts.nodes:
+            host.kill_agent()
+        other.kill()
+        survivor.run(binary("muster"), "recover", "--config", survivor.config, "--confirm", hosts.name)
+        survivor.start()
+        old.start(wait=False)
+        wait_for(lambda: not balancers(old), "the balancer of the superseded host to exit")
+        wait_for(lambda: ask_once(hosts, survivor.ip, WEB), "the balancer of the recovered cluster")
 
 
 @pytest.mark.long

@@ -84,6 +84,28 @@ def test_memory_is_bounded_while_receivers_stall_and_no_byte_is_lost(balancer):
             assert stream.read() == data[number + head : number + size]
 
 
+def descriptors(pid: int) -> set[int]:
+    return {int(entry.name) for entry in Path(f"/proc/{pid}/fd").iterdir()}
+
+
+def test_a_shortage_of_files_sets_no_instance_aside(balancer):
+    pid = balancer.process.pid
+    _, hard = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    # A first connection shows the next free numbers. The limit leaves room for a client's socket only.
+    idle = descriptors(pid)
+    client, server = balancer.connect()
+    second = max(descriptors(pid) - idle)
+    client.close()
+    server.close()
+    wait_for(lambda: descriptors(pid) == idle, "the connection to end")
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (second, hard))
+    with balancer.namespace.connect("127.0.0.1", PORT, TIMEOUT):
+        wait_for(lambda: balancer.call("report")["report"]["ports"][0]["counters"]["connect_failures"], "a failure")
+        assert balancer.call("report")["report"]["ports"][0]["set_aside_backends"] == 0
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (hard, hard))
+        balancer.listener.accept()[0].close()
+
+
 def test_sigterm_closes_the_ports_and_ends_the_process_despite_a_connection(balancer):
     client, server = balancer.connect()
     with client, server:

@@ -1,6 +1,7 @@
 //! The `[balancer]` section.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::Deserialize;
 
@@ -27,6 +28,27 @@ impl Default for BalancerSection {
         let listen = vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         Self { enabled: true, listen, user: None }
     }
+}
+
+/// Returns the agent's own ports that the load balancer could take while the agent is stopped, with the keys that set them.
+#[must_use]
+pub fn agent_ports(config: &Config) -> BTreeMap<u16, &'static str> {
+    let overlaps = |own: &&SocketAddr| {
+        own.ip().is_unspecified()
+            || config.balancer.listen.iter().any(|ip| ip.is_unspecified() || *ip == own.ip())
+    };
+    let listeners = [
+        ("node.listen", &config.node.listen),
+        ("admin.listen", &config.admin.listen),
+        ("http.listen", &config.http.listen),
+        ("ui.listen", &config.ui.listen),
+        ("dns.listen", &config.dns.listen),
+    ];
+    let mut ports = BTreeMap::new();
+    for (key, addresses) in listeners {
+        ports.extend(addresses.iter().filter(overlaps).map(|address| (address.port(), key)));
+    }
+    ports
 }
 
 pub(crate) fn validate(config: &Config) -> Result<(), ConfigError> {

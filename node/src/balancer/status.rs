@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use tokio::time::Instant;
 
 use super::processes::Processes;
+use super::table::Conflict;
 
 /// Refused connections are reported as a problem for this long after the last one.
 const REFUSALS_REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -99,6 +100,17 @@ impl Inspector {
         }
         problems
     }
+}
+
+pub(super) fn conflict_problems(node: &str, conflicts: &[Conflict]) -> Vec<Problem> {
+    let problem = |Conflict { service, port, key }: &Conflict| {
+        let message = format!(
+            "the load balancer on {node} does not open port {port} of {service}, because the agent uses it for {key}; \
+             publish another port, or change {key}"
+        );
+        Problem::new(kind::BALANCER, message).of(service)
+    };
+    conflicts.iter().take(MAX_NAMED_PORTS).map(problem).collect()
 }
 
 fn of_service(message: String, service: Option<&String>) -> Problem {

@@ -1,9 +1,12 @@
 //! Derives the load balancer's table from the replicated state.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use muster_balancer::table::{Admission, Backend, Port, Table};
+use muster_config::Config;
 use muster_core::id::ServiceName;
 use muster_core::spec::{Mode, PortSpec, ServedBy};
 use muster_core::state::State;
@@ -14,17 +17,34 @@ const MIN_WAIT_MS: u32 = 5000;
 /// A connect may take a quarter of the lease, but at least this long.
 const MIN_CONNECT_TIMEOUT_MS: u32 = 100;
 
-/// Keeps the table of the latest state. While no port is published, only a change of the services costs time.
+/// A published port that this node leaves out, because its agent listens there.
+pub(super) struct Conflict {
+    pub service: ServiceName,
+    pub port: u16,
+    /// The key of `agent.toml`.
+    pub key: &'static str,
+}
+
+/// Keeps the table of the latest state. Changes to the instances of other services do not rebuild it.
 pub(super) struct Tables {
     listen: Vec<IpAddr>,
     state: Arc<State>,
-    publishers: Vec<ServiceName>,
+    agent_ports: BTreeMap<u16, &'static str>,
+    publishers: BTreeSet<ServiceName>,
+    pub conflicts: Vec<Conflict>,
     table: Arc<Table>,
 }
 
 impl Tables {
-    pub fn new(listen: Vec<IpAddr>) -> Self {
-        Self { listen, state: Arc::default(), publishers: Vec::new(), table: Arc::default() }
+    pub fn new(config: &Config) -> Self {
+        Self {
+            listen: config.balancer.listen.clone(),
+            state: Arc::default(),
+            agent_ports: muster_config::balancer::agent_ports(config),
+            publishers: BTreeSet::new(),
+            conflicts: Vec::new(),
+            table: Arc::default(),
+        }
     }
 
     /// Returns the table of this state. It is the same allocation for as long as its contents stay the same.
@@ -32,18 +52,12 @@ impl Tables {
         let previous = std::mem::replace(&mut self.state, Arc::clone(state));
         let has_same_services = previous.services.ptr_eq(&state.services);
         if !has_same_services {
-            let publishers =
-                state.services.iter().filter(|(_, service)| service.spec.published_ports().next().is_some());
-            self.publishers = publishers.map(|(name, _)| name.clone()).collect();
+            self.find_publishers(state);
         }
-        let is_unchanged = has_same_services
-            && previous.slots.ptr_eq(&state.slots)
-            && previous.nodes.ptr_eq(&state.nodes)
-            && previous.sessions.ptr_eq(&state.sessions)
-            && previous.replica_sets.ptr_eq(&state.replica_sets)
-            && lease_ms(&previous) == lease_ms(state);
-        let is_unused = self.publishers.is_empty() && self.table.ports.is_empty();
-        if !is_unchanged && (!is_unused || !previous.sessions.ptr_eq(&state.sessions)) {
+        let is_used = !self.publishers.is_empty() || !self.table.ports.is_empty();
+        if !previous.sessions.ptr_eq(&state.sessions)
+            || (is_used && (!has_same_services || self.is_affected(&previous, state)))
+        {
             let table = self.build(state);
             if table != *self.table {
                 self.table = Arc::new(table);
@@ -52,13 +66,45 @@ impl Tables {
         Arc::clone(&self.table)
     }
 
+    fn find_publishers(&mut self, state: &State) {
+        self.publishers.clear();
+        self.conflicts.clear();
+        for (name, service) in &state.services {
+            for port in service.spec.published_ports() {
+                self.publishers.insert(name.clone());
+                if let Some(&key) = self.agent_ports.get(&port) {
+                    self.conflicts.push(Conflict { service: name.clone(), port, key });
+                }
+            }
+        }
+    }
+
+    /// Returns whether the table may differ between two states with the same services and sessions.
+    fn is_affected(&self, previous: &State, state: &State) -> bool {
+        let has_other_members = |name: &ServiceName| {
+            previous.replica_sets.get(name).map(Arc::as_ptr) != state.replica_sets.get(name).map(Arc::as_ptr)
+        };
+        lease_ms(previous) != lease_ms(state)
+            || !previous.nodes.ptr_eq(&state.nodes)
+            || (!previous.replica_sets.ptr_eq(&state.replica_sets)
+                && self.publishers.iter().any(has_other_members))
+            || previous.slots.diff(&state.slots).any(|change| match change {
+                DiffItem::Add(slot, _)
+                | DiffItem::Remove(slot, _)
+                | DiffItem::Update { new: (slot, _), .. } => self.publishers.contains(&slot.service),
+            })
+    }
+
     fn build(&self, state: &State) -> Table {
         let mut ports = Vec::new();
         for service in self.publishers.iter().filter_map(|name| state.services.get(name)) {
             let spec = &service.spec;
             let endpoints: Vec<_> = state.endpoints(&spec.name).collect();
             for port in &spec.named_ports {
-                let Some(number) = port.publish else { continue };
+                let Some(number) = port.publish.filter(|number| !self.agent_ports.contains_key(number))
+                else {
+                    continue;
+                };
                 let backends = endpoints.iter().filter_map(|endpoint| backend(endpoint, port, spec.mode));
                 ports.push(Port { number, service: spec.name.to_string(), backends: backends.collect() });
             }

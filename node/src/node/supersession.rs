@@ -59,4 +59,7 @@ async fn end_session(guard: &dyn GuardDoor) {
     if let Err(error) = guard_session::end(guard, CLEAN_UP_TIMEOUT).await {
         tracing::error!(%error, "cannot confirm that the guard has ended its session");
     }
+    if let Err(error) = guard_session::stop_balancer(guard).await {
+        tracing::error!(%error, "cannot confirm that the load balancer is stopping; stop the guard");
+    }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use mio::event::Event;
 use mio::net::TcpStream;
 use mio::{Interest, Registry};
+use nix::errno::Errno;
 use socket2::SockRef;
 
 use super::listeners::Accepted;
@@ -65,6 +66,21 @@ pub(super) fn connect_result(socket: &TcpStream, event: &Event) -> Option<io::Re
         return Some(Err(error.unwrap_or_else(|| io::ErrorKind::ConnectionReset.into())));
     }
     event.is_writable().then_some(Ok(()))
+}
+
+/// Returns whether a connect failed because this host lacks files, memory or local ports, which says nothing about the instance.
+fn is_local_shortage(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error().map(Errno::from_raw),
+        Some(
+            Errno::EMFILE
+                | Errno::ENFILE
+                | Errno::ENOBUFS
+                | Errno::ENOMEM
+                | Errno::ENOSPC
+                | Errno::EADDRNOTAVAIL
+        )
+    )
 }
 
 /// Makes closing the socket send a reset, so that the peer does not mistake a failure for the end of the data.
@@ -295,8 +311,9 @@ impl Server {
             }
             Err(error) => {
                 port.counters.connect_failures += 1;
-                self.needs_sweep |= verdict == Verdict::Probe;
-                if port.pool.record_failure(member, started, self.now) {
+                let is_local = is_local_shortage(error);
+                self.needs_sweep |= verdict == Verdict::Probe && !is_local;
+                if is_local || port.pool.record_failure(member, started, self.now) {
                     self.log.write(self.now, format_args!("{service}: cannot connect to {address}: {error}"));
                 }
             }

@@ -85,8 +85,15 @@ impl AgentHandle {
     /// If the guard refuses or does not respond.
     pub async fn start_balancer(&self, command: &BalancerCommand) -> Result<(), GuardError> {
         let is_root = nix::unistd::geteuid().is_root();
-        if command.user.is_some() || !is_root || self.guard.version() < LOW_PORTS_VERSION {
+        if command.user.is_some() || !is_root {
             return self.start_balancer_as(command, command.user.as_deref(), is_root).await;
+        }
+        if self.guard.version() < LOW_PORTS_VERSION {
+            tracing::warn!(
+                "the load balancer runs as root, because the guard is too old to let {DEFAULT_USER} bind low ports; \
+                 upgrade the guard"
+            );
+            return self.start_balancer_as(command, None, false).await;
         }
         match self.start_balancer_as(command, Some(DEFAULT_USER), true).await {
             Err(GuardError::Refused(

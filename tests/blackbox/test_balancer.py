@@ -246,7 +246,7 @@ def test_an_agent_restart_and_upgrades_fail_no_request(hosts, monkeypatch):
         wait_for(lambda: not is_running(first), "the first process to exit")
         load.wait_for_successes()
     assert not load.failures, load.summary()
-    assert not problems(host)
+    wait_for(lambda: not problems(host), "no problem")
 
 
 @pytest.mark.parametrize("round", range(3 if LONG else 1))

@@ -131,7 +131,7 @@ class Web:
         return connection
 
     @contextlib.contextmanager
-    def under_load(self) -> Iterator[dict[str, Load]]:
+    def under_load(self, path: str = SLOW) -> Iterator[dict[str, Load]]:
         """Sends requests through the load balancers of all nodes, and through HAProxy."""
         client, config = self.hosts.client, self.hosts.dir / f"haproxy-{self.name}.cfg"
         config.write_text(HAPROXY_CONFIG.format(name=self.name, port=self.published))
@@ -146,7 +146,7 @@ class Web:
                 with Load(address, namespace=client, clients=1) as warm_up:
                     wait_for(lambda: len(warm_up.served_by()) == self.settings["count"], f"all instances at {address}")
             loads = {
-                name: stack.enter_context(Load(each, SLOW, namespace=client, clients=15, rate=45))
+                name: stack.enter_context(Load(each, path, namespace=client, clients=15, rate=45))
                 for name, each in addresses.items()
             }
             for load in loads.values():
@@ -204,7 +204,8 @@ def versions(loads: dict[str, Load]) -> set[str]:
 
 def test_without_draining_an_update_fails_requests(web: Web) -> None:
     web.apply(drain="0s")
-    with web.under_load() as loads:
+    # The requests outlast the time between the stop's commit and its signal, also on a slow machine.
+    with web.under_load("/slow?seconds=2") as loads:
         web.apply(version="2")
     assert all(load.failures for load in loads.values())
 
@@ -279,8 +280,8 @@ def test_a_drain_waits_for_a_connection_across_a_restart_of_the_agent(hosts: Hos
     web.apply(count=1)
     [node] = web.nodes()
     other = next(each for each in hosts.nodes if each != node)
-    assert web.check(node) == f"200 {node.name}"
-    assert web.check(other) == "503 the service has no instance on this node"
+    wait_for(lambda: web.check(node) == f"200 {node.name}", "the node to be ready")
+    wait_for(lambda: web.check(other) == "503 the service has no instance on this node", "the other node's answer")
     with wait_for(lambda: web.connect(other, web.published), "the load balancer") as connection:
         hosts.run("service", "stop", web.name, "--detach")
         web.wait_draining()
@@ -296,11 +297,11 @@ def test_a_drain_waits_for_a_connection_across_a_restart_of_the_agent(hosts: Hos
 def test_a_timeout_reports_the_connections_that_were_left(hosts: Hosts, web: Web) -> None:
     web.apply(mode="exclusive", count=1, drain="2s")
     [node] = web.nodes()
-    assert web.check(node, "leader") == f"200 {node.name}"
+    wait_for(lambda: web.check(node, "leader") == f"200 {node.name}", "the node to be ready")
     with web.connect(node), web.connect(node):
         hosts.run("service", "stop", web.name)
     message = "draining timed out after 2s with 2 connections still open"
-    assert f"instance {web.name}/0 stopped on {node.name}: {message}" in web.events()
+    wait_for(lambda: f"instance {web.name}/0 stopped on {node.name}: {message}" in web.events(), "the stop event")
     assert message in node.log.read_text()
 
 

@@ -1,5 +1,6 @@
 """Configuration files of tasks, with a real nginx."""
 
+import contextlib
 import ctypes
 import json
 import os
@@ -161,7 +162,9 @@ def test_a_rejected_configuration_is_reported_and_rolled_back(cluster: Cluster, 
     assert proxy.pid() == pid
     for node in cluster.nodes:
         for stored in [node.log, *node.data_dir.rglob("*")]:
-            assert not stored.is_file() or b"s3cret" not in stored.read_bytes(), stored
+            # The agent is running, and may remove a temporary file.
+            with contextlib.suppress(FileNotFoundError):
+                assert not stored.is_file() or b"s3cret" not in stored.read_bytes(), stored
 
 
 def recorder(name: str, log: Path, node: str, version: int = 1) -> str:

@@ -11,6 +11,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+
 from support import binary, require_tool
 
 APP = "services:\n  app:\n    image: example/app:1\n    restart: always\n"
@@ -53,7 +54,8 @@ PROJECTS = {
     "override": {
         "compose.yaml": APP + "    command: [a, b]\n    environment: [A=1, B=1]\n    ports: ['1:1', '2:2']\n"
         "    volumes: [./a:/a, ./b:/b]\n    user: root\n    cap_add: [KILL]\n    labels: {a: b}\n",
-        "compose.override.yaml": "services:\n  app:\n    command: c\n    environment: {B: 2}\n    ports: ['2:2', '3:3']\n"
+        "compose.override.yaml": "services:\n  app:\n    command: c\n    environment: {B: 2}\n"
+        "    ports: ['2:2', '3:3']\n"
         "    volumes: ['../c:/b:ro']\n    user: !reset null\n    cap_add: !override [CHOWN]\n    labels: [c=d]\n",
     },
     "file-list": {
@@ -78,7 +80,8 @@ PROJECTS = {
     },
     "profiles": {"compose.yaml": APP + "  debug: {image: d, profiles: [debug]}\n  worker: {image: w, scale: 0}"},
     "options": {
-        "compose.yaml": APP + "    command: serve --colour #fff --title 'two words'\n    mem_limit: 1.5g\n    cpus: '.5'\n"
+        "compose.yaml": APP
+        + "    command: serve --colour #fff --title 'two words'\n    mem_limit: 1.5g\n    cpus: '.5'\n"
         "    ports: ['127.0.0.1:3000-3001:4000-4001/udp', {target: 80, published: '8080'}]\n"
         "    cap_add: [NET_ADMIN]\n    cap_drop: [ALL]\n    sysctls: [net.core.somaxconn=1024]\n    shm_size: 256mb\n"
         "    tmpfs: /tmp\n    ulimits: {nproc: 64, nofile: {soft: 1, hard: 2}, memlock: -1}\n    read_only: true\n"
@@ -127,7 +130,9 @@ def expected_fields(service, volumes):
         return ":".join(str(entry[key]) for key in ("host_ip", "published", "target") if key in entry) + protocol
 
     def ulimit(limit):
-        return (f"{limit['soft']}:{limit['hard']}" if isinstance(limit, dict) else str(limit)).replace("-1", "unlimited")
+        return (f"{limit['soft']}:{limit['hard']}" if isinstance(limit, dict) else str(limit)).replace(
+            "-1", "unlimited"
+        )
 
     limits = service.get("deploy", {}).get("resources", {}).get("limits", {})
     cpus = service.get("cpus") or limits.get("cpus")

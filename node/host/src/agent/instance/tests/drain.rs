@@ -14,7 +14,8 @@ fn spec(mode: Mode) -> ServiceSpec {
         ..PortSpec::new(name, port)
     };
     let named_ports = vec![port("a", 80, 10), port("b", 81, 20), port("c", 82, 0)];
-    ServiceSpec { mode, named_ports, ..declared("/bin/server") }
+    let ServiceSpec { name, tasks, .. } = declared("/bin/server");
+    ServiceSpec { named_ports, ..ServiceSpec::with_defaults(name, mode, tasks) }
 }
 
 fn revoked(spec: ServiceSpec) -> Wanted {

@@ -14,13 +14,15 @@ pub(super) const MESSAGE: &str =
 pub(super) const HINT: &str = "start 'musterctl ui' without --read-only";
 
 /// The methods that a viewer may call, except those that issue credentials. A new method is refused until it is listed.
-const ALLOWED: [&str; 11] = [
+const ALLOWED: [&str; 13] = [
     "Explain",
     "GetCaller",
     "GetRaft",
     "GetRestore",
     "GetStatus",
     "ListCertificates",
+    "ListEndpoints",
+    "ListFiles",
     "ListProcesses",
     "ListRecoveries",
     "ListServices",

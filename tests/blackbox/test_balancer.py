@@ -58,8 +58,8 @@ def balancers(host: Host) -> list[int]:
 
 
 def problems(host: Host) -> str:
-    check = host.cluster.run("check", check=False, node=host)
-    return "\n".join(line for line in (check.stdout + check.stderr).splitlines() if "load balancer" in line)
+    items = host.cluster.ctl("check", check=False, node=host)["items"]
+    return "\n".join(item["reason"] for item in items if "load balancer" in item["reason"])
 
 
 def connect(hosts: Hosts, address: str, port: int) -> http.client.HTTPConnection:

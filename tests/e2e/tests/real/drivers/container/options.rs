@@ -17,7 +17,8 @@ tmpfs = ["/scratch:size=2m"]
 shm_size = "3M"
 devices = ["/dev/full:/dev/always-full:rw"]
 sysctls = { "net.core.somaxconn" = "777", "kernel.msgmax" = "4321" }
-ulimits = { nofile = "500:600" }
+# With any limit, Podman ignores its configured defaults, and its own default for nproc needs CAP_SYS_RESOURCE.
+ulimits = { nofile = "500:600", nproc = 16384 }
 labels = { team = "orders" }
 "#;
 

@@ -188,3 +188,20 @@ fn a_port_cannot_be_published_while_a_previous_version_uses_it() {
     fewest_ready(&mut world);
     world.put(api).reply.unwrap();
 }
+
+#[test]
+fn a_revert_keeps_earlier_changes_that_needed_no_restart() {
+    let mut world = running(2, web(2, 1));
+    let generations = |world: &World| [0, 1].map(|index| current(world, &slot("web", index)).generation);
+    let before = generations(&world);
+    for version in [1, 2] {
+        let mut republished = web(2, version);
+        republished.named_ports[0].publish = Some(81);
+        world.put(republished).reply.unwrap();
+    }
+    world.must(Command::DecideRollout { service: name("web"), decision: RolloutDecision::Revert });
+    world.come_to_rest();
+    let spec = &world.state.services[&name("web")].spec;
+    assert_eq!((&spec.tasks, spec.named_ports[0].publish), (&web(2, 1).tasks, Some(81)));
+    assert_eq!(generations(&world), before);
+}

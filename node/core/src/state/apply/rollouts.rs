@@ -156,7 +156,11 @@ impl State {
         let still_runs = |former: &Former| is_other(former) && self.oldest_of(name, former.made).is_some();
         let former = &service.former;
         let at = former.iter().rposition(still_runs).or_else(|| former.iter().rposition(is_other));
-        let at = at.ok_or_else(nothing)?;
+        let started = &former[at.ok_or_else(nothing)?];
+        // Changes that needed no restart, such as a published port or a live file, are in effect too, and are not undone.
+        let follows = self.has_features(features::LEVEL_12_FILES);
+        let is_followed = |other: &Former| follows && !other.left && !other.spec.needs_rollout(&started.spec);
+        let at = at.max(former.iter().rposition(is_followed)).ok_or_else(nothing)?;
         // How many there are is no part of the rollout.
         let restored = ServiceSpec { mode: service.spec.mode, ..(*former[at].spec).clone() };
         crate::spec::validate::check(&restored).map_err(|_| nothing())?;
@@ -164,7 +168,7 @@ impl State {
         self.check_conflicts(std::slice::from_ref(&restored))?;
         let restored = self.with_present_count(&restored).into_owned();
         let restart = self.restart_of(service, &restored);
-        let rollout = self.oldest_of(name, former[at].made).map_or(leaves, |oldest| oldest.max(restart));
+        let rollout = self.oldest_of(name, started.made).map_or(leaves, |oldest| oldest.max(restart));
         let now = self.revision;
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return Err(nothing()) };
         let made = service.made();

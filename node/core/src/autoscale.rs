@@ -39,7 +39,7 @@ pub struct Sample {
 pub struct Decision {
     /// The count that this sample alone calls for.
     pub desired: u32,
-    /// What to do about it.
+    /// The resulting change of the count, or the reason for none.
     pub step: Step,
 }
 

@@ -33,6 +33,7 @@ pub use driver::exec::{CleanUp, ExecSpec, KillMode, Limits};
 pub use driver::mount::HeldMount;
 pub use driver::ocf::OcfSpec;
 pub use driver::postgres::PostgresSpec;
+pub use driver::sandbox::SandboxSpec;
 pub use driver::unit::UnitSpec;
 pub use driver::vip::VipSpec;
 pub use host_path::HostPath;

@@ -5,6 +5,7 @@ mod exec;
 mod ocf;
 pub(crate) mod port;
 mod replication;
+mod sandbox;
 pub(crate) mod task;
 mod unit;
 mod vip;

@@ -60,7 +60,7 @@ pub fn convert<'a>(
                 "changed: Muster runs {name} without systemd; on every host, run: sudo systemctl mask {}",
                 shell_quoted(&name)
             ));
-            task.unit = Some(UnitEntry { name: Some(name) });
+            task.unit = Some(UnitEntry { name: Some(name), ..UnitEntry::default() });
         }
         (class, _, kind) => {
             return Err(format!("Muster cannot run the agent {class}:{kind}; use a unit or exec task"));

@@ -6,6 +6,7 @@ pub mod exec;
 pub mod mount;
 pub mod ocf;
 pub mod postgres;
+pub mod sandbox;
 pub mod unit;
 pub mod vip;
 

@@ -17,7 +17,7 @@
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
 //! | 10 | [`LEVEL_10_PROMOTABLE`] |
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
-//! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
+//! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`], [`LEVEL_12_SANDBOX`] |
 
 use super::State;
 use crate::command::Command;
@@ -80,6 +80,8 @@ pub const LEVEL_12_AUTOSCALING: u32 = 12;
 pub const LEVEL_12_FILES: u32 = 12;
 /// Containers can have capabilities, kernel parameters, resource limits, devices, labels and aliases.
 pub const LEVEL_12_CONTAINER_OPTIONS: u32 = 12;
+/// An `exec` task can have a sandbox, and a `unit` task can disable that of its unit.
+pub const LEVEL_12_SANDBOX: u32 = 12;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

@@ -264,3 +264,41 @@ fn container_options_are_read_printed_and_checked() {
         assert!(error.contains(expected), "{keys}: {error}");
     }
 }
+
+#[test]
+fn a_sandbox_is_read_printed_and_checked() {
+    let task = |table: &str| format!("[[service]]\nname = 'a'\n[[service.task]]\nname = 't'\n{table}");
+    let file = |keys: &str| {
+        task(&format!("[service.task.exec]\ncommand = ['/bin/a']\n[service.task.exec.sandbox]\n{keys}"))
+    };
+    for (text, expected) in [
+        (file("capability_bounding_set = []"), "capability_bounding_set = []"),
+        (file("system_call_filter = ['@system-service', '~@mount:EPERM']"), "~@mount:EPERM"),
+        (task("[service.task.unit]\nname = 'a'\nsandbox = false"), "sandbox = false"),
+    ] {
+        let specs = read(&text).unwrap();
+        let printed =
+            toml::to_string(&specs.iter().collect::<muster_core::spec::file::ServiceFile>()).unwrap();
+        assert!(printed.contains(expected), "{printed}");
+        assert_eq!(read(&printed).unwrap(), specs);
+        assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_12_SANDBOX);
+    }
+    assert_eq!(
+        read(&file("private_tmp = false")).unwrap()[0].tasks[0].driver.as_exec().unwrap().sandbox,
+        None
+    );
+    for keys in [
+        "capability_bounding_set = ['CAP_FLY']",
+        "protect_system = 'no'",
+        "read_only_paths = ['etc']",
+        "read_write_paths = ['/a/../b']",
+        "bind_paths = ['/a:b']",
+        "restrict_address_families = ['INET']",
+        "system_call_filter = ['@nothing']",
+        "system_call_filter = ['read write']",
+        "system_call_architectures = 'x86'",
+    ] {
+        let error = read(&file(keys)).unwrap_err();
+        assert!(error.contains(&format!("sandbox.{}", keys.split(' ').next().unwrap())), "{keys}: {error}");
+    }
+}

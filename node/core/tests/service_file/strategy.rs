@@ -122,6 +122,7 @@ fn exec() -> impl Strategy<Value = ExecSpec> {
                 kill_mode,
                 clean_up,
                 reload,
+                sandbox: None,
             },
         )
 }

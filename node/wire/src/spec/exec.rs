@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_core::spec::{CleanUp, ExecSpec, KillMode, Limits, Reload};
 use muster_proto::v1;
 
+use super::sandbox::{sandbox_from_proto, sandbox_to_proto};
 use crate::error::{DecodeError, known, required, secret_name, to_ms};
 
 pub(super) fn exec_to_proto(exec: &ExecSpec) -> v1::ExecSpec {
@@ -41,6 +42,7 @@ pub(super) fn exec_to_proto(exec: &ExecSpec) -> v1::ExecSpec {
         umask: exec.umask,
         low_ports: exec.low_ports,
         reload: exec.reload.as_ref().map(reload_to_proto),
+        sandbox: exec.sandbox.as_deref().cloned().map(sandbox_to_proto),
     }
 }
 
@@ -95,5 +97,6 @@ pub(super) fn exec_from_proto(exec: v1::ExecSpec) -> Result<ExecSpec, DecodeErro
         umask: exec.umask,
         low_ports: exec.low_ports,
         reload: exec.reload.map(reload_from_proto).transpose()?,
+        sandbox: exec.sandbox.map(sandbox_from_proto).filter(|sandbox| !sandbox.is_empty()).map(Box::new),
     })
 }

@@ -10,7 +10,8 @@ use muster_core::spec::selector::{Requirement, Test};
 use muster_core::spec::{
     Check, CleanUp, ContainerSpec, Driver, Enforcement, ExecSpec, Failback, HealthSpec, HostPath, KillMode,
     Limits, Mode, Mount, OcfSpec, OnQuorumLoss, OnTaskFailure, OnUpdateFailure, PlacementSpec, Preference,
-    Reload, Resources, Restart, RestartPolicy, ServiceSpec, TaskSpec, UnitSpec, UpdatePolicy, VipSpec,
+    Reload, Resources, Restart, RestartPolicy, SandboxSpec, ServiceSpec, TaskSpec, UnitSpec, UpdatePolicy,
+    VipSpec,
 };
 use proptest::option;
 use proptest::prelude::*;
@@ -107,6 +108,47 @@ pub fn secret_name() -> impl Strategy<Value = SecretName> {
     "[a-c]{1,2}".prop_map(|name| SecretName::new(&name).expect("legal by construction"))
 }
 
+fn sandbox() -> impl Strategy<Value = Box<SandboxSpec>> {
+    use prop::collection::vec;
+    let parts =
+        (vec(any::<bool>(), 14), vec(option::of(texts()), 2), vec(texts(), 9), vec(option::of(text()), 5));
+    let all = parts.prop_map(|(flags, sets, lists, values)| {
+        Box::new(SandboxSpec {
+            no_new_privileges: flags[0],
+            capability_bounding_set: sets[0].clone(),
+            ambient_capabilities: lists[0].clone(),
+            protect_system: values[0].clone(),
+            protect_home: values[1].clone(),
+            protect_proc: values[2].clone(),
+            private_tmp: flags[1],
+            private_devices: flags[2],
+            protect_kernel_tunables: flags[3],
+            protect_kernel_modules: flags[4],
+            protect_kernel_logs: flags[5],
+            protect_control_groups: flags[6],
+            protect_clock: flags[7],
+            protect_hostname: flags[8],
+            read_write_paths: lists[1].clone(),
+            read_only_paths: lists[2].clone(),
+            inaccessible_paths: lists[3].clone(),
+            exec_paths: lists[4].clone(),
+            no_exec_paths: lists[5].clone(),
+            bind_paths: lists[6].clone(),
+            bind_read_only_paths: lists[7].clone(),
+            restrict_address_families: sets[1].clone(),
+            restrict_namespaces: flags[9],
+            restrict_realtime: flags[10],
+            restrict_suid_sgid: flags[11],
+            lock_personality: flags[12],
+            memory_deny_write_execute: flags[13],
+            system_call_filter: lists[8].clone(),
+            system_call_error_number: values[3].clone(),
+            system_call_architectures: values[4].clone(),
+        })
+    });
+    all.prop_filter("an empty sandbox is stored as none", |sandbox| !sandbox.is_empty()).boxed()
+}
+
 fn exec() -> impl Strategy<Value = ExecSpec> {
     let maybe = || option::of(text());
     let secrets = prop::collection::btree_map(text(), secret_name(), 0..3);
@@ -144,11 +186,12 @@ fn exec() -> impl Strategy<Value = ExecSpec> {
                 kill_mode,
                 clean_up,
                 reload,
+                sandbox: None,
             }
         },
     );
     // Unboxed it takes more than the stack of a test.
-    all.boxed()
+    (all.boxed(), option::of(sandbox())).prop_map(|(exec, sandbox)| ExecSpec { sandbox, ..exec }).boxed()
 }
 
 fn health() -> impl Strategy<Value = HealthSpec> {
@@ -260,7 +303,8 @@ fn task() -> impl Strategy<Value = TaskSpec> {
             Driver::Vip(VipSpec { address, interface, prefix_length, gateway, conflict_check })
         },
     );
-    let unit = text().prop_map(|name| Driver::Unit(UnitSpec::new(name)));
+    let unit = (text(), any::<bool>())
+        .prop_map(|(name, sandbox)| Driver::Unit(UnitSpec::new(name).with_sandbox(sandbox)));
     let ocf = (text(), text_map(), option::of(time()))
         .prop_map(|(agent, parameters, interval)| Driver::Ocf(OcfSpec::new(agent, parameters, interval)));
     let container = container().prop_map(|container| Driver::Container(Box::new(container)));

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::DriverTable;
+use super::{DriverTable, NOT_UP};
 use crate::id::SecretName;
 use crate::spec::file::TaskEntry;
 use crate::spec::validate::SpecError;
-use crate::spec::{Enforcement, Reload, delegate};
+use crate::spec::{Enforcement, Reload, SandboxSpec, delegate};
 use crate::state::features;
 pub use check::{MAX_EXEC_BYTES, STOP_SIGNALS};
 
@@ -52,6 +52,8 @@ pub struct ExecSpec {
     pub clean_up: Option<CleanUp>,
     /// How it is told to read its configuration anew.
     pub reload: Option<Reload>,
+    /// Its restrictions, if it has any.
+    pub sandbox: Option<Box<SandboxSpec>>,
 }
 
 impl DriverTable for ExecSpec {
@@ -73,7 +75,9 @@ impl DriverTable for ExecSpec {
             && self.limits.memory_max_bytes.is_none()
             && self.limits.cpu_max_percent.is_none()
             && self.reload.is_none();
-        if !is_plain {
+        if self.sandbox.is_some() {
+            features::LEVEL_12_SANDBOX
+        } else if !is_plain {
             features::LEVEL_4_TASK_OPTIONS
         } else if self.clean_up.is_some() {
             features::LEVEL_3_STRICT_APPLY
@@ -104,6 +108,11 @@ impl DriverTable for ExecSpec {
 
     fn program(&self) -> Option<&str> {
         self.command.first().map(String::as_str)
+    }
+
+    fn meaning(&self, status: i32) -> Option<String> {
+        (self.sandbox.is_some() && status == NOT_UP)
+            .then(|| format!("exited with status {NOT_UP}; see 'musterctl service logs' for the reason"))
     }
 
     fn secrets(&self) -> Vec<&SecretName> {

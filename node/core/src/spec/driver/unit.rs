@@ -65,6 +65,8 @@ pub struct UnitSpec {
     name: String,
     /// It is there, and systemd leaves it alone.
     needs: [HostPath; 2],
+    /// Whether the sandbox settings of the unit apply.
+    pub sandbox: bool,
 }
 
 table!(
@@ -72,6 +74,8 @@ table!(
     UnitEntry, "unit" {
         /// Must be there.
         name: Option<String>,
+        /// Default: true.
+        sandbox: Option<bool>,
     }
 );
 
@@ -81,7 +85,8 @@ impl UnitEntry {
         let name = self.name.ok_or_else(|| {
             missing(format!("{path}.name"), "add the name of a unit: name = \"redis-server.service\"")
         })?;
-        Ok(UnitSpec::new(if name.contains('.') { name } else { name + ENDING }))
+        let unit = UnitSpec::new(if name.contains('.') { name } else { name + ENDING });
+        Ok(unit.with_sandbox(self.sandbox.unwrap_or(true)))
     }
 }
 
@@ -90,7 +95,13 @@ impl UnitSpec {
     #[must_use]
     pub fn new(name: String) -> Self {
         let needs = [HostPath::Unit(name.clone()), HostPath::FreeUnit(name.clone())];
-        Self { name, needs }
+        Self { name, needs, sandbox: true }
+    }
+
+    /// The same unit with or without its sandbox.
+    #[must_use]
+    pub fn with_sandbox(self, sandbox: bool) -> Self {
+        Self { sandbox, ..self }
     }
 
     /// Its name with its ending, or the path of its file.
@@ -110,11 +121,12 @@ impl DriverTable for UnitSpec {
     }
 
     fn features(&self) -> u32 {
-        features::LEVEL_6_DRIVERS
+        if self.sandbox { features::LEVEL_6_DRIVERS } else { features::LEVEL_12_SANDBOX }
     }
 
     fn print(&self, task: &mut TaskEntry) {
-        task.unit = Some(UnitEntry { name: Some(self.name.clone()) });
+        task.unit =
+            Some(UnitEntry { name: Some(self.name.clone()), sandbox: (!self.sandbox).then_some(false) });
     }
 
     fn check(&self, at: &str) -> Result<(), SpecError> {

@@ -44,6 +44,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
         return Err(wrong(key("directory"), "is a relative path", "use an absolute path"));
     }
     check_environment(exec, at)?;
+    exec.sandbox.as_ref().map_or(Ok(()), |sandbox| sandbox.check(&key("sandbox")))?;
     check_clean_up(exec, &key("clean_up"))?;
     exec.reload.as_ref().map_or(Ok(()), |reload| reload.check(key("reload")))?;
     check_stop_signal(exec).map_err(|problem| {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::{CleanUp, ExecSpec, KillMode, Limits};
 use crate::id::SecretName;
-use crate::spec::Reload;
 use crate::spec::duration::Time;
 use crate::spec::file::print::unless;
 use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
 use crate::spec::file::{Choice, CommandEntry, EnvEntry, Named, Paths, Percent, SecretEntry, Size};
 use crate::spec::validate::{SpecError, wrong};
+use crate::spec::{Reload, SandboxSpec};
 
 /// The longest time of a clean-up, where none is declared.
 pub const DEFAULT_CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +49,8 @@ table!(
         clean_up: Option<CleanUpEntry>,
         /// Resource limits.
         limits: LimitsEntry,
+        /// Restrictions.
+        sandbox: SandboxSpec,
     }
 );
 
@@ -122,6 +124,7 @@ impl ExecEntry {
             kill_mode: self.kill_mode.map_or_else(KillMode::default, |c| c.0),
             clean_up: self.clean_up.map(clean_up),
             reload: self.reload,
+            sandbox: (!self.sandbox.is_empty()).then(|| Box::new(self.sandbox)),
         })
     }
 }
@@ -175,6 +178,7 @@ impl From<&ExecSpec> for ExecEntry {
                 timeout: unless(clean_up.timeout, &DEFAULT_CLEAN_UP_TIMEOUT).map(Time),
             }),
             reload: exec.reload.clone(),
+            sandbox: exec.sandbox.as_deref().cloned().unwrap_or_default(),
             env: texts.chain(secrets).collect(),
             env_file: Paths(exec.env_files.clone()),
             limits: LimitsEntry {

@@ -188,7 +188,14 @@ impl Command<'_> {
         ];
         for (resource, limit) in all {
             if let Some(limit) = limit {
-                setrlimit(resource, limit, limit).map_err(Failure::at("set the limits"))?;
+                setrlimit(resource, limit, limit).map_err(|errno| match getrlimit(resource) {
+                    Ok((_, most)) if resource == Resource::RLIMIT_NOFILE && most < limit => Failure::of(
+                        "limits",
+                        &format!("open_files is {limit}, but this host allows {most}"),
+                        errno,
+                    ),
+                    _ => Failure::at("set the limits")(errno),
+                })?;
             }
         }
         Ok(())

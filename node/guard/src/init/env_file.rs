@@ -31,7 +31,14 @@ fn read_text(path: &Path) -> io::Result<String> {
     if !metadata.is_file() || metadata.len() > BYTES_MAX {
         return Err(io::Error::other("it is not a regular file of at most 1 MiB"));
     }
-    let text = std::fs::read_to_string(path)?;
+    let bytes = std::fs::read(path)?;
+    // As in systemd, a comment may be in another encoding.
+    let is_comment = |line: &[u8]| matches!(line.trim_ascii_start().first(), Some(b'#' | b';'));
+    if bytes.split(|byte| *byte == b'\n').any(|line| !is_comment(line) && std::str::from_utf8(line).is_err())
+    {
+        return Err(io::Error::other("it has a variable that is not valid UTF-8"));
+    }
+    let text = String::from_utf8_lossy(&bytes);
     Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n"))
 }
 

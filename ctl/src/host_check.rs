@@ -46,7 +46,7 @@ fn check_kernel_work(task: &TaskSpec, work: &RunPlan) -> Result<(), SpecError> {
 }
 
 /// Warnings about units of an exclusive service whose work outlives the task, judging by this host's unit files.
-pub fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
+fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
     let of_task = |task: &TaskSpec| {
         let work = unit_of(task)?.ok()?;
         if let Err(error) = check_kernel_work(task, &work) {
@@ -93,7 +93,7 @@ fn unit_of(task: &TaskSpec) -> Option<Result<RunPlan, Unsupported>> {
         return None;
     }
     let found = load::find(unit.name()).ok()?;
-    Some(RunPlan::read(&found, values::of_this_host()))
+    Some(RunPlan::read_with(&found, values::of_this_host(), unit.sandbox))
 }
 
 #[cfg(test)]
@@ -113,11 +113,15 @@ mod tests {
         let path = dir.path().join("a.service");
         let spec = declared(path.to_str().unwrap());
         assert!(check(&spec).is_ok() && remarks(&spec).is_empty(), "it is not here");
-        std::fs::write(&path, "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nProtectHome=yes\n").unwrap();
+        std::fs::write(
+            &path,
+            "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateUsers=yes\nRemoveIPC=yes\n",
+        )
+        .unwrap();
         assert!(check(&spec).is_ok());
         assert_eq!(
             remarks(&spec),
-            ["service a: task main: a.service runs without these settings: PrivateTmp, ProtectHome"]
+            ["service a: task main: a.service runs without these settings: PrivateUsers, RemoveIPC"]
         );
         std::fs::write(&path, "[Service]\nExecStart=/bin/a\nType=dbus\n").unwrap();
         let refused = check(&spec).unwrap_err();

@@ -31,6 +31,10 @@ pub fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|a| a == "guard") {
         return muster_guard::run(&arguments[2..]);
     }
+    // It precedes every command of a unit, and must not interpret that command's arguments.
+    if arguments.get(1).is_some_and(|a| a == muster_runners::sandbox::SUBCOMMAND) {
+        return ExitCode::from(muster_runners::sandbox::run(&arguments[2..]));
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return usage(&error),

@@ -67,7 +67,7 @@ fn a_unit_becomes_a_service_and_what_is_lost_is_told() {
         "# Type=forking: the program must stay in the foreground",
         "# ExecStartPre: runs when an instance starts on a host",
         "# PIDFile=/run/nginx.pid: ",
-        "# PrivateTmp=true: ",
+        "private_tmp = true",
         "# After=postgresql.service: Muster has no dependencies on units",
         "# WantedBy=multi-user.target: ",
     ] {
@@ -91,14 +91,14 @@ fn what_a_program_needs_of_its_host_is_carried_over() {
     let (printed, _) = of_unit("app.service", text);
     for line in [
         "state_directory = \"app\"",
-        "low_ports = true",
+        "\"CAP_NET_BIND_SERVICE\"",
         "umask = \"0027\"",
         "kill_mode = \"main\"",
         "memory_max = \"512M\"",
         "cpu_max = \"150%\"",
         "notify = true",
         "# StateDirectory=app/cache: ",
-        "# AmbientCapabilities=CAP_SYS_NICE: ",
+        "\"CAP_SYS_NICE\"",
     ] {
         assert!(printed.contains(line), "{line}\n{printed}");
     }

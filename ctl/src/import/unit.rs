@@ -7,8 +7,8 @@ use muster_core::spec::file::{
 };
 use muster_unit_ocf::unit::load::Found;
 use muster_unit_ocf::unit::settings::Settings;
-use muster_unit_ocf::unit::syntax;
 use muster_unit_ocf::unit::values::{self, Specifiers};
+use muster_unit_ocf::unit::{sandbox, syntax};
 
 use super::{Imported, Part, main_task, service};
 
@@ -40,7 +40,6 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let about = reader.settings.one("Unit", "Description").map(|text| reader.expanded("Description", &text));
     let kind = reader.one("Type");
     let kind = kind.as_deref();
-    reader.split_timeout();
     let env = reader.environment()?;
     // These look whether a file sets variables, which is taken out with the rest of the surroundings.
     let (mut command, before) = (reader.command(&env)?, reader.commands_before(&env)?);
@@ -127,14 +126,24 @@ impl Reader {
             self.note("WorkingDirectory", &text, "specify the directory as an absolute path");
             None
         });
+        let mut sandbox = sandbox::take(&mut self.settings, &self.specifiers);
+        // This capability alone needs no sandbox.
+        let low_ports = sandbox.ambient_capabilities == ["CAP_NET_BIND_SERVICE"];
+        if low_ports {
+            sandbox.ambient_capabilities.clear();
+        }
+        if sandbox.protect_system.as_deref() == Some("strict") {
+            sandbox.read_write_paths.extend(self.further_directories());
+        }
         ExecEntry {
+            sandbox,
             command: CommandEntry(command),
             user: self.one("User"),
             group: self.one("Group"),
             directory,
             runtime_directory: self.own_directory("RuntimeDirectory"),
             state_directory: self.own_directory("StateDirectory"),
-            low_ports: self.low_ports(),
+            low_ports,
             umask: self.one("UMask"),
             kill_mode: self.kill_mode(),
             env_file: self.env_files(),
@@ -161,18 +170,20 @@ impl Reader {
         Some(self.expanded(key, &first))
     }
 
-    /// The one capability that has a key of its own.
-    fn low_ports(&mut self) -> bool {
-        const PORTS: &str = "CAP_NET_BIND_SERVICE";
-        let all = self.settings.all("Service", "AmbientCapabilities").join(" ");
-        for other in all.split_whitespace().filter(|name| *name != PORTS) {
-            self.note(
-                "AmbientCapabilities",
-                other,
-                "not supported; the program has only its user's privileges and low_ports",
-            );
+    /// The directories that systemd keeps writable and for which a task has no key.
+    fn further_directories(&self) -> Vec<String> {
+        let kinds = [
+            ("RuntimeDirectory", "/run", 1),
+            ("StateDirectory", "/var/lib", 1),
+            ("LogsDirectory", "/var/log", 0),
+            ("CacheDirectory", "/var/cache", 0),
+        ];
+        let (mut settings, mut paths) = (self.settings.clone(), Vec::new());
+        for (key, base, with_key) in kinds {
+            let names = self.specifiers.expand(&settings.all("Service", key).join(" ")).0;
+            paths.extend(names.split_whitespace().skip(with_key).map(|name| format!("-{base}/{name}")));
         }
-        all.split_whitespace().any(|name| name == PORTS)
+        paths
     }
 
     fn limits(&mut self) -> LimitsEntry {

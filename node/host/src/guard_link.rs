@@ -78,6 +78,7 @@ pub struct GuardLink {
     calls: mpsc::Sender<Call>,
     /// What the guard spoke when it was connected last; 0 before that.
     version: Arc<AtomicU32>,
+    program: Arc<std::path::PathBuf>,
 }
 
 impl GuardLink {
@@ -87,8 +88,14 @@ impl GuardLink {
         let (calls, incoming) = mpsc::channel(CALLS_MAX);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let version = Arc::new(AtomicU32::new(0));
+        let program = Arc::new(door.program().map(std::path::PathBuf::from).unwrap_or_default());
         let link = Link { door, calls: incoming, events, spawned: None, version: Arc::clone(&version) };
-        (Self { calls, version }, receiver, link)
+        (Self { calls, version, program }, receiver, link)
+    }
+
+    /// The path of `muster` on this host.
+    pub(crate) fn program(&self) -> &std::path::Path {
+        &self.program
     }
 
     /// The protocol version that the guard spoke last.

@@ -5,6 +5,7 @@
 pub(crate) mod children;
 pub(crate) mod environment;
 mod leftovers;
+mod patterns;
 mod relay;
 pub(crate) mod reloads;
 

@@ -11,6 +11,7 @@ pub mod mount;
 pub mod ocf;
 pub mod reload_socket;
 pub mod replica;
+pub mod sandbox;
 pub mod signal;
 pub mod unit;
 pub mod vip;

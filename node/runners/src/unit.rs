@@ -25,6 +25,8 @@ use crate::signal::signal_number;
 use muster_base::clock;
 use muster_base::notify;
 
+/// If this variable is set, the sandbox settings of the unit are ignored.
+pub const WITHOUT_SANDBOX: &str = "MUSTER_UNIT_WITHOUT_SANDBOX";
 /// How often it is looked for the file in which a program in the background says its process id.
 const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -33,10 +35,11 @@ const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
 /// # Errors
 /// [`ForegroundError`].
 pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
+    let is_sandboxed = std::env::var_os(WITHOUT_SANDBOX).is_none();
     let unread = |source| ForegroundError::NoUnit { unit: name.to_owned(), source };
     let found = load::find(name).map_err(unread)?;
     let unfit = |source| ForegroundError::Unfit { unit: name.to_owned(), source };
-    let work = RunPlan::read(&found, values::of_this_host()).map_err(unfit)?;
+    let work = RunPlan::read_with(&found, values::of_this_host(), is_sandboxed).map_err(unfit)?;
     if let Some((call, to)) = work.commands().find_map(|command| delegate::handed_work(&command)) {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
@@ -61,6 +64,10 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     let outcome = life.live().map_err(failed("monitor child processes"))?;
     match outcome {
         Outcome::Stopped => Ok(()),
+        Outcome::Skipped(why) => {
+            said(&format!("{why}; the unit is skipped"));
+            Ok(())
+        }
         Outcome::Ended(how) if life.is_clean(how) => Ok(()),
         Outcome::Ended(how) => {
             said(&format!("the main process {}", told(how)));
@@ -76,6 +83,8 @@ enum Outcome {
     Stopped,
     /// Its main process ended by itself.
     Ended(ExitHow),
+    /// Its `ExecCondition` is not met.
+    Skipped(String),
     /// It never came up.
     NotUp(String),
 }
@@ -84,6 +93,8 @@ enum Outcome {
 enum Halt {
     Stop,
     Failed(String),
+    /// An `ExecCondition` is not met.
+    Skip(String),
     System(io::Error),
 }
 
@@ -116,14 +127,17 @@ impl Life {
             Ok(how) => Outcome::Ended(how),
             Err(Halt::Stop) => Outcome::Stopped,
             Err(Halt::Failed(why)) => Outcome::NotUp(why),
+            Err(Halt::Skip(why)) => Outcome::Skipped(why),
             Err(Halt::System(error)) => return Err(error),
         };
         self.stops = true;
         self.more_time = None;
+        self.export_result(&outcome);
         if is_up {
             self.run_all(|work| &work.stop, self.work.stop_timeout)?;
         }
         self.end_all()?;
+        self.export_result(&outcome);
         self.run_all(|work| &work.after_stop, self.work.stop_timeout)?;
         self.children.kill_all()?;
         Ok(outcome)
@@ -160,12 +174,10 @@ impl Life {
     /// Until it ends.
     fn stay(&mut self) -> Result<ExitHow, Halt> {
         loop {
-            if let Some(how) = self.end {
+            let is_over = self.work.kind == Kind::Oneshot || !self.children.are_left();
+            let end = self.end.or(is_over.then_some(ExitHow::Code(0)));
+            if let Some(how) = end.filter(|how| !(self.work.remain_after_exit && self.is_clean(*how))) {
                 return Ok(how);
-            }
-            let stays = self.work.kind == Kind::Oneshot && self.work.remain_after_exit;
-            if !stays && !self.children.are_left() {
-                return Ok(ExitHow::Code(0));
             }
             if let Some(reload) = self.reloads.take() {
                 match self.reload() {
@@ -212,6 +224,14 @@ impl Life {
         let why = match started {
             Ok(pid) => match self.until_ended(pid, after(time))? {
                 Some(ExitHow::Code(0)) => return Ok(()),
+                Some(how)
+                    if line.key == "ExecStart" && self.work.kind == Kind::Oneshot && self.is_listed(how) =>
+                {
+                    return Ok(());
+                }
+                Some(how @ ExitHow::Code(1..=254)) if line.key == "ExecCondition" && !line.may_fail => {
+                    return Err(Halt::Skip(format!("{}: {} {}", line.key, line.program, told(how))));
+                }
                 Some(how) => format!("{}: {} {}", line.key, line.program, told(how)),
                 None => format!("{}: {} timed out and was killed", line.key, line.program),
             },
@@ -284,7 +304,8 @@ impl Life {
     /// What went to the background: its file says which process it is, or there is only one.
     fn find_main(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
         let Some(path) = self.work.pid_file.clone() else {
-            self.main = <[Pid; 1]>::try_from(within::children()).ok().map(|[only]| only);
+            let only = <[Pid; 1]>::try_from(within::children()).ok().map(|[only]| only);
+            self.main = only.filter(|_| self.work.guess_main_pid);
             return Ok(());
         };
         loop {
@@ -324,7 +345,7 @@ impl Life {
                 halt => halt,
             })?;
         }
-        match self.end {
+        match self.end.filter(|how| !(self.work.remain_after_exit && self.is_clean(*how))) {
             Some(how) => Err(Halt::Failed(format!("the main process {}", told(how)))),
             None => Ok(()),
         }

@@ -9,6 +9,7 @@ pub mod command;
 pub mod load;
 mod reader;
 pub mod run_plan;
+pub mod sandbox;
 pub mod settings;
 pub mod syntax;
 pub mod values;

@@ -34,7 +34,8 @@ impl Reader {
         let why = match kind? {
             "simple" | "exec" | "idle" => return None,
             "forking" => {
-                "the program must stay in the foreground; add its option for that (-D, --foreground, --no-daemon)"
+                "the program must stay in the foreground; add its option for that (-D, --foreground, --no-daemon), or \
+                 run the unit unchanged with [service.task.unit]"
             }
             "oneshot" => {
                 "the program runs to completion on one host, and again if that host is lost; if it prepares \
@@ -91,15 +92,6 @@ impl Reader {
             attempts: burst.filter(|burst| *burst > 0),
             window: window.filter(is_legal).map(whole),
             backoff: pause.map(|min| TimeRange { min: whole(min), max: whole(min.max(base.backoff_max)) }),
-        }
-    }
-
-    /// Of a setting that means both, start and stop.
-    pub(super) fn split_timeout(&mut self) {
-        if let Some(both) = self.settings.one("Service", "TimeoutSec") {
-            for key in ["TimeoutStartSec", "TimeoutStopSec"] {
-                self.settings.set_default("Service", key, &both);
-            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_core::id::TaskName;
+use muster_core::spec::SandboxSpec;
 use muster_core::spec::file::{CommandEntry, ExecEntry, Paths, TaskEntry};
 use muster_unit_ocf::unit::command::prefixes;
 
@@ -77,6 +78,9 @@ impl Reader {
             let why = "ExecStartPre: runs when an instance starts on a host, but not when only the main program \
                  restarts";
             self.notes.push(why.to_owned());
+            if exec.sandbox.private_tmp {
+                self.note("PrivateTmp", "yes", "each task has its own /tmp; pass files in runtime_directory");
+            }
         }
         let is_only = commands.len() == 1;
         // What it says of the user holds for the program alone then.
@@ -95,6 +99,11 @@ impl Reader {
                 umask: exec.umask.clone(),
                 env: exec.env.clone(),
                 env_file: exec.env_file.clone(),
+                sandbox: if start_only || prefixes.contains('+') {
+                    SandboxSpec::default()
+                } else {
+                    exec.sandbox.clone()
+                },
                 ..ExecEntry::default()
             };
             TaskEntry {

@@ -73,7 +73,7 @@ fn of_service(key: &str) -> &'static str {
         "IPAddress",
         "Remove",
     ]) {
-        "Muster does not restrict what a program may do"
+        "[service.task.exec.sandbox] does not support this setting or value"
     } else {
         "Muster has no such setting"
     }

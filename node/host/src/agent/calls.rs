@@ -98,6 +98,13 @@ impl AgentHandle {
         terminal: Option<Terminal>,
     ) -> Result<ExecSession, CallError> {
         let run_dir = self.run_dir.as_deref().ok_or(CallError::NotRunning)?;
+        let instances = self.local_instances();
+        let instance =
+            instances.iter().find(|instance| instance.slot == id.slot).ok_or(CallError::NotRunning)?;
+        // The guard does not know the user of a sandboxed task.
+        let is_sandboxed = instance.sandboxed.contains(&id.task);
+        let argv =
+            if is_sandboxed { muster_runners::sandbox::beside(argv, self.guard.program()) } else { argv };
         ExecSession::start(&self.guard, run_dir, id, argv, terminal).await
     }
 }

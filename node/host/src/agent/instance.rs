@@ -45,6 +45,8 @@ pub struct LocalInstance {
     pub message: Option<String>,
     /// The process ids of its running tasks, as far as the guard told them.
     pub pids: Vec<(TaskName, i32)>,
+    /// Its `exec` tasks that have a sandbox.
+    pub sandboxed: Vec<TaskName>,
     /// Promotable: the session of its primary role, while clients may be sent to it.
     pub primary_session: Option<SessionId>,
     /// Promotable: whether it is a standby that replicates from a primary.
@@ -320,6 +322,8 @@ impl Instance {
         let life = self.life.as_ref().filter(|life| life.generation == placed.generation);
         let seen = self.seen().filter(|_| life.is_some());
         let pids = life.into_iter().flat_map(|life| life.spec.tasks.iter().zip(&life.tasks));
+        let tasks = self.life.iter().flat_map(|life| life.spec.tasks.iter());
+        let sandboxed = tasks.filter(|task| task.driver.as_exec().is_some_and(|exec| exec.sandbox.is_some()));
         Some(LocalInstance {
             slot: self.slot.clone(),
             generation: placed.generation,
@@ -328,6 +332,7 @@ impl Instance {
             restarts: seen.as_ref().map_or(0, |seen| seen.restarts),
             message: seen.and_then(|seen| seen.message),
             pids: pids.filter_map(|(spec, known)| Some((spec.name.clone(), known.pid?))).collect(),
+            sandboxed: sandboxed.map(|task| task.name.clone()).collect(),
             primary_session: self.open_primary(),
             is_streaming: !placed.is_revoked
                 && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming),

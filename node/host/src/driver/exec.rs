@@ -1,12 +1,14 @@
 //! The `exec` driver: describes a host process to the guard.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use muster_core::spec::ExecSpec;
+use muster_core::spec::{Driver, ExecSpec, SandboxSpec};
 use muster_guard::protocol as guard;
 
 use super::under_guard::{CLEANS_UP, HEEDS_ALL, environment};
 use super::{Cause, SecretValues, StartOrder};
+use muster_runners::sandbox;
 use muster_runners::signal::signal_number;
 
 /// What the guard is told to run, but for what is the same for all drivers.
@@ -43,6 +45,26 @@ pub(super) fn work(
             .map(|clean_up| guard::CleanUp { env: variables(exec, order, &SecretValues::new()), ..clean_up }),
         ..guard::TaskSpec::default()
     })
+}
+
+fn sandbox_of(driver: &Driver) -> Option<&SandboxSpec> {
+    driver.as_exec()?.sandbox.as_deref()
+}
+
+/// Moves the command of a task into its sandbox, if it has one. `muster` is this host's program.
+pub(super) fn sandboxed(
+    task: guard::TaskSpec,
+    driver: &Driver,
+    muster: &Path,
+) -> Result<guard::TaskSpec, Cause> {
+    let Some(settings) = sandbox_of(driver) else { return Ok(task) };
+    sandbox::task(task, settings, muster)
+        .map_err(|error| Cause::System { step: "encode its sandbox".to_owned(), error: error.to_string() })
+}
+
+/// A command that runs beside a task, as its user. The guard does not know the user of a sandboxed task.
+pub(super) fn beside(argv: Vec<String>, driver: &Driver, muster: &Path) -> Vec<String> {
+    if sandbox_of(driver).is_some() { sandbox::beside(argv, muster) } else { argv }
 }
 
 /// The guard's lowest protocol version that heeds all that is declared; 0: any.

@@ -109,6 +109,7 @@ impl UnderGuard {
             Some(files) => files.prepare_start(self, &order, &secrets).await?,
             None => return Err(cannot(Cause::File("this host has no run directory for files".to_owned()))),
         };
+        let spec = exec::sandboxed(spec, &order.spec.driver, &self.muster).map_err(cannot)?;
         let start = guard::StartTask {
             slot: order.id.slot.clone(),
             task: task.clone(),
@@ -237,7 +238,11 @@ impl Driver for UnderGuard {
     }
 
     fn health(&self, task: &spec::TaskSpec) -> Option<spec::HealthSpec> {
-        container::health(task, &self.muster)
+        let mut health = container::health(task, &self.muster)?;
+        if let spec::Check::Exec(argv) = &mut health.check {
+            *argv = exec::beside(std::mem::take(argv), &task.driver, &self.muster);
+        }
+        Some(health)
     }
 
     fn explain(&self, id: TaskId, description: String) -> BoxFuture<'_, Option<String>> {

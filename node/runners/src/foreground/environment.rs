@@ -3,27 +3,32 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use muster_core::spec::SandboxSpec;
 use muster_guard::protocol::{EnvText, Refusal, TaskSpec};
 use muster_guard::within::{self, Step};
 use muster_unit_ocf::unit::RunPlan;
 use muster_unit_ocf::unit::run_plan::{Limit, Line};
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
-use nix::unistd::Pid;
+use nix::unistd::{Gid, Pid, Uid};
 
-use super::leftovers;
+use super::{leftovers, patterns};
 use crate::reload_socket;
+use crate::sandbox::{Order, mounts, report};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 /// What this process itself has from its guard and hands on: PATH, LANG, and what begins so.
 const HANDED_ON: [&str; 2] = ["PATH", "LANG"];
 const MUSTERS: &str = "MUSTER_";
+/// This program, even if its file has been replaced by an upgrade.
+const OWN_PROGRAM: &str = "/proc/self/exe";
 
 pub(crate) struct ProcessEnvironment {
     of_program: TaskSpec,
-    unset: Vec<String>,
+    order: Order,
     nice: i32,
     oom_score_adj: i32,
 }
@@ -37,7 +42,12 @@ impl ProcessEnvironment {
         let mut env: BTreeMap<String, EnvText> =
             std::env::vars().filter(is_handed_on).map(|(name, value)| (name, value.into())).collect();
         env.remove(reload_socket::VARIABLE);
-        env.insert(SOCKET.to_owned(), socket.into());
+        env.remove(crate::unit::WITHOUT_SANDBOX);
+        env.extend(work.notifies.then(|| (SOCKET.to_owned(), socket.into())));
+        env.extend(work.pid_file.as_deref().map(|path| ("PIDFILE".to_owned(), path.into())));
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(|error| format!("create INVOCATION_ID: {error}"))?;
+        env.insert("INVOCATION_ID".to_owned(), format!("{:032x}", u128::from_ne_bytes(random)).into());
         env.extend(work.env.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
         let mut of_program = TaskSpec {
             user: work.user.clone(),
@@ -48,16 +58,24 @@ impl ProcessEnvironment {
             low_ports: work.low_ports && work.user.is_some(),
             ..TaskSpec::default()
         };
-        for (variable, paths) in directories(work, &of_program).map_err(|refusal| refusal.to_string())? {
+        for (variable, paths) in directories(work, &of_program)? {
             of_program.env.insert(variable.to_owned(), paths.into());
         }
         work.limits.iter().try_for_each(limit).map_err(|error| format!("set the limits: {error}"))?;
-        let mut made = Self {
-            of_program,
+        if work.sandbox.private_tmp {
+            // All commands of the unit share it.
+            mounts::enter_namespace().and_then(|()| mounts::provide_scratch())?;
+        }
+        let own = work.directories.iter().filter(|directory| directory.variable != "CONFIGURATION_DIRECTORY");
+        let order = Order {
+            sandbox: work.sandbox.clone(),
+            writable: own.map(|directory| format!("{}/{}", directory.base, directory.name)).collect(),
             unset: work.unset_env.clone(),
-            nice: work.nice,
-            oom_score_adj: work.oom_score_adjust,
+            ignore_sigpipe: work.ignore_sigpipe,
+            output: work.output.clone(),
+            ..Order::default()
         };
+        let mut made = Self { of_program, order, nice: work.nice, oom_score_adj: work.oom_score_adjust };
         made.of_program.directory = made.directory(work).map_err(|refusal| refusal.to_string())?;
         Ok(made)
     }
@@ -68,7 +86,8 @@ impl ProcessEnvironment {
         let (path, may_be_missing) =
             path.strip_prefix('-').map_or((path.as_str(), false), |path| (path, true));
         let path = if path == "~" {
-            let home = within::environment(&self.of_program)?.remove("HOME");
+            let home = within::environment(&TaskSpec { env_files: Vec::new(), ..self.of_program.clone() })?
+                .remove("HOME");
             home.map_or_else(|| "/".to_owned(), |home| home.as_str().to_owned())
         } else {
             path.to_owned()
@@ -76,25 +95,44 @@ impl ProcessEnvironment {
         Ok(Some(path).filter(|path| !may_be_missing || Path::new(path).is_dir()))
     }
 
+    /// Sets a variable for the commands that are started from now on.
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.of_program.env.insert(name.to_owned(), value.into());
+    }
+
     /// Starts a command. Files with variables are read anew each time: one command may write them for the next.
-    pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
+    pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, String> {
         let mut spec = self.of_program.clone();
-        spec.env = within::environment(&spec)?;
+        spec.env_files = spec.env_files.iter().flat_map(|path| patterns::expand(path)).collect();
+        spec.env = within::environment(&spec).map_err(|refusal| refusal.to_string())?;
         spec.env_files = Vec::new();
-        self.unset.iter().for_each(|name| drop(spec.env.remove(name)));
+        self.order.unset.iter().for_each(|name| drop(spec.env.remove(name)));
         spec.env.extend(main.map(|pid| ("MAINPID".to_owned(), pid.to_string().into())));
         let env = spec.env.iter().map(|(name, value)| (name.clone(), value.as_str().to_owned())).collect();
         spec.argv = line.arguments(&env);
         if line.as_root {
             (spec.user, spec.group, spec.low_ports) = (None, None, false);
         }
-        let program = line.program.clone();
-        Step { program, spec, nice: self.nice, oom_score_adj: self.oom_score_adj }.start_into(output)
+        let listener = report::Listener::bind().map_err(|error| format!("cannot bind a socket: {error}"))?;
+        let (program, report) = (Some(line.program.clone()), Some(listener.name.clone()));
+        let mut order = Order { program, report, ..self.order.clone() };
+        if line.is_unconfined {
+            order.sandbox = SandboxSpec::default();
+        }
+        let spec = order.wrap(spec, "muster").map_err(|error| error.to_string())?;
+        let step = Step {
+            program: OWN_PROGRAM.to_owned(),
+            spec,
+            nice: self.nice,
+            oom_score_adj: self.oom_score_adj,
+        };
+        let pid = step.start_into(output).map_err(|refusal| refusal.to_string())?;
+        listener.failure_of(pid).map_err(|error| error.to_string())?.map_or(Ok(pid), Err)
     }
 }
 
 /// The variables of the directories that it makes.
-fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, Refusal> {
+fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str, String>, String> {
     let mut all: BTreeMap<&str, String> = BTreeMap::new();
     work.directories
         .iter()
@@ -104,7 +142,20 @@ fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str,
         // Its user may read what it is configured with, and not change it.
         let roots = TaskSpec::default();
         let owner = if directory.variable == "CONFIGURATION_DIRECTORY" { &roots } else { spec };
-        let path = within::own_directory(directory.base, &directory.name, directory.mode, owner)?;
+        let (base, name) = (directory.base, directory.name.as_str());
+        let owner_now = || {
+            Path::new(base)
+                .join(name)
+                .metadata()
+                .ok()
+                .map(|it| (Uid::from_raw(it.uid()), Gid::from_raw(it.gid())))
+        };
+        let before = owner_now();
+        let path = within::own_directory(base, name, directory.mode, owner).map_err(|why| why.to_string())?;
+        if let Some(owner) = owner_now().filter(|now| before.is_some_and(|before| before != *now)) {
+            leftovers::hand_over(base, name, owner)
+                .map_err(|error| format!("cannot change the owner of the files in {base}/{name}: {error}"))?;
+        }
         let paths = all.entry(directory.variable).or_default();
         if !paths.is_empty() {
             paths.push(':');

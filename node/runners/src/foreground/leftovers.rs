@@ -1,13 +1,13 @@
-//! Empties a directory of files left by an earlier run. Their owner could try to get other files deleted, so symbolic
-//! links are not followed and mounts below the directory are not touched.
+//! Removes the files that an earlier run left in a directory, or changes their owner. Their owner could try to redirect
+//! this to other files, so symbolic links are not followed and mounts below the directory are not touched.
 
 use std::fs::{File, read_dir};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, unlinkat};
 
 /// Removes what is in the directory `name` below `base`, as far as it can be.
 pub(super) fn remove(base: &str, name: &str) {
@@ -15,6 +15,26 @@ pub(super) fn remove(base: &str, name: &str) {
     if let Ok(Ok(directory)) = found {
         empty(&directory);
     }
+}
+
+/// Gives everything in the directory `name` below `base` to an owner.
+pub(super) fn hand_over(base: &str, name: &str, owner: (Uid, Gid)) -> std::io::Result<()> {
+    // The directory itself may be a mount point.
+    let flags = OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
+    change_owner(&nix::fcntl::open(&Path::new(base).join(name), flags, nix::sys::stat::Mode::empty())?, owner)
+}
+
+fn change_owner(directory: &OwnedFd, (user, group): (Uid, Gid)) -> std::io::Result<()> {
+    for entry in read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
+        let name = entry?.file_name();
+        match open(directory, Path::new(&name)) {
+            Ok(below) => change_owner(&below, (user, group))?,
+            Err(Errno::EXDEV) => continue,
+            Err(_) => {}
+        }
+        fchownat(directory, name.as_os_str(), Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    }
+    Ok(())
 }
 
 fn open(base: &impl AsFd, name: &Path) -> Result<OwnedFd, Errno> {

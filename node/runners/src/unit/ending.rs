@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use muster_guard::protocol::ExitHow;
 use muster_guard::within;
-use muster_unit_ocf::unit::RunPlan;
-use muster_unit_ocf::unit::run_plan::{KillMode, Line};
+use muster_unit_ocf::unit::run_plan::{KillMode, Kind, Line};
+use muster_unit_ocf::unit::{RunPlan, values};
 use nix::sys::signal::{Signal, kill};
 use tokio::time::Instant;
 
-use super::{Halt, Life, signal_of};
+use super::{Halt, Life, Outcome, signal_of};
 use crate::foreground::after;
 use crate::foreground::children::News;
 use crate::signal::signal_number;
@@ -29,7 +29,7 @@ impl Life {
             match self.complete(&line, time) {
                 Err(Halt::Failed(why)) => (self.said)(&why),
                 Err(Halt::System(error)) => return Err(error),
-                Ok(()) | Err(Halt::Stop) => {}
+                Ok(()) | Err(Halt::Stop | Halt::Skip(_)) => {}
             }
         }
         Ok(())
@@ -67,22 +67,49 @@ impl Life {
             }
             match self.take(news) {
                 Err(Halt::System(error)) => return Err(error),
-                Ok(()) | Err(Halt::Stop | Halt::Failed(_)) => {}
+                Ok(()) | Err(Halt::Stop | Halt::Failed(_) | Halt::Skip(_)) => {}
             }
         }
         Ok(())
     }
 
-    /// Whether this end is a good one.
-    pub(super) fn is_clean(&self, how: ExitHow) -> bool {
-        let is_named = |word: &String| match how {
-            ExitHow::Code(status) => word.parse() == Ok(status),
-            ExitHow::Signal(signal) => word.starts_with("SIG") && signal_number(word) == Some(signal),
+    /// Sets the variables that tell `ExecStop` and `ExecStopPost` how the unit ended.
+    pub(super) fn export_result(&mut self, outcome: &Outcome) {
+        let result = match (outcome, self.end.filter(|how| !self.is_clean(*how))) {
+            (_, Some(ExitHow::Signal(_))) => "signal",
+            (_, Some(ExitHow::Code(_))) | (Outcome::NotUp(_), None) => "exit-code",
+            (Outcome::Skipped(_), None) => "exec-condition",
+            (Outcome::Stopped | Outcome::Ended(_), None) => "success",
         };
+        self.environment.set("SERVICE_RESULT", result);
+        let ended = if let Outcome::Ended(how) = outcome { Some(*how) } else { self.end };
+        let (code, status) = match ended {
+            Some(ExitHow::Code(status)) => ("exited", status.to_string()),
+            Some(ExitHow::Signal(number)) => {
+                let name = Signal::try_from(number).map(|signal| signal.as_str().trim_start_matches("SIG"));
+                ("killed", name.map_or_else(|_| number.to_string(), str::to_owned))
+            }
+            None => return,
+        };
+        self.environment.set("EXIT_CODE", code);
+        self.environment.set("EXIT_STATUS", &status);
+    }
+
+    /// Whether `SuccessExitStatus` lists this end.
+    pub(super) fn is_listed(&self, how: ExitHow) -> bool {
+        self.work.success.iter().any(|word| match (how, values::exit_status(word)) {
+            (ExitHow::Code(status), listed) => listed == Some(status),
+            (ExitHow::Signal(signal), listed) => listed.is_none() && signal_number(word) == Some(signal),
+        })
+    }
+
+    /// Whether this end of the main process is a good one.
+    pub(super) fn is_clean(&self, how: ExitHow) -> bool {
+        let may_fail = self.work.kind != Kind::Forking && self.work.start.iter().all(|line| line.may_fail);
         let is_usual = match how {
             ExitHow::Code(status) => status == 0,
             ExitHow::Signal(signal) => CLEAN_SIGNALS.iter().any(|clean| *clean as i32 == signal),
         };
-        is_usual || self.work.success.iter().any(is_named)
+        is_usual || may_fail || self.is_listed(how)
     }
 }

@@ -85,10 +85,22 @@ pub fn plain<'a>(word: &[Piece], known: impl Fn(&String) -> Option<&'a str>) -> 
     Some(vec![text])
 }
 
-/// Quotes in a value hold words together, if they are closed.
+/// Quotes in a value hold words together, and a backslash takes the next character literally.
 fn split_value(value: &str) -> Vec<String> {
-    match words(value) {
-        Ok(words) => words.into_iter().map(|word| word.text).collect(),
-        Err(_) => value.split_whitespace().map(str::to_owned).collect(),
+    let (mut all, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut letters = value.chars();
+    while let Some(letter) = letters.next() {
+        match letter {
+            '\\' => word.get_or_insert_default().extend(letters.next()),
+            _ if Some(letter) == quote => quote = None,
+            '"' | '\'' if quote.is_none() => {
+                quote = Some(letter);
+                word.get_or_insert_default();
+            }
+            _ if quote.is_none() && letter.is_whitespace() => all.extend(word.take()),
+            _ => word.get_or_insert_default().push(letter),
+        }
     }
+    all.extend(word);
+    all
 }

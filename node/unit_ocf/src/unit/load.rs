@@ -47,19 +47,56 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     let main = if is_file { Some(path.to_owned()) } else { candidates.find(is_own) };
     let main = main
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file or unit exists on this host"))?;
-    let mut files = vec![(main.clone(), std::fs::read_to_string(&main)?)];
+    let mut files = vec![(main.clone(), read_text(&main)?)];
     // By another name it is the same unit, and what changes it may be with either.
     let real = main.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned());
     let is_unit = |real: &String| Path::new(real).extension() == Path::new(&name).extension();
     let real = real.filter(|real| !is_file && !real.contains('@') && is_unit(real) && !names.contains(real));
     names.extend(real.clone());
+    if !is_file {
+        names.extend(aliases(&main, folders));
+    }
+    // The most specific directory comes first.
+    let prefixes = names.iter().flat_map(|name| {
+        let stem = name.split('@').next().unwrap_or(name);
+        stem.rmatch_indices('-').map(move |(at, _)| format!("{}.service", &stem[..=at]))
+    });
+    let general: Vec<String> = prefixes.chain(["service".to_owned()]).collect();
+    names.extend(general);
     let beside = main.parent().filter(|_| is_file).map(Path::to_owned);
     let folders: Vec<PathBuf> = folders.iter().cloned().chain(beside).collect();
     for path in drop_ins(&names, &folders)? {
-        let text = std::fs::read_to_string(&path)?;
+        let text = read_text(&path)?;
         files.push((path, text));
     }
     Ok(Found { name: real.unwrap_or(name), files })
+}
+
+/// A comment may be in another encoding than UTF-8; a setting may not.
+fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(path)?;
+    let is_comment = |line: &&[u8]| matches!(line.trim_ascii_start().first(), Some(b'#' | b';'));
+    let mut lines = bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line));
+    if lines.any(|line| std::str::from_utf8(line).is_err()) {
+        return Err(io::Error::other(format!("{} has a setting that is not valid UTF-8", path.display())));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The names of the links to a unit. A link names its unit even if that is masked.
+fn aliases(main: &Path, folders: &[PathBuf]) -> Vec<String> {
+    let Some(unit) = main.canonicalize().ok().and_then(|path| path.file_name().map(ToOwned::to_owned)) else {
+        return Vec::new();
+    };
+    let entries = folders.iter().filter_map(|folder| folder.read_dir().ok()).flatten().flatten();
+    let links = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()));
+    let own = links.filter(|link| {
+        link.path().read_link().is_ok_and(|target| target.file_name() == Some(unit.as_os_str()))
+    });
+    // A link to a template is an instance of it.
+    own.map(|link| link.file_name().to_string_lossy().into_owned())
+        .filter(|name| !name.contains('@'))
+        .collect()
 }
 
 /// The file of `a@b.service` is `a@.service`, unless that instance has one of its own.
@@ -126,6 +163,10 @@ mod tests {
             let texts: Vec<&str> = found.files.iter().map(|(_, text)| text.as_str()).collect();
             assert_eq!((found.name.as_str(), texts), ("masked.service", vec!["behind the mask", "changed"]));
         }
+        write(etc.join("alias.service.d/b.conf"), "by alias");
+        write(lib.join("service.d/c.conf"), "of all");
+        assert_eq!(find_in("masked", &folders).unwrap().files.len(), 4);
+        std::fs::remove_dir_all(lib.join("service.d")).unwrap();
         let by_path = find_in(lib.join("app@.service").to_str().unwrap(), &folders).unwrap();
         assert_eq!(by_path.files.len(), 2);
     }

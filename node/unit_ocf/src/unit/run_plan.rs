@@ -6,11 +6,13 @@ mod unsupported;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_core::spec::SandboxSpec;
+
 use super::load::Found;
 use super::reader::Reader;
 use super::settings::Settings;
-use super::syntax;
 use super::values::{self, Specifiers};
+use super::{sandbox, syntax};
 pub use line::Line;
 pub use unsupported::Unsupported;
 
@@ -131,7 +133,15 @@ pub struct RunPlan {
     pub limits: Vec<Limit>,
     pub nice: i32,
     pub oom_score_adjust: i32,
+    /// Only without a sandbox, which otherwise has the ambient capabilities.
     pub low_ports: bool,
+    pub sandbox: SandboxSpec,
+    pub guess_main_pid: bool,
+    pub ignore_sigpipe: bool,
+    /// Whether its commands get `NOTIFY_SOCKET`.
+    pub notifies: bool,
+    /// `StandardOutput` and `StandardError`, if they name a file.
+    pub output: [Option<String>; 2],
     /// The settings without which it is run.
     pub left_out: Vec<String>,
 }
@@ -142,34 +152,28 @@ impl RunPlan {
     /// # Errors
     /// The first setting with which Muster can't run it.
     pub fn read(found: &Found, host: BTreeMap<char, String>) -> Result<Self, Unsupported> {
+        Self::read_with(found, host, true)
+    }
+
+    /// The same. Unless `is_sandboxed`, the sandbox settings are among those that are ignored.
+    ///
+    /// # Errors
+    /// The first setting with which Muster can't run it.
+    pub fn read_with(
+        found: &Found,
+        host: BTreeMap<char, String>,
+        is_sandboxed: bool,
+    ) -> Result<Self, Unsupported> {
         let name = found.name.clone();
         let settings = Settings::read(&found.files).map_err(Unsupported::of_file)?;
         let mut reader = Reader { settings, specifiers: Specifiers { name: name.clone(), host } };
         unsupported::check(&mut reader)?;
-        if let Some(both) = reader.one("TimeoutSec")? {
-            for key in ["TimeoutStartSec", "TimeoutStopSec"] {
-                reader.settings.set_default("Service", key, &both);
-            }
-        }
+        let take_sandbox = || sandbox::take(&mut reader.settings, &reader.specifiers);
+        let sandbox = is_sandboxed.then(take_sandbox).unwrap_or_default();
         let (kind, reloads) = kind(&mut reader)?;
         let mut before = line::read(&mut reader, "ExecCondition")?;
         before.extend(line::read(&mut reader, "ExecStartPre")?);
-        let start = line::read(&mut reader, "ExecStart")?;
-        if start.is_empty() {
-            return Err(Unsupported::new("ExecStart", "", "it runs no program"));
-        }
-        if start.len() > 1 && kind != Kind::Oneshot {
-            return Err(Unsupported::new(
-                "ExecStart",
-                "",
-                "only a unit with Type=oneshot may have more than one",
-            ));
-        }
-        if start.iter().all(|line| STAND_INS.contains(&line.program.as_str())) {
-            let why =
-                "the unit only groups other units, such as postgresql@15-main.service: use one of those";
-            return Err(Unsupported::new("ExecStart", "/bin/true", why));
-        }
+        let start = start_lines(&mut reader, kind)?;
         let reload_signal = reader.one("ReloadSignal")?.unwrap_or_else(|| "SIGHUP".to_owned());
         let default_start = Some(DEFAULT_TIMEOUT).filter(|_| kind != Kind::Oneshot);
         let mut work = Self {
@@ -200,7 +204,12 @@ impl RunPlan {
             limits: limits(&mut reader)?,
             nice: reader.number("Nice")?.unwrap_or_default(),
             oom_score_adjust: reader.number("OOMScoreAdjust")?.unwrap_or_default(),
-            low_ports: low_ports(&mut reader)?,
+            low_ports: !is_sandboxed && low_ports(&mut reader)?,
+            sandbox,
+            guess_main_pid: !reader.one("GuessMainPID")?.is_some_and(|text| values::is_false(&text)),
+            ignore_sigpipe: !reader.one("IgnoreSIGPIPE")?.is_some_and(|text| values::is_false(&text)),
+            notifies: reader.one("NotifyAccess")?.is_some_and(|text| text != "none") || kind == Kind::Notify,
+            output: output(&mut reader)?,
             left_out: Vec::new(),
         };
         if reader.is_true("PermissionsStartOnly")? {
@@ -244,8 +253,36 @@ impl RunPlan {
     fn have_root_prepare(&mut self) {
         let others =
             [&mut self.before, &mut self.after, &mut self.reload, &mut self.stop, &mut self.after_stop];
-        others.into_iter().flatten().for_each(|line| line.as_root = true);
+        others.into_iter().flatten().for_each(|line| (line.as_root, line.is_unconfined) = (true, true));
     }
+}
+
+fn start_lines(reader: &mut Reader, kind: Kind) -> Result<Vec<Line>, Unsupported> {
+    let start = line::read(reader, "ExecStart")?;
+    if start.is_empty() {
+        return Err(Unsupported::new("ExecStart", "", "it runs no program"));
+    }
+    if start.len() > 1 && kind != Kind::Oneshot {
+        return Err(Unsupported::new(
+            "ExecStart",
+            "",
+            "only a unit with Type=oneshot may have more than one",
+        ));
+    }
+    if start.iter().all(|line| STAND_INS.contains(&line.program.as_str())) {
+        let why = "the unit only groups other units, such as postgresql@15-main.service: use one of those";
+        return Err(Unsupported::new("ExecStart", "/bin/true", why));
+    }
+    Ok(start)
+}
+
+/// Standard error follows standard output unless it is set. Output that does not go to a file goes to the task's log.
+fn output(reader: &mut Reader) -> Result<[Option<String>; 2], Unsupported> {
+    let output = reader.one("StandardOutput")?;
+    let error = reader.one("StandardError")?.filter(|target| target != "inherit").or_else(|| output.clone());
+    let is_file =
+        |target: &String| ["file:/", "append:/", "truncate:/"].iter().any(|how| target.starts_with(how));
+    Ok([output.filter(is_file), error.filter(is_file)])
 }
 
 /// With whether it reloads at a signal.
@@ -317,12 +354,13 @@ fn limits(reader: &mut Reader) -> Result<Vec<Limit>, Unsupported> {
     let mut all = Vec::new();
     for key in LIMITS {
         let Some(text) = reader.one(key)? else { continue };
-        let number = |text: &str| match values::size(text) {
-            None if text != "infinity" => Err(Unsupported::new(key, text, "not a number")),
-            number => Ok(number),
-        };
+        let number = |text: &str| values::size(text).map(Some).or((text == "infinity").then_some(None));
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
-        all.push(Limit { key, soft: number(soft)?, hard: number(hard)? });
+        match number(soft).zip(number(hard)) {
+            Some((soft, hard)) => all.push(Limit { key, soft, hard }),
+            // systemd ignores it too.
+            None => reader.settings.put_back("Service", key, &text),
+        }
     }
     Ok(all)
 }

@@ -4,6 +4,14 @@ use std::path::PathBuf;
 
 use super::syntax;
 
+/// Settings that stand for others. Whichever comes later in the files applies.
+const ALIASES: [(&str, &[&str]); 4] = [
+    ("TimeoutSec", &["TimeoutStartSec", "TimeoutStopSec"]),
+    ("ReadWriteDirectories", &["ReadWritePaths"]),
+    ("ReadOnlyDirectories", &["ReadOnlyPaths"]),
+    ("InaccessibleDirectories", &["InaccessiblePaths"]),
+];
+
 /// The settings that nobody has asked for yet: section, key, and their values in order.
 #[derive(Clone, Debug, Default)]
 pub struct Settings(Vec<(String, String, Vec<String>)>);
@@ -18,17 +26,28 @@ impl Settings {
         for (path, text) in files {
             let settings = syntax::settings(text)
                 .map_err(|(line, problem)| format!("{}:{line}: {problem}", path.display()))?;
-            for setting in settings {
-                let known = all.0.iter().position(|(s, k, _)| *s == setting.section && *k == setting.key);
-                let at = known.unwrap_or(all.0.len());
-                if known.is_none() {
-                    all.0.push((setting.section, setting.key, Vec::new()));
+            for syntax::Setting { section, key, value } in settings {
+                let keys = ALIASES.iter().find(|(alias, _)| *alias == key).map(|(_, keys)| keys.to_vec());
+                for key in keys.unwrap_or_else(|| vec![key.as_str()]) {
+                    let values = all.values_of(&section, key);
+                    if value.is_empty() { values.clear() } else { values.push(value.clone()) }
                 }
-                let Some((_, _, values)) = all.0.get_mut(at) else { continue };
-                if setting.value.is_empty() { values.clear() } else { values.push(setting.value) }
             }
         }
         Ok(all)
+    }
+
+    fn values_of(&mut self, section: &str, key: &str) -> &mut Vec<String> {
+        let at = self.0.iter().position(|(s, k, _)| s == section && k == key).unwrap_or_else(|| {
+            self.0.push((section.to_owned(), key.to_owned(), Vec::new()));
+            self.0.len() - 1
+        });
+        &mut self.0[at].2
+    }
+
+    /// Adds a value that was taken out and could not be used.
+    pub fn put_back(&mut self, section: &str, key: &str, value: &str) {
+        self.values_of(section, key).push(value.to_owned());
     }
 
     /// Takes out all values of a setting.

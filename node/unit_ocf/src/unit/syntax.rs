@@ -24,6 +24,11 @@ pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
             continue;
         }
         let Some((key, value)) = line.split_once('=') else {
+            if !section.is_empty() && !line.starts_with('[') {
+                // systemd ignores the line. It is reported like a setting that Muster does not know.
+                all.push(Setting { section: section.clone(), key: format!("line {at}"), value: line });
+                continue;
+            }
             return Err((at, format!("'{line}' is neither a [Section] nor KEY=VALUE")));
         };
         if section.is_empty() {
@@ -48,7 +53,8 @@ fn joined(text: &str) -> Vec<(usize, String)> {
             continue;
         }
         let (start, before) = open.take().unwrap_or((at + 1, String::new()));
-        match line.trim_end().strip_suffix('\\') {
+        let backslashes = line.trim_end().bytes().rev().take_while(|byte| *byte == b'\\').count();
+        match line.trim_end().strip_suffix('\\').filter(|_| backslashes % 2 == 1) {
             Some(rest) => open = Some((start, format!("{before}{rest} "))),
             None => all.push((start, format!("{before}{line}").trim().to_owned())),
         }
@@ -155,7 +161,8 @@ mod tests {
         // Saved on Windows, and last edited without a line end.
         let odd = settings("\u{feff}[Service]\r\nExecStart=/bin/a \\\r\n  one\r\n\r\n[Install]").unwrap();
         assert_eq!(odd.iter().map(|s| s.value.as_str()).collect::<Vec<_>>(), ["/bin/a    one"]);
-        assert_eq!(settings("[Service]\nExecStart\n").unwrap_err().0, 2);
+        assert_eq!(settings("[Service]\nExecStart\n").unwrap()[0].key, "line 2");
+        assert_eq!(settings("[Service]\n[Install\n").unwrap_err().0, 2);
         assert_eq!(settings("\nA=b\n").unwrap_err().0, 2);
     }
 

@@ -25,13 +25,19 @@ pub fn time(text: &str) -> Option<Duration> {
         return None;
     }
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (number, behind) = rest.split_at(digits);
         let behind = behind.trim_start();
         let letters = behind.find(|c: char| c.is_ascii_digit() || c.is_whitespace()).unwrap_or(behind.len());
         let (unit, next) = behind.split_at(letters);
         let (_, micros) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
-        all = all.checked_add(number.parse::<u64>().ok()?.checked_mul(*micros)?)?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        all = all.checked_add(whole.parse::<u64>().ok()?.checked_mul(*micros)?)?;
+        let mut weight = *micros;
+        for digit in fraction.chars() {
+            weight /= 10;
+            all = all.checked_add(u64::from(digit.to_digit(10)?) * weight)?;
+        }
         rest = next.trim_start();
     }
     Some(Duration::from_micros(all))
@@ -101,6 +107,8 @@ impl Specifiers {
             };
             if let Some(value) = self.value(kind) {
                 out.push_str(&value);
+            } else if !kind.is_ascii_alphanumeric() {
+                out.extend(['%', kind]);
             } else {
                 let specifier = format!("%{kind}");
                 out.push_str(&specifier);
@@ -147,6 +155,22 @@ pub fn truth(text: &str) -> bool {
     matches!(text.to_ascii_lowercase().as_str(), "1" | "yes" | "y" | "true" | "t" | "on")
 }
 
+/// What systemd takes for no.
+#[must_use]
+pub fn is_false(text: &str) -> bool {
+    matches!(text.to_ascii_lowercase().as_str(), "0" | "no" | "n" | "false" | "f" | "off")
+}
+
+/// An exit status as a number, or by its name in sysexits.h or the LSB.
+#[must_use]
+pub fn exit_status(word: &str) -> Option<i32> {
+    const LSB: &str =
+        "SUCCESS FAILURE INVALIDARGUMENT NOTIMPLEMENTED NOPERMISSION NOTINSTALLED NOTCONFIGURED NOTRUNNING";
+    const SYSEXITS: &str = "USAGE DATAERR NOINPUT NOUSER NOHOST UNAVAILABLE SOFTWARE OSERR OSFILE CANTCREAT IOERR TEMPFAIL PROTOCOL NOPERM CONFIG";
+    let mut named = LSB.split(' ').zip(0..).chain(SYSEXITS.split(' ').zip(64..));
+    word.parse().ok().or_else(|| named.find(|(name, _)| *name == word).map(|(_, status)| status))
+}
+
 /// As `systemd-escape --unescape`: `-` is a slash, `\xNN` a byte.
 fn unescaped(text: &str) -> String {
     let mut bytes = Vec::new();
@@ -183,6 +207,7 @@ mod tests {
             ("1min 30s", 90_000),
             ("5min20s", 320_000),
             ("500ms", 500),
+            ("1.5min", 90_000),
             ("2 h", 7_200_000),
             ("1w", 604_800_000),
         ] {

@@ -22,6 +22,8 @@ pub struct Line {
     pub may_fail: bool,
     /// Whether it keeps the rights of root, whatever `User` says.
     pub as_root: bool,
+    /// Whether it runs outside the sandbox.
+    pub is_unconfined: bool,
 }
 
 impl Line {
@@ -76,5 +78,6 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
         may_fail: prefixes.contains('-'),
         // '!!' is for kernels without ambient capabilities alone.
         as_root: prefixes.contains('+') || prefixes.matches('!').count() == 1,
+        is_unconfined: prefixes.contains('+'),
     })
 }

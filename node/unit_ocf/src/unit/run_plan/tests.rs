@@ -71,8 +71,9 @@ fn a_unit_says_how_it_is_run() {
     assert_eq!(work.limits, [Limit { key: "LimitNOFILE", soft: Some(1024), hard: None }]);
     let first = work.commands().next().unwrap_or_default();
     assert_eq!(first, ["/usr/sbin/nginx", "-t", "-q", "-g", "daemon on;"]);
-    assert_eq!(work.left_out, ["ConditionPathExists", "BindsTo", "PrivateTmp"]);
-    assert_eq!(work.left_out_in_short(), "ConditionPathExists, BindsTo, PrivateTmp");
+    assert_eq!(work.left_out, ["ConditionPathExists", "BindsTo"]);
+    assert_eq!(work.left_out_in_short(), "ConditionPathExists, BindsTo");
+    assert_eq!(work.sandbox, SandboxSpec { private_tmp: true, ..SandboxSpec::default() });
     assert!(work.reloads() && work.directories.iter().all(|directory| !directory.outlasts));
 }
 
@@ -80,7 +81,9 @@ fn a_unit_says_how_it_is_run() {
 fn of_many_settings_that_are_left_out_the_first_are_told() {
     let text = "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateUsers=yes\nProtectHome=yes\nProtectClock=yes\n\
                 RemoveIPC=yes\nRestrictRealtime=yes\nMemoryMax=1G\nRuntimeDirectory=a\nRuntimeDirectoryPreserve=restart\n";
-    let work = read("a.service", text).unwrap();
+    assert_eq!(read("a.service", text).unwrap().left_out, ["MemoryMax", "PrivateUsers", "RemoveIPC"]);
+    let found = Found { name: "a.service".to_owned(), files: vec![(PathBuf::new(), text.to_owned())] };
+    let work = RunPlan::read_with(&found, BTreeMap::new(), false).unwrap();
     let told = "MemoryMax, PrivateTmp, PrivateUsers, ProtectHome, ProtectClock and 2 more, listed by";
     assert!(work.left_out_in_short().starts_with(told), "{}", work.left_out_in_short());
     assert!(!work.reloads() && work.directories.iter().all(|directory| directory.outlasts));
@@ -142,7 +145,7 @@ fn what_needs_systemd_is_refused_by_its_key() {
             "[Unit]\nRequires=a.target docker.socket",
             "Requires=a.target docker.socket: socket activation is not supported",
         ),
-        ("nonsense", "/etc/systemd/system/a.service:3: 'nonsense' is neither"),
+        ("[nonsense", "/etc/systemd/system/a.service:3: '[nonsense' is neither"),
     ] {
         let said = refusal(&format!("[Service]\nExecStart=/bin/a\n{lines}\n"));
         assert!(said.starts_with(told), "{lines}: {said}");

@@ -63,7 +63,7 @@ const OF_UNIT: [&str; 8] = [
 ];
 
 /// What the service file says in their place, and what only systemd needs to know.
-const MUSTERS_OWN: [&str; 24] = [
+const MUSTERS_OWN: [&str; 20] = [
     "Restart",
     "RestartSec",
     "RestartSteps",
@@ -72,14 +72,10 @@ const MUSTERS_OWN: [&str; 24] = [
     "RestartPreventExitStatus",
     "RestartForceExitStatus",
     "StandardInput",
-    "StandardOutput",
-    "StandardError",
     "SyslogIdentifier",
     "SyslogFacility",
     "SyslogLevel",
     "SyslogLevelPrefix",
-    "NotifyAccess",
-    "GuessMainPID",
     "TimeoutAbortSec",
     "SendSIGKILL",
     "FinalKillSignal",
@@ -138,8 +134,9 @@ pub(super) fn check(reader: &mut Reader) -> Result<(), Unsupported> {
     Ok(())
 }
 
+/// Whether it is a socket that would be passed to the unit, and not one of the system's own services.
 fn is_socket(unit: &str) -> bool {
-    unit.ends_with(".socket")
+    unit.strip_suffix(".socket").is_some_and(|name| name != "dbus" && !name.starts_with("systemd-"))
 }
 
 /// The settings that nobody has asked for, without those that mean nothing here.
@@ -157,7 +154,8 @@ pub(super) fn left_out(settings: &mut Settings) -> Vec<String> {
             }
             _ => false,
         };
-        matters && !values.iter().all(is_empty)
+        // Without a value, this one is at its strictest.
+        matters && (key == "CapabilityBoundingSet" || !values.iter().all(is_empty))
     };
     let mut keys: Vec<String> = settings.rest().into_iter().filter(counts).map(|(_, key, _)| key).collect();
     // A program works without these: what it may miss comes first.

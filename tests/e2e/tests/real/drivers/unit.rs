@@ -124,11 +124,15 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     for host in cluster.hosts() {
         cover(host, &host.write("haproxy.cfg", config)?, "/etc/haproxy/haproxy.cfg")?;
     }
-    let files: String = servers.iter().map(|server| service(server.name, server.name)).collect();
+    // HAProxy's unit binds /dev/log, which a machine without a journal does not have.
+    let opt_out =
+        |name| if name == "haproxy" && !Path::new("/dev/log").exists() { "sandbox = false\n" } else { "" };
+    let files: String =
+        servers.iter().map(|server| service(server.name, server.name) + opt_out(server.name)).collect();
     let path = cluster.dir().join("debian.toml");
     write(&path, &files)?;
     let judged = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&judged, 0, &["redis-server.service runs without these settings", "PrivateTmp", "ProtectSystem"])?;
+    says(&judged, 0, &["redis-server.service runs without these settings", "PrivateUsers", "RemoveIPC"])?;
     cluster.api().apply(&files)?;
     for server in &servers {
         let here = server.answers(cluster)?;

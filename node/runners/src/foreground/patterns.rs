@@ -1,0 +1,57 @@
+//! Expands the wildcards `*` and `?` in the paths of `EnvironmentFile`.
+
+use std::path::PathBuf;
+
+/// The files that match, sorted by name. A path without a match is returned unchanged, so that reading it reports it.
+pub(super) fn expand(entry: &str) -> Vec<String> {
+    let (sign, pattern) = entry.strip_prefix('-').map_or(("", entry), |path| ("-", path));
+    let mut paths = vec![PathBuf::from("/")];
+    for part in pattern.split('/').filter(|part| !part.is_empty()) {
+        if !part.contains(['*', '?']) {
+            paths.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        let entries = paths.iter().filter_map(|path| path.read_dir().ok()).flatten().flatten();
+        let found = entries.filter(|entry| matches(part, &entry.file_name().to_string_lossy()));
+        paths = found.map(|entry| entry.path()).collect();
+    }
+    paths.retain(|path| path.exists());
+    paths.sort();
+    if paths.is_empty() {
+        return vec![entry.to_owned()];
+    }
+    paths.iter().map(|path| format!("{sign}{}", path.display())).collect()
+}
+
+/// As in a shell, a wildcard does not match the dot of a hidden file.
+fn matches(pattern: &str, name: &str) -> bool {
+    let name: Vec<char> = name.chars().collect();
+    // Which prefixes of the name match the pattern so far.
+    let mut matched: Vec<bool> = (0..=name.len()).map(|length| length == 0).collect();
+    for wanted in pattern.chars() {
+        matched = if wanted == '*' {
+            let first = matched.iter().position(|is_match| *is_match);
+            (0..=name.len()).map(|length| first.is_some_and(|first| first <= length)).collect()
+        } else {
+            let longer =
+                matched.iter().zip(&name).map(|(is_match, c)| *is_match && (wanted == '?' || wanted == *c));
+            std::iter::once(false).chain(longer).collect()
+        };
+    }
+    matched.last() == Some(&true) && (name.first() != Some(&'.') || pattern.starts_with('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_match_as_in_a_shell() {
+        for (pattern, name) in [("*.env", "a.env"), ("a?c*", "abc"), ("*a*b", "xaab"), (".*", ".a")] {
+            assert!(matches(pattern, name), "{pattern} {name}");
+        }
+        for (pattern, name) in [("*.env", "a.env~"), ("*.env", ".a.env"), ("a?", "a")] {
+            assert!(!matches(pattern, name), "{pattern} {name}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Becomes the program's user, with the capabilities that its sandbox allows.
+
+use std::ffi::CString;
+
+use caps::{CapSet, Capability, CapsHashSet};
+use muster_core::spec::SandboxSpec;
+use muster_core::spec::driver::sandbox::{Selection, capability_number};
+use muster_guard::protocol::TaskSpec;
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
+
+use super::cannot;
+
+/// The user and groups. They are looked up before the sandbox can hide the user database.
+pub(super) struct Identity(Option<(Uid, Gid, Vec<Gid>)>);
+
+impl Identity {
+    /// Follows the guard's rules: a number needs no entry in the user database.
+    pub fn find(task: &TaskSpec) -> Result<Self, String> {
+        let (uid, user) = match &task.user {
+            None if task.group.is_none() => return Ok(Self(None)),
+            None => (Uid::effective(), None),
+            Some(name) => find_user(name).map_err(cannot(format!("find the user {name}")))?,
+        };
+        let gid = match &task.group {
+            Some(name) => find_group(name).map_err(cannot(format!("find the group {name}")))?,
+            None => user.as_ref().map_or(Gid::from_raw(uid.as_raw()), |user| user.gid),
+        };
+        if (uid, gid) == (Uid::effective(), Gid::effective()) && !uid.is_root() {
+            return Ok(Self(None));
+        }
+        let groups = match user.and_then(|user| CString::new(user.name).ok()) {
+            Some(name) => getgrouplist(&name, gid).map_err(cannot("list the user's groups"))?,
+            None => vec![gid],
+        };
+        Ok(Self(Some((uid, gid, groups))))
+    }
+
+    pub fn assume(&self, sandbox: &SandboxSpec, low_ports: bool) -> Result<(), String> {
+        let available = caps::read(None, CapSet::Bounding).map_err(cannot("read the capabilities"))?;
+        let is_root = self.0.as_ref().map_or(Uid::effective(), |(uid, ..)| *uid).is_root();
+        let is_allowed = bounding_set(sandbox);
+        let ambient = ambient_set(sandbox, low_ports && !is_root, &available, &is_allowed)?;
+        for capability in available.iter().filter(|capability| !is_allowed(**capability)) {
+            let step = format!("remove {capability} from the bounding set (the guard must run as root)");
+            caps::drop(None, CapSet::Bounding, *capability).map_err(cannot(step))?;
+        }
+        if let Some((uid, gid, groups)) = &self.0 {
+            let changed = nix::sys::prctl::set_keepcaps(!ambient.is_empty())
+                .and_then(|()| setgroups(groups))
+                .and_then(|()| setgid(*gid))
+                .and_then(|()| setuid(*uid));
+            changed.map_err(cannot(format!("become user {uid}")))?;
+        }
+        let sets = [CapSet::Inheritable, CapSet::Effective, CapSet::Permitted];
+        for set in sets.into_iter().take(if is_root { 1 } else { sets.len() }) {
+            caps::set(None, set, &ambient).map_err(cannot("set the capabilities"))?;
+        }
+        ambient.iter().try_for_each(|capability| {
+            caps::raise(None, CapSet::Ambient, *capability).map_err(cannot(format!("grant {capability}")))
+        })
+    }
+}
+
+fn find_user(name: &str) -> nix::Result<(Uid, Option<User>)> {
+    if let Some(user) = User::from_name(name)? {
+        return Ok((user.uid, Some(user)));
+    }
+    let uid = Uid::from_raw(name.parse().map_err(|_| nix::Error::ENOENT)?);
+    Ok((uid, User::from_uid(uid)?))
+}
+
+fn find_group(name: &str) -> nix::Result<Gid> {
+    let group = Group::from_name(name)?.map(|group| group.gid);
+    group.or_else(|| name.parse().ok().map(Gid::from_raw)).ok_or(nix::Error::ENOENT)
+}
+
+/// Whether the sandbox allows a capability.
+fn bounding_set(sandbox: &SandboxSpec) -> impl Fn(Capability) -> bool {
+    let declared =
+        sandbox.capability_bounding_set.as_deref().map(|names| Selection::of(names, capability_number));
+    let removed = [
+        (sandbox.private_devices, Capability::CAP_MKNOD),
+        (sandbox.private_devices, Capability::CAP_SYS_RAWIO),
+        (sandbox.protect_kernel_modules, Capability::CAP_SYS_MODULE),
+        (sandbox.protect_kernel_logs, Capability::CAP_SYSLOG),
+        (sandbox.protect_clock, Capability::CAP_SYS_TIME),
+        (sandbox.protect_clock, Capability::CAP_WAKE_ALARM),
+    ];
+    move |capability| {
+        !removed.contains(&(true, capability))
+            && declared.as_ref().is_none_or(|declared| declared.contains(&capability.index()))
+    }
+}
+
+fn ambient_set(
+    sandbox: &SandboxSpec,
+    low_ports: bool,
+    available: &CapsHashSet,
+    is_allowed: &impl Fn(Capability) -> bool,
+) -> Result<CapsHashSet, String> {
+    let declared = Selection::of(&sandbox.ambient_capabilities, capability_number);
+    let mut ambient = caps::all();
+    ambient.retain(|capability| declared.contains(&capability.index()) && is_allowed(*capability));
+    if declared.is_inverted {
+        ambient.retain(|capability| available.contains(capability));
+    }
+    if low_ports {
+        if !is_allowed(Capability::CAP_NET_BIND_SERVICE) {
+            return Err("low_ports needs CAP_NET_BIND_SERVICE in capability_bounding_set".to_owned());
+        }
+        ambient.insert(Capability::CAP_NET_BIND_SERVICE);
+    }
+    match ambient.difference(available).min_by_key(|capability| capability.index()) {
+        Some(missing) => Err(format!(
+            "cannot grant {missing}, which the guard does not have: add CapabilityBoundingSet={missing} with \
+             'systemctl edit muster-guard', then drain the node and restart its guard"
+        )),
+        None => Ok(ambient),
+    }
+}

@@ -17,7 +17,8 @@
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |
 //! | 10 | [`LEVEL_10_PROMOTABLE`] |
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
-//! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`], [`LEVEL_12_SANDBOX`] |
+//! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
+//! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 
 use super::State;
 use crate::command::Command;
@@ -26,7 +27,7 @@ use crate::refusal::Refusal;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 12;
+pub const HIGHEST: u32 = 13;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -81,7 +82,11 @@ pub const LEVEL_12_FILES: u32 = 12;
 /// Containers can have capabilities, kernel parameters, resource limits, devices, labels and aliases.
 pub const LEVEL_12_CONTAINER_OPTIONS: u32 = 12;
 /// An `exec` task can have a sandbox, and a `unit` task can disable that of its unit.
-pub const LEVEL_12_SANDBOX: u32 = 12;
+pub const LEVEL_13_SANDBOX: u32 = 13;
+/// The containers of an instance can have a network of their own and start together, and an image can run as PID 1.
+pub const LEVEL_13_CONTAINER_GROUPS: u32 = 13;
+/// Batch and scheduled jobs (LEASES.md R23, R24).
+pub const LEVEL_13_JOBS: u32 = 13;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

@@ -281,7 +281,7 @@ fn a_sandbox_is_read_printed_and_checked() {
             toml::to_string(&specs.iter().collect::<muster_core::spec::file::ServiceFile>()).unwrap();
         assert!(printed.contains(expected), "{printed}");
         assert_eq!(read(&printed).unwrap(), specs);
-        assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_12_SANDBOX);
+        assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_13_SANDBOX);
     }
     assert_eq!(
         read(&file("private_tmp = false")).unwrap()[0].tasks[0].driver.as_exec().unwrap().sandbox,

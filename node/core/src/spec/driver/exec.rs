@@ -76,7 +76,7 @@ impl DriverTable for ExecSpec {
             && self.limits.cpu_max_percent.is_none()
             && self.reload.is_none();
         if self.sandbox.is_some() {
-            features::LEVEL_12_SANDBOX
+            features::LEVEL_13_SANDBOX
         } else if !is_plain {
             features::LEVEL_4_TASK_OPTIONS
         } else if self.clean_up.is_some() {

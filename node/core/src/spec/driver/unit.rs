@@ -121,7 +121,7 @@ impl DriverTable for UnitSpec {
     }
 
     fn features(&self) -> u32 {
-        if self.sandbox { features::LEVEL_6_DRIVERS } else { features::LEVEL_12_SANDBOX }
+        if self.sandbox { features::LEVEL_6_DRIVERS } else { features::LEVEL_13_SANDBOX }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -1,0 +1,1 @@
+//! The schedules of jobs: cron expressions and time zones.

@@ -103,6 +103,15 @@ impl Checker<'_> {
             self.demand(!(service.removing && service.wanted), &about, "is being removed but is set to run");
             self.demand(service.declared <= self.state.revision, &about, "was declared at a future revision");
             self.demand(service.rollout <= self.state.revision, &about, "has a rollout at a future revision");
+            let is_job = service.spec.mode == Mode::Job;
+            self.demand(service.job.is_some() == is_job, &about, "has the state of another mode");
+            if let Some(job) = &service.job {
+                let open = job.runs().filter_map(|run| Some((run.id, run.open_attempt()?.generation)));
+                let placed = self.state.slots_of(name).flat_map(|(_, slot)| &slot.placements);
+                let current = job.current().map(|run| run.id).unwrap_or_default();
+                let agree = open.eq(placed.map(|placement| (current, placement.generation)));
+                self.demand(agree, &about, "has a placement that is not the attempt of its current run");
+            }
         }
     }
 
@@ -166,7 +175,7 @@ impl Checker<'_> {
             "is active without a session but is not marked as orphaned",
         );
         match mode {
-            Mode::Exclusive => {
+            Mode::Exclusive | Mode::Job => {
                 self.demand(placement.session.is_some(), id, "is exclusive but has no session")
             }
             Mode::Everywhere => {

@@ -19,6 +19,7 @@ use crate::state::bearer::BearerCommand;
 use crate::state::failover::DrillCommand;
 use crate::state::fence::FenceCommand;
 use crate::state::hook::HookCommand;
+use crate::state::job::{JobCommand, RunResult};
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
@@ -165,6 +166,8 @@ pub enum Command {
     Scaling { service: ServiceName, command: ScalingCommand },
     /// An agent reports that a template with `on_change = "restart"` now produces a different file than this instance has.
     FilesChanged { node: NodeId, slot: SlotId, generation: Generation },
+    /// Fires the ticks of a job, or requests or cancels a run (R23, R24).
+    Job { service: ServiceName, command: JobCommand },
     /// Applies a command about one service or node only if that has not changed after the revision `since`.
     IfUnchanged { since: Revision, command: Box<Command> },
 }
@@ -491,6 +494,8 @@ pub enum StopCause {
         /// In words, with the cause: exit status, signal, missing program.
         message: String,
     },
+    /// The attempt of a job's run has ended by itself or at its timeout, or the host does not know how it ended (R23).
+    Finished(RunResult),
 }
 
 /// See [`Command::Observe`].

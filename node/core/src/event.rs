@@ -192,6 +192,20 @@ event_kinds! {
     SwitchoverAbandoned,
     /// The members, the confirmations or the failover pause of a promotable service have changed.
     ReplicationChanged,
+    /// A run of a job was queued, for a tick of its schedule or on request.
+    JobQueued,
+    /// An attempt of a run did not succeed, and the run is attempted again.
+    JobRetried,
+    /// A run of a job succeeded.
+    JobSucceeded,
+    /// A run of a job failed, timed out or was lost.
+    JobFailed,
+    /// A run of a job was cancelled or replaced.
+    JobCancelled,
+    /// Ticks of a job's schedule got no run.
+    JobSkipped,
+    /// An operator set a job's schedule back.
+    JobRewound,
     /// An API token was created.
     ApiTokenCreated,
     /// An API token was revoked.

@@ -103,6 +103,10 @@ pub mod kind {
     pub const AUTOSCALING: &str = "autoscaling";
     /// A file of a task cannot be rendered, validated, written or reloaded.
     pub const FILE_FAILED: &str = "file_failed";
+    /// The latest run of a job failed, timed out or was lost.
+    pub const JOB_FAILED: &str = "job_failed";
+    /// The ticks of a job's schedule cannot be computed or fired.
+    pub const JOB_SCHEDULE: &str = "job_schedule";
 }
 
 /// One problem.

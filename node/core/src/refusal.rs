@@ -288,6 +288,14 @@ pub enum Refusal {
         /// The cause and the remedy.
         why: String,
     },
+    /// A request that a job cannot carry out in its present state, or that needs a job.
+    #[error("service {service}: {why}")]
+    Job {
+        /// The service.
+        service: ServiceName,
+        /// The cause and the remedy.
+        why: String,
+    },
     /// No API token or login has this ID.
     #[error("there is no API token or login with the ID {0}")]
     NoSuchBearerToken(String),
@@ -427,6 +435,7 @@ impl Refusal {
             Self::InvalidLoginCode => ("MU1081", Denied),
             Self::NoSuchHook(_) => ("MU1082", NotFound),
             Self::KeyReused => ("MU1083", Conflict),
+            Self::Job { .. } => ("MU1084", Conflict),
         }
     }
 }

@@ -7,6 +7,7 @@ pub mod driver;
 pub mod duration;
 pub mod file;
 mod host_path;
+pub mod job;
 pub mod lint;
 pub mod mount;
 pub mod port;
@@ -37,6 +38,7 @@ pub use driver::sandbox::SandboxSpec;
 pub use driver::unit::UnitSpec;
 pub use driver::vip::VipSpec;
 pub use host_path::HostPath;
+pub use job::JobSpec;
 pub use mount::Mount;
 pub use port::{PortSpec, ServedBy};
 pub use reload::Reload;
@@ -82,11 +84,13 @@ pub struct ServiceSpec {
     pub named_ports: Vec<PortSpec>,
     /// Autoscaling, for a replicated service.
     pub scale: Option<ScaleSpec>,
+    /// The settings of a job; present exactly in [`Mode::Job`].
+    pub job: Option<JobSpec>,
     /// What happens when a task ends by itself.
     pub restart: RestartPolicy,
     /// How its instances go over to another declaration.
     pub update: UpdatePolicy,
-    /// Started in order, stopped in reverse order. Never empty.
+    /// Started in order, except as [`TaskSpec::after`] allows, and stopped in reverse order. Never empty.
     pub tasks: Vec<TaskSpec>,
 }
 
@@ -104,6 +108,8 @@ pub enum Mode {
     Everywhere,
     /// Copies of a database, of which one is the primary.
     Promotable(Replication),
+    /// Runs to completion, on request or on a schedule, and never twice at once.
+    Job,
 }
 
 impl Mode {
@@ -115,13 +121,14 @@ impl Mode {
             Self::Replicated { .. } => "replicated",
             Self::Everywhere => "everywhere",
             Self::Promotable(_) => "promotable",
+            Self::Job => "job",
         }
     }
 
     /// Whether two instances of one slot may never overlap.
     #[must_use]
     pub fn is_exclusive(self) -> bool {
-        matches!(self, Self::Exclusive)
+        matches!(self, Self::Exclusive | Self::Job)
     }
 
     /// Whether the instances are copies of a database, each bound to the node that holds its data.
@@ -282,6 +289,7 @@ impl ServiceSpec {
             ports: BTreeSet::new(),
             named_ports: Vec::new(),
             scale: None,
+            job: (mode == Mode::Job).then(JobSpec::default),
             restart: RestartPolicy::default(),
             update: UpdatePolicy::default(),
             tasks,
@@ -346,6 +354,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.mode == Mode::Job => features::LEVEL_13_JOBS,
             _ if self.scale.is_some() => features::LEVEL_12_AUTOSCALING,
             _ if !self.named_ports.is_empty() => features::LEVEL_12_ENDPOINTS,
             _ if self.mode.is_promotable() => features::LEVEL_10_PROMOTABLE,

@@ -12,6 +12,7 @@ pub mod features;
 pub mod fence;
 pub mod hook;
 pub mod image;
+pub mod job;
 pub mod labels;
 pub mod modified_revision;
 pub mod node;
@@ -201,6 +202,7 @@ impl State {
         let Some(service) = self.services.get(&slot.service).filter(|s| s.wanted) else { return false };
         match service.spec.mode {
             Mode::Exclusive => slot.index == 0,
+            Mode::Job => slot.index == 0 && service.wants_run(),
             Mode::Replicated { count } => slot.index < u64::from(count),
             Mode::Promotable(_) => {
                 self.replica_sets.get(&slot.service).is_some_and(|set| set.members.contains_key(&slot.index))

@@ -31,7 +31,7 @@ use crate::trust::{
     new_certificate_from_proto, new_certificate_to_proto, user_of,
 };
 use crate::{
-    backup, bearer, failover, fence, hook, host_report, lease, promotion, restore, scaling, secret,
+    backup, bearer, failover, fence, hook, host_report, job, lease, promotion, restore, scaling, secret,
     task_file, voting,
 };
 
@@ -112,13 +112,12 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::Restore(command) => Wire::Restore(restore::command_to_proto(command)),
         Command::Drill(command) => Wire::Drill(failover::command_to_proto(command)),
         Command::Fence(command) => Wire::Fence(fence::command_to_proto(command)),
-        Command::Promotion { service, command } => {
-            Wire::Promotion(promotion::command_to_proto(service, command))
-        }
+        Command::Promotion { service: s, command: c } => Wire::Promotion(promotion::command_to_proto(s, c)),
         Command::Bearer(command) => Wire::Bearer(bearer::command_to_proto(command)),
         Command::Hook(command) => Wire::Hook(hook::command_to_proto(command)),
         Command::Scaling { service, command } => Wire::Scaling(scaling::command_to_proto(service, command)),
         Command::FilesChanged { node, slot, generation } => files_to_proto(*node, slot, *generation),
+        Command::Job { service, command } => Wire::JobCommand(job::command_to_proto(service, *command)),
         Command::IfUnchanged { since, command } => condition_to_proto(*since, command),
     }
 }
@@ -137,6 +136,11 @@ fn files_to_proto(
 
 fn move_to_proto(slot: &muster_core::id::SlotId, to: Option<NodeId>) -> Wire {
     Wire::MoveInstance(v1::MoveInstance { slot: Some(slot_to_proto(slot)), to: to.map(|node| node.0) })
+}
+
+fn move_from_proto(request: v1::MoveInstance) -> Result<Command, DecodeError> {
+    let slot = slot_from_proto(request.slot, "move_instance.slot")?;
+    Ok(Command::MoveInstance { slot, to: request.to.map(NodeId) })
 }
 
 fn condition_to_proto(since: Revision, command: &Command) -> Wire {
@@ -256,10 +260,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::ApplyPlan(plan) => Command::ApplyPlan(plan_from_proto(plan)?),
         Wire::Stopped(stopped) => Command::Stopped(stopped_from_proto(stopped)?),
         Wire::Observe(seen) => Command::Observe(observation_from_proto(seen)?),
-        Wire::MoveInstance(wish) => Command::MoveInstance {
-            slot: slot_from_proto(wish.slot, "move_instance.slot")?,
-            to: wish.to.map(NodeId),
-        },
+        Wire::MoveInstance(request) => move_from_proto(request)?,
         Wire::CreateToken(grant) => Command::CreateToken(token_from_proto(grant)?),
         Wire::RevokeToken(revoke) => Command::RevokeToken { id: revoke.id },
         Wire::SetTiming(timing) => Command::SetTiming(timing_from_proto(&timing)),
@@ -299,6 +300,7 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::Hook(command) => Command::Hook(hook::command_from_proto(command)?),
         Wire::Scaling(command) => scaling::command_from_proto(command)?,
         Wire::FilesChanged(changed) => task_file::changed_from_proto(changed)?,
+        Wire::JobCommand(command) => job::command_from_proto(&command)?,
         Wire::IfUnchanged(condition) => condition_from_proto(*condition)?,
     })
 }

@@ -15,6 +15,7 @@ mod failover;
 mod fence;
 mod hook;
 mod host_report;
+mod job;
 mod lease;
 mod log_positions;
 mod node;
@@ -42,6 +43,7 @@ pub use error::DecodeError;
 pub use event::event_to_proto;
 pub use fence::{device_config_from_proto, device_config_to_proto, watchdog_to_proto};
 pub use hook::{hook_config_from_proto, hook_config_to_proto};
+pub use job::job_spec_to_proto;
 pub use lease::{age_from_proto, age_to_proto};
 pub use log_positions::{LogPositions, TAIL_LINES};
 pub use node::{

@@ -6,6 +6,7 @@ use muster_core::state::slot::InstanceState;
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required, service_name};
+use crate::job::{result_from_proto, result_to_proto};
 
 /// A slot's name as a message.
 #[must_use]
@@ -61,12 +62,17 @@ pub(crate) fn stopped_to_proto(stopped: &Stopped) -> v1::Stopped {
         session: stopped.session.map(|id| id.0),
         generation: stopped.generation.0,
         failure: match &stopped.why {
-            StopCause::Revoked | StopCause::Killed { .. } => None,
+            StopCause::Revoked | StopCause::Killed { .. } | StopCause::Finished(_) => None,
             StopCause::Failed { message } => Some(message.clone()),
+        },
+        finished: if let StopCause::Finished(result) = &stopped.why {
+            Some(result_to_proto(result))
+        } else {
+            None
         },
         guard_boot: stopped.guard_boot.map(|boot| boot.0),
         killed: match &stopped.why {
-            StopCause::Revoked | StopCause::Failed { .. } => None,
+            StopCause::Revoked | StopCause::Failed { .. } | StopCause::Finished(_) => None,
             StopCause::Killed { message } => Some(message.clone()),
         },
     }
@@ -79,10 +85,11 @@ pub(crate) fn stopped_from_proto(stopped: v1::Stopped) -> Result<Stopped, Decode
         session: stopped.session.map(SessionId),
         generation: Generation(stopped.generation),
         guard_boot: stopped.guard_boot.map(BootId),
-        why: match (stopped.failure, stopped.killed) {
-            (Some(message), _) => StopCause::Failed { message },
-            (None, Some(message)) => StopCause::Killed { message },
-            (None, None) => StopCause::Revoked,
+        why: match (stopped.finished, stopped.failure, stopped.killed) {
+            (Some(result), ..) => StopCause::Finished(result_from_proto(result)?),
+            (None, Some(message), _) => StopCause::Failed { message },
+            (None, None, Some(message)) => StopCause::Killed { message },
+            (None, None, None) => StopCause::Revoked,
         },
     })
 }

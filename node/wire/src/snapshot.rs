@@ -11,9 +11,9 @@ use crate::error::DecodeError;
 /// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, of a
 /// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones. Version 7 adds the
 /// records of feature level 9.
-/// Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks, and version 10 named ports,
-/// autoscaling and files.
-pub const STATE_VERSION: u32 = 10;
+/// Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks, version 10 named ports,
+/// autoscaling and files, and version 11 jobs and sandboxes.
+pub const STATE_VERSION: u32 = 11;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,6 +20,7 @@ use muster_core::spec::{
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required, service_name, service_names, to_ms};
+use crate::job::{job_spec_from_proto, job_spec_to_proto};
 use crate::node::{resources_from_proto, resources_to_proto};
 use crate::scaling::{scale_from_proto, scale_to_proto};
 use crate::session::{enforcement_from_proto, enforcement_to_proto};
@@ -49,6 +50,7 @@ pub fn spec_to_proto(spec: &ServiceSpec) -> v1::ServiceSpec {
         ports: spec.ports.iter().map(|port| u32::from(*port)).collect(),
         named_ports: spec.named_ports.iter().map(named_port_to_proto).collect(),
         scale: spec.scale.as_ref().map(scale_to_proto),
+        job: spec.job.as_ref().map(job_spec_to_proto),
     }
 }
 
@@ -81,6 +83,7 @@ pub fn spec_from_proto(spec: v1::ServiceSpec) -> Result<ServiceSpec, DecodeError
         ports: spec.ports.into_iter().map(port).collect::<Result<_, _>>()?,
         named_ports: spec.named_ports.into_iter().map(named_port_from_proto).collect::<Result<_, _>>()?,
         scale: spec.scale.map(scale_from_proto).transpose()?,
+        job: spec.job.map(job_spec_from_proto).transpose()?,
         tasks: spec.tasks.into_iter().map(task_from_proto).collect::<Result<_, _>>()?,
     })
 }
@@ -90,6 +93,7 @@ fn mode_to_proto(mode: Mode) -> v1::service_spec::Mode {
     match mode {
         Mode::Exclusive => Wire::Exclusive(v1::ExclusiveMode {}),
         Mode::Replicated { count } => Wire::Replicated(v1::ReplicatedMode { count }),
+        Mode::Job => Wire::JobMode(v1::JobMode {}),
         Mode::Everywhere => Wire::Everywhere(v1::EverywhereMode {}),
         Mode::Promotable(Replication { count, confirmed_by, when_alone, max_lag }) => {
             let go_on_when_alone = when_alone == WhenAlone::GoOn;
@@ -103,6 +107,7 @@ fn mode_from_proto(mode: v1::service_spec::Mode) -> Mode {
     match mode {
         Wire::Exclusive(v1::ExclusiveMode {}) => Mode::Exclusive,
         Wire::Replicated(v1::ReplicatedMode { count }) => Mode::Replicated { count },
+        Wire::JobMode(v1::JobMode {}) => Mode::Job,
         Wire::Everywhere(v1::EverywhereMode {}) => Mode::Everywhere,
         Wire::Promotable(v1::PromotableMode { count, confirmed_by, go_on_when_alone, max_lag }) => {
             let when_alone = if go_on_when_alone { WhenAlone::GoOn } else { WhenAlone::Wait };

@@ -1,6 +1,7 @@
-//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills, fencing, promotion, tokens and hooks.
+//! Audit descriptions of the commands about voters, pauses, backups, disaster recovery, drills, fencing, promotion, tokens, hooks and jobs.
 
 use super::Act;
+use crate::calendar::UtcTime;
 use crate::command::Command;
 use crate::id::{NodeName, ServiceName};
 use crate::state::State;
@@ -9,6 +10,7 @@ use crate::state::bearer::{BearerCommand, BearerKind, bearer_id};
 use crate::state::failover::DrillCommand;
 use crate::state::fence::{FenceCommand, FencePurpose};
 use crate::state::hook::HookCommand;
+use crate::state::job::JobCommand;
 use crate::state::pause::LeaseCommand;
 use crate::state::replica_sets::PromotionCommand;
 use crate::state::restore::RestoreCommand;
@@ -70,9 +72,20 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
         Command::Scaling { service, command: ScalingCommand::Resume } => {
             ("service scale", format!("{service} auto"))
         }
+        Command::Job { service, command } => describe_job(service, *command)?,
         _ => return None,
     };
     Some(Act::new(verb, target))
+}
+
+fn describe_job(service: &ServiceName, command: JobCommand) -> Option<(&'static str, String)> {
+    Some(match command {
+        JobCommand::Fire(_) => return None,
+        JobCommand::Run => ("job run", service.to_string()),
+        JobCommand::Cancel(None) => ("job cancel", service.to_string()),
+        JobCommand::Cancel(Some(run)) => ("job cancel", format!("{service} run={run}")),
+        JobCommand::Rewind(to) => ("job rewind", format!("{service} to={}", UtcTime(to.0))),
+    })
 }
 
 fn describe_bearer(state: &State, command: &BearerCommand) -> (&'static str, String) {

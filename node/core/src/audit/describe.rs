@@ -91,7 +91,7 @@ impl Act {
             Command::RemoveSecret { name, forced } => {
                 Self::new("secret remove", if *forced { format!("{name} force") } else { name.to_string() })
             }
-            Command::Voting(_) | Command::Lease(_) | Command::Backup(_) | Command::Restore(_) | Command::Drill(_) | Command::Fence(_) | Command::Promotion { .. } | Command::Bearer(_) | Command::Hook(_) | Command::Scaling { .. } | Command::FilesChanged { .. } => {
+            Command::Voting(_) | Command::Lease(_) | Command::Backup(_) | Command::Restore(_) | Command::Drill(_) | Command::Fence(_) | Command::Promotion { .. } | Command::Bearer(_) | Command::Hook(_) | Command::Scaling { .. } | Command::FilesChanged { .. } | Command::Job { .. } => {
                 return super::control::describe(state, command);
             }
             Command::IfUnchanged { command, .. } => return Self::of(state, actor, command),

@@ -198,6 +198,12 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::
         Phase::Active if !context.is_touchable(placement.node) => {
             format!("{} is in maintenance: the instance is left unchanged", context.name(placement.node))
         }
+        Phase::Active if drained && context.state.job(&slot.service).is_some() => {
+            format!(
+                "{} is being drained; the run may finish until the drain's deadline",
+                context.name(placement.node)
+            )
+        }
         Phase::Active if drained => {
             format!("{} is being drained, but no other node can take it now", context.name(placement.node))
         }
@@ -223,6 +229,9 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::
 
 /// Why a slot without a placement has none.
 pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
+    if context.state.job(&slot.service).is_some() && !context.state.wants(slot) {
+        return "the job has no run to start".to_owned();
+    }
     if !context.state.wants(slot) {
         return "it is not set to run".to_owned();
     }
@@ -261,6 +270,10 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
     let stuck = |slot: &SlotId| {
         if state.replica_sets.contains_key(&slot.service) {
             return state.drain_obstacle(slot);
+        }
+        // A run needs no other node: the drain waits for its end.
+        if state.job(&slot.service).is_some() {
+            return None;
         }
         let query = PlacementQuery::new(&context, slot, Purpose::Leave(node))?;
         if query.choose().is_some() {

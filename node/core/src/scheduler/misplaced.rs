@@ -33,7 +33,10 @@ pub fn misplaced(state: &State) -> Vec<Misplaced> {
     let occupancy = Occupancy::of(state, state.nodes.values(), |_| true);
     let judged = state.slots_with_services().filter_map(|(service, id, slot)| {
         let placement = slot.current().filter(|p| matches!(p.phase, Phase::Active))?;
-        let node = state.nodes.get(&placement.node).filter(|_| state.wants(id))?;
+        let node = state
+            .nodes
+            .get(&placement.node)
+            .filter(|_| state.wants(id) && state.job(&id.service).is_none())?;
         let fit = Fit::of(state, &occupancy, service?, Some(slot), None);
         let why = fit.violated_constraint(&occupancy.site(state, node)?)?;
         Some(Misplaced { slot: id.clone(), node: node.name.clone(), why })

@@ -22,13 +22,15 @@ pub(super) fn settled(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placem
     restartable(context, slot).filter(|_| !context.state.replica_sets.contains_key(&slot.service))
 }
 
-/// The placement that counts, if it is to run, its node is there, and it may be touched.
+/// The placement that counts, if it is to run, its node is there, and it may be touched. The run of a job is never
+/// restarted or moved.
 pub(super) fn restartable(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
     let placement = context.slot(slot)?.current()?;
     let settled = matches!(placement.phase, Phase::Active)
         && placement.session.is_some()
         && context.is_touchable(placement.node)
-        && context.state.wants(slot);
+        && context.state.wants(slot)
+        && context.state.job(&slot.service).is_none();
     settled.then(|| placement.clone())
 }
 
@@ -75,8 +77,9 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
         let Phase::Revoking { target, .. } = last.phase else { continue };
         let stays = target.is_some_and(|t| is_good(context, id, t, last.node));
         let waits = last.session.is_none() || older.iter().any(|p| matches!(p.phase, Phase::Active));
-        if stays || waits || !context.state.wants(id) || context.state.replica_sets.contains_key(&id.service)
-        {
+        let is_bound =
+            context.state.replica_sets.contains_key(&id.service) || context.state.job(&id.service).is_some();
+        if stays || waits || is_bound || !context.state.wants(id) {
             continue;
         }
         let choice = ask(context, id, Purpose::Leave(last.node))

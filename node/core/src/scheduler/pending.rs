@@ -46,7 +46,7 @@ impl PlacementQuery<'_> {
 
     pub(super) fn find_pending(&self) -> Option<Pending> {
         let may_wait = match self.spec().mode {
-            Mode::Exclusive => self.awaits_reports(),
+            Mode::Exclusive | Mode::Job => self.awaits_reports(),
             Mode::Replicated { .. } => self.is_first_placement(),
             Mode::Everywhere | Mode::Promotable(_) => false,
         };

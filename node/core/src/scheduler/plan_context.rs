@@ -291,6 +291,7 @@ impl<'a> PlanContext<'a> {
         let (count, nodes) = match service.spec.mode {
             _ if !service.wanted => (0, Vec::new()),
             Mode::Exclusive => (1, Vec::new()),
+            Mode::Job => (u64::from(service.wants_run()), Vec::new()),
             Mode::Replicated { count } => (u64::from(count), Vec::new()),
             Mode::Promotable(_) => {
                 let set = self.state.replica_sets.get(&service.spec.name);

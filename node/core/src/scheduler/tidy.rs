@@ -43,6 +43,10 @@ fn why_unwanted(context: &PlanContext<'_>, id: &SlotId) -> String {
         Mode::Everywhere => "the node no longer meets the service's requirements".to_owned(),
         Mode::Promotable(_) => "it is no longer a member of the service".to_owned(),
         Mode::Exclusive => "an exclusive service has one instance".to_owned(),
+        Mode::Job => {
+            let cancelled = service.job.as_ref().and_then(|job| job.current()?.cancelled.clone());
+            cancelled.unwrap_or_else(|| "its run was cancelled".to_owned())
+        }
     }
 }
 

@@ -18,6 +18,7 @@ pub use super::driver::postgres::{PostgresEntry, TlsEntry};
 pub use super::driver::unit::UnitEntry;
 pub use super::driver::vip::VipEntry;
 use super::duration::{Time, TimeRange};
+use super::job::{Missed, OnLost, Overlap};
 pub use super::mount::file::MountEntry;
 pub use super::port::PortEntry;
 pub use super::replication::RoleEntry;
@@ -57,6 +58,20 @@ table!(
         when_alone: Option<Choice<WhenAlone>>,
         /// Of a promotable service with `confirmed_by = 0`; default: 1 MiB.
         max_lag: Option<Size>,
+        /// Of a job: a cron expression; default: it runs only on request.
+        schedule: Option<String>,
+        /// Of a schedule; default: UTC.
+        zone: Option<String>,
+        /// Of a schedule; default: last.
+        missed: Option<Choice<Missed>>,
+        /// Of a job; default: none.
+        timeout: Option<Time>,
+        /// Of a job; default: skip.
+        overlap: Option<Choice<Overlap>>,
+        /// Of a job; default: give-up.
+        on_lost: Option<Choice<OnLost>>,
+        /// Of a job; default: 1, or 3 with `on_lost = "retry"`.
+        attempts: Option<u32>,
         /// Default: 50.
         priority: Option<u32>,
         /// Default: 30s.
@@ -104,12 +119,15 @@ pub enum ModeName {
     Everywhere,
     /// `count` copies of a database.
     Promotable,
+    /// Runs to completion.
+    Job,
 }
 
 impl Named for ModeName {
     const KEY: &'static str = "mode";
-    const NAMES: &'static [&'static str] = &["exclusive", "replicated", "everywhere", "promotable"];
-    const VALUES: &'static [Self] = &[Self::Exclusive, Self::Replicated, Self::Everywhere, Self::Promotable];
+    const NAMES: &'static [&'static str] = &["exclusive", "replicated", "everywhere", "promotable", "job"];
+    const VALUES: &'static [Self] =
+        &[Self::Exclusive, Self::Replicated, Self::Everywhere, Self::Promotable, Self::Job];
 }
 
 impl Named for OnQuorumLoss {
@@ -230,6 +248,8 @@ table!(
         name: Option<TaskName>,
         /// Whether it runs to its end before the tasks after it are started.
         once: bool,
+        /// The earlier tasks that it waits for; default: all.
+        after: Option<BTreeSet<TaskName>>,
         /// Default: always.
         restart: Option<Choice<Restart>>,
         /// Default: restart.

@@ -30,6 +30,8 @@ pub struct TaskSpec {
     pub role: Option<Box<RoleSpec>>,
     /// Files that are written before it is started.
     pub files: Vec<FileSpec>,
+    /// The earlier tasks that must be up before it is started. `None`: all of them.
+    pub after: Option<BTreeSet<TaskName>>,
 }
 
 impl TaskSpec {
@@ -47,6 +49,7 @@ impl TaskSpec {
             only_primary: false,
             role: None,
             files: Vec::new(),
+            after: None,
         }
     }
 
@@ -100,8 +103,11 @@ impl TaskSpec {
     /// The feature level that agents need to know all of it.
     #[must_use]
     pub fn features(&self) -> u32 {
+        if self.after.is_some() {
+            return features::LEVEL_13_CONTAINER_GROUPS;
+        }
         if !self.files.is_empty() {
-            return features::LEVEL_12_FILES;
+            return self.driver.features().max(features::LEVEL_12_FILES);
         }
         if self.lends_mounts() {
             return self.driver.features().max(features::LEVEL_7_CONTAINER_MOUNTS);

@@ -37,6 +37,7 @@ pub(super) fn wrong(path: impl Into<String>, problem: impl Into<String>, remedy:
 /// # Errors
 /// The first thing that is wrong.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    super::job::check(spec)?;
     super::port::check(spec)?;
     super::scale::check(spec)?;
     check_mode(spec)?;
@@ -57,11 +58,19 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     if spec.tasks.is_empty() || spec.tasks.len() > MAX_TASKS {
         return Err(wrong("task", format!("{} tasks", spec.tasks.len()), "declare 1 to 16 tasks"));
     }
-    if spec.tasks.iter().all(|task| task.restart == Restart::Once) {
+    if spec.mode != Mode::Job && spec.tasks.iter().all(|task| task.restart == Restart::Once) {
         return Err(wrong("task", "all tasks have once = true", "add a task that keeps running"));
     }
     let mut names = BTreeSet::new();
     for task in &spec.tasks {
+        if let Some(other) = task.after.iter().flatten().find(|other| !names.contains(other)) {
+            let problem = format!("'{other}' is not an earlier task of the service");
+            return Err(wrong(
+                format!("task.{}.after", task.name),
+                problem,
+                "declare that task before this one",
+            ));
+        }
         if !names.insert(&task.name) {
             return Err(wrong(
                 "task.name",
@@ -83,12 +92,14 @@ fn check_mode(spec: &ServiceSpec) -> Result<(), SpecError> {
             format!("{count} is out of range"),
             "use 1 to 1000; to stop the service, use 'service stop'",
         )),
-        Mode::Exclusive if spec.on_quorum_loss != super::OnQuorumLoss::Stop => Err(wrong(
+        Mode::Exclusive | Mode::Job if spec.on_quorum_loss != super::OnQuorumLoss::Stop => Err(wrong(
             "on_quorum_loss",
             "an exclusive service always stops without quorum",
             "remove the key, or use mode = \"replicated\"",
         )),
-        Mode::Exclusive | Mode::Replicated { .. } | Mode::Everywhere | Mode::Promotable(_) => Ok(()),
+        Mode::Exclusive | Mode::Job | Mode::Replicated { .. } | Mode::Everywhere | Mode::Promotable(_) => {
+            Ok(())
+        }
     }
 }
 

@@ -16,6 +16,7 @@ mod files;
 mod hooks;
 mod host_reports;
 mod images;
+mod jobs;
 mod leases;
 mod needs;
 mod nodes;
@@ -287,9 +288,10 @@ impl State {
             Command::Bearer(command) => self.change_bearers(command, events),
             Command::Hook(command) => self.change_hooks(command, events),
             Command::Scaling { service, command } => self.change_scaling(service, command, events),
-            Command::FilesChanged { node, slot, generation: g } => {
-                self.files_changed(*node, slot, *g, events)
+            Command::FilesChanged { node: n, slot: s, generation: g } => {
+                self.files_changed(*n, s, *g, events)
             }
+            Command::Job { service, command } => self.change_job(service, *command, events),
             Command::IfUnchanged { since, command } => self.run_if_unchanged(*since, command, events),
         }
     }

@@ -106,6 +106,7 @@ impl Command {
             Self::IfUnchanged { .. } => Some(LEVEL_11_CONDITIONS),
             Self::Scaling { .. } => Some(LEVEL_12_AUTOSCALING),
             Self::FilesChanged { .. } => Some(LEVEL_12_FILES),
+            Self::Job { .. } => Some(LEVEL_13_JOBS),
             _ => None,
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::image::{Pins, Version};
+use super::job::Job;
 use super::slot::Placement;
 use crate::id::Revision;
 use crate::spec::{FileSpec, ServiceSpec};
@@ -34,6 +35,8 @@ pub struct Service {
     pub wanted: bool,
     /// An operator has set the count of an autoscaled service.
     pub is_scaling_paused: bool,
+    /// The runs of a job; present exactly if `spec` is a job.
+    pub job: Option<Box<Job>>,
     /// It is removed as soon as nothing of it is left.
     pub removing: bool,
     /// The revision that made this declaration: neither a scale nor a way back to it changes that. 0 where older agents
@@ -70,10 +73,11 @@ pub enum Halt {
 }
 
 impl Service {
-    /// Whether an instance runs another declaration, or is to be started anew.
+    /// Whether an instance runs another declaration, or is to be started anew. The run of a job finishes with the version
+    /// that it started with.
     #[must_use]
     pub fn is_outdated(&self, placement: &Placement) -> bool {
-        placement.generation.0 < self.rollout.0 || self.runs_former(placement)
+        self.job.is_none() && (placement.generation.0 < self.rollout.0 || self.runs_former(placement))
     }
 
     /// Whether an instance runs other tasks than the current spec has.

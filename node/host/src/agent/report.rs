@@ -43,7 +43,9 @@ impl Report {
         let (instance, generation, state, reason) = match self {
             Self::Observed(seen) => (&seen.slot, seen.generation, seen.state, seen.message.as_deref()),
             Self::Stopped(Stopped { slot, generation, why, .. }) => match why {
-                StopCause::Revoked => (slot, *generation, InstanceState::Stopped, None),
+                StopCause::Revoked | StopCause::Finished(_) => {
+                    (slot, *generation, InstanceState::Stopped, None)
+                }
                 StopCause::Killed { message } => {
                     (slot, *generation, InstanceState::Stopped, Some(message.as_str()))
                 }

@@ -41,6 +41,10 @@ pub(super) fn task_to_proto(task: &TaskSpec) -> v1::TaskSpec {
         only_primary: task.only_primary,
         role: task.role.as_deref().map(role_to_proto),
         files: task.files.iter().map(file_to_proto).collect(),
+        after: task
+            .after
+            .as_ref()
+            .map(|names| v1::TaskNames { names: names.iter().map(ToString::to_string).collect() }),
     }
 }
 
@@ -167,6 +171,10 @@ pub(super) fn task_from_proto(task: v1::TaskSpec) -> Result<TaskSpec, DecodeErro
         on_failure: on_failure_from_proto(task.on_failure)?,
         only_primary: task.only_primary,
         role: task.role.map(role_from_proto).transpose()?,
+        after: task
+            .after
+            .map(|after| after.names.iter().map(|name| task_name(name, "task.after")).collect())
+            .transpose()?,
         files: task.files.into_iter().map(file_from_proto).collect::<Result<_, _>>()?,
     })
 }

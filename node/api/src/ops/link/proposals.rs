@@ -10,6 +10,7 @@ use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_core::state::fence::FenceCommand;
 use muster_core::state::hook::HookCommand;
+use muster_core::state::job::JobCommand;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::scaling::ScalingCommand;
@@ -40,22 +41,14 @@ fn origin(command: &Command) -> Origin {
         Command::HoldSecretKey { node, .. } | Command::FilesChanged { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
         Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
-        Command::Hook(HookCommand::Progress { .. }) => Origin::Leader,
-        Command::Scaling { command: ScalingCommand::Set { .. }, .. } => Origin::Leader,
-        Command::Scaling { command: ScalingCommand::Resume, .. } => Origin::Caller,
+        Command::Hook(HookCommand::Progress { .. })
+        | Command::Scaling { command: ScalingCommand::Set { .. }, .. }
+        | Command::Job { command: JobCommand::Fire(_), .. } => Origin::Leader,
+        Command::Scaling { .. } | Command::Job { .. } => Origin::Caller,
         // The wrapper must not let a node propose a command that it could not propose alone.
         Command::IfUnchanged { command, .. } if origin(command) == Origin::Leader => Origin::Leader,
         Command::IfUnchanged { .. } | Command::Bearer(_) | Command::Hook(_) => Origin::Caller,
-        Command::Promotion { command, .. } => match command {
-            PromotionCommand::Report { node, .. } | PromotionCommand::PrimaryExited { node, .. } => {
-                Origin::Node(*node)
-            }
-            PromotionCommand::Advance => Origin::Leader,
-            PromotionCommand::Switchover { .. }
-            | PromotionCommand::Promote { .. }
-            | PromotionCommand::Reinit { .. }
-            | PromotionCommand::PauseFailover(_) => Origin::Caller,
-        },
+        Command::Promotion { command, .. } => origin_of_promotion(command),
         // A member of Raft asks for another node too, when that one has asked it.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)
@@ -101,6 +94,19 @@ fn origin(command: &Command) -> Origin {
         | Command::Lease(LeaseCommand::Retime(_) | LeaseCommand::Settle(_))
         | Command::Fence(FenceCommand::Finish { .. } | FenceCommand::WatchdogExpired(_))
         | Command::ApplyPlan(_) => Origin::Leader,
+    }
+}
+
+fn origin_of_promotion(command: &PromotionCommand) -> Origin {
+    match command {
+        PromotionCommand::Report { node, .. } | PromotionCommand::PrimaryExited { node, .. } => {
+            Origin::Node(*node)
+        }
+        PromotionCommand::Advance => Origin::Leader,
+        PromotionCommand::Switchover { .. }
+        | PromotionCommand::Promote { .. }
+        | PromotionCommand::Reinit { .. }
+        | PromotionCommand::PauseFailover(_) => Origin::Caller,
     }
 }
 

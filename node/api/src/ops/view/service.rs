@@ -105,6 +105,7 @@ impl View<'_> {
     fn wanted(&self, service: &Service) -> usize {
         match service.spec.mode {
             Mode::Exclusive => 1,
+            Mode::Job => usize::from(service.wants_run()),
             Mode::Replicated { count } | Mode::Promotable(Replication { count, .. }) => {
                 usize::try_from(count).unwrap_or(usize::MAX)
             }

@@ -28,13 +28,14 @@ impl From<&ServiceSpec> for ServiceEntry {
         let (mode, count) = match spec.mode {
             Mode::Exclusive => (ModeName::Exclusive, None),
             Mode::Replicated { count } => (ModeName::Replicated, Some(count)),
+            Mode::Job => (ModeName::Job, None),
             Mode::Everywhere => (ModeName::Everywhere, None),
             Mode::Promotable(replication) => (ModeName::Promotable, Some(replication.count)),
         };
         let replication =
             if let Mode::Promotable(replication) = spec.mode { Some(replication) } else { None };
         let enforcement = unless(spec.enforcement, &base.enforcement).filter(|_| spec.mode.needs_lease());
-        Self {
+        let mut entry = Self {
             name: Some(spec.name.clone()),
             mode: Some(Choice(mode)),
             count,
@@ -61,7 +62,12 @@ impl From<&ServiceSpec> for ServiceEntry {
             scale: spec.scale.as_ref().map(Into::into),
             port: spec.named_ports.iter().map(Into::into).collect(),
             task: spec.tasks.iter().map(task).collect(),
+            ..Self::default()
+        };
+        if let Some(job) = &spec.job {
+            job.print(&mut entry);
         }
+        entry
     }
 }
 
@@ -118,6 +124,7 @@ fn task(spec: &TaskSpec) -> TaskEntry {
         role: spec.role.as_deref().map(Into::into),
         health: spec.health.as_ref().map(health),
         files: spec.files.iter().map(Into::into).collect(),
+        after: spec.after.clone(),
         ..TaskEntry::default()
     };
     spec.driver.print(&mut entry);

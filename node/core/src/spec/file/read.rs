@@ -7,6 +7,7 @@ use super::{
     HealthEntry, ModeName, PlacementEntry, PortEntry, PreferEntry, RestartEntry, ScaleEntry, ServiceEntry,
     ServiceFile, TaskEntry, UpdateEntry,
 };
+use crate::spec::job::{JobSpec, not_restarted};
 use crate::spec::replication::{DEFAULT_COUNT, Replication};
 use crate::spec::validate::{SpecError, check, wrong};
 use crate::spec::{
@@ -45,9 +46,10 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
 
     fn try_from(entry: ServiceEntry) -> Result<Self, SpecError> {
         let mode = mode(&entry)?;
+        let job = JobSpec::read(&entry, mode)?;
         let name = entry.name.ok_or_else(|| missing("name", "add name = \"...\""))?;
         let tasks =
-            entry.task.into_iter().enumerate().map(|(at, t)| task(at, t)).collect::<Result<_, _>>()?;
+            entry.task.into_iter().enumerate().map(|(at, t)| task(at, t, mode)).collect::<Result<_, _>>()?;
         let base = Self::with_defaults(name, mode, tasks);
         let named_ports: Vec<_> = entry.port.into_iter().map(PortEntry::read).collect::<Result<_, _>>()?;
         let spec = Self {
@@ -73,6 +75,7 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
                 .collect(),
             named_ports,
             scale: entry.scale.map(ScaleEntry::read).transpose()?,
+            job,
             restart: restart(&entry.restart),
             update: update(&entry.update),
             ..base
@@ -98,6 +101,14 @@ fn mode(entry: &ServiceEntry) -> Result<Mode, SpecError> {
                 max_lag: entry.max_lag.map_or(base.max_lag, |size| size.0),
                 ..base
             })
+        }
+        (ModeName::Job, None | Some(1)) => Mode::Job,
+        (ModeName::Job, Some(_)) => {
+            return Err(wrong(
+                "count",
+                "a job never runs twice at once",
+                "remove it, and declare one job for each part of the work",
+            ));
         }
         (ModeName::Exclusive | ModeName::Everywhere, Some(_)) => {
             return Err(wrong(
@@ -171,7 +182,7 @@ fn update(entry: &UpdateEntry) -> UpdatePolicy {
     }
 }
 
-fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
+fn task(at: usize, mut entry: TaskEntry, mode: Mode) -> Result<TaskSpec, SpecError> {
     let name = entry
         .name
         .take()
@@ -179,6 +190,8 @@ fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
     let driver = Driver::read(&format!("task.{name}"), &mut entry)?;
     let health = entry.health.map(|h| health(&format!("task.{name}.health"), h, &driver)).transpose()?;
     let restart = match (entry.once, entry.restart) {
+        (_, Some(_)) if mode == Mode::Job => return Err(not_restarted(format!("task.{name}.restart"))),
+        (false, None) if mode == Mode::Job => Restart::Once,
         (false, restart) => restart.map_or(Restart::Always, |choice| choice.0),
         (true, None) => Restart::Once,
         (true, Some(_)) => {
@@ -196,7 +209,20 @@ fn task(at: usize, mut entry: TaskEntry) -> Result<TaskSpec, SpecError> {
     let only_primary = entry.only.is_some();
     let at = format!("task.{name}.files");
     let files = entry.files.into_iter().map(|file| file.read(&at)).collect::<Result<_, _>>()?;
-    Ok(TaskSpec { name, driver, health, needs, mounts, restart, on_failure, only_primary, role, files })
+    let after = entry.after;
+    Ok(TaskSpec {
+        name,
+        driver,
+        health,
+        needs,
+        mounts,
+        restart,
+        on_failure,
+        only_primary,
+        role,
+        files,
+        after,
+    })
 }
 
 fn health(path: &str, entry: HealthEntry, driver: &Driver) -> Result<HealthSpec, SpecError> {

@@ -21,6 +21,7 @@ impl State {
             |token: &TokenGrant| TokenGrant { expires: to.plus(token.expires.since(wrong)), ..token.clone() };
         self.tokens = valid.map(|token| (token.id.clone(), shift(token))).collect();
         self.restart_future_timers();
+        self.restart_future_schedules();
         // A pause keeps its remaining time too.
         if let Some(pause) = &mut self.pause {
             pause.window.until = to.plus(pause.window.until.since(wrong));

@@ -37,6 +37,7 @@ impl State {
             | Command::RollbackTo { service, .. }
             | Command::ClearFailures { service }
             | Command::Scaling { service, .. }
+            | Command::Job { service, .. }
             | Command::Promotion { service, .. } => service,
             _ => {
                 let why = "this operation cannot depend on a revision".to_owned();

@@ -75,7 +75,10 @@ impl State {
         };
         let runs_elsewhere = |p: &Placement| p.node != from && p.is_running();
         let is_served = self.slots.get(slot).is_some_and(|slot| slot.placements.iter().any(runs_elsewhere));
-        if service.spec.mode == Mode::Everywhere || is_served || self.failovers.open.contains_key(slot) {
+        if matches!(service.spec.mode, Mode::Everywhere | Mode::Job)
+            || is_served
+            || self.failovers.open.contains_key(slot)
+        {
             return;
         }
         let record = FailoverRecord {
@@ -196,8 +199,10 @@ impl State {
     fn drill_instance(&mut self, slot: &SlotId, to: NodeId, events: &mut Vec<Event>) -> Applied {
         let running = self.slots.get(slot).filter(|slot| slot.placements.len() == 1).and_then(Slot::current);
         let running = running.filter(|placement| placement.is_running() && placement.node != to);
-        let is_bound =
-            matches!(self.existing_service(&slot.service)?.spec.mode, Mode::Everywhere | Mode::Promotable(_));
+        let is_bound = matches!(
+            self.existing_service(&slot.service)?.spec.mode,
+            Mode::Everywhere | Mode::Promotable(_) | Mode::Job
+        );
         let Some((from, generation)) = running.filter(|_| !is_bound).map(|p| (p.node, p.generation)) else {
             return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
         };

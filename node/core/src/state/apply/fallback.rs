@@ -39,7 +39,7 @@ impl State {
     pub(super) fn set_fallback(&mut self, name: &ServiceName, fallback: Option<Revision>) {
         let Some(service) = self.services.get(name).filter(|_| fallback.is_some()) else { return };
         let instances = match service.spec.mode {
-            Mode::Exclusive => 1,
+            Mode::Exclusive | Mode::Job => 1,
             Mode::Replicated { count } => count,
             Mode::Promotable(replication) => replication.count,
             Mode::Everywhere => u32::try_from(self.slots_of(name).count()).unwrap_or(u32::MAX),

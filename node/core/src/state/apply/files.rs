@@ -13,6 +13,7 @@ impl State {
     #[must_use]
     pub fn may_restart_for_files(&self, service: &Service) -> bool {
         service.wanted
+            && service.job.is_none()
             && service.spec.files().any(|file| file.is_template && !file.is_live())
             && !service.is_paused()
             && !self.has_outdated(service)

@@ -141,13 +141,16 @@ impl State {
         }
         let held = self.slots.get(slot).map_or(&[][..], |s| &s.placements);
         let refused = match service.spec.mode {
-            Mode::Exclusive if slot.index != 0 => "an exclusive service has only one slot",
-            Mode::Exclusive if !held.is_empty() => "the slot is occupied",
+            Mode::Exclusive | Mode::Job if slot.index != 0 => "an exclusive service has only one slot",
+            Mode::Exclusive | Mode::Job if !held.is_empty() => "the slot is occupied",
+            Mode::Job if !service.wants_run() => "the job has no run to start",
             _ if self.fencing.holds.contains_key(slot) => "the slot waits for the fence of its previous host",
-            Mode::Exclusive if service.spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() => {
+            Mode::Exclusive | Mode::Job
+                if service.spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() =>
+            {
                 "the node has no watchdog"
             }
-            Mode::Exclusive if !service.spec.is_enforced_by(session.enforcement) => {
+            Mode::Exclusive | Mode::Job if !service.spec.is_enforced_by(session.enforcement) => {
                 "the node has no kernel enforcement of its lease"
             }
             Mode::Promotable(_) if !held.is_empty() => "the slot is occupied",
@@ -169,7 +172,7 @@ impl State {
             {
                 "the slot was already placed by this plan"
             }
-            Mode::Exclusive | Mode::Replicated { .. } | Mode::Everywhere => return Ok(()),
+            Mode::Exclusive | Mode::Job | Mode::Replicated { .. } | Mode::Everywhere => return Ok(()),
         };
         Err(refused.into())
     }
@@ -209,6 +212,7 @@ impl State {
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         let event = self.instance_event(EventKind::InstancePlaced, slot, target.node, message);
         events.push(event.with("generation", self.revision).with("reason", reason));
+        self.begin_attempt(slot, target.node);
         self.pin_member(slot, target.node);
         self.record_placement(slot, target.node);
         // It may have been the last one that could be started anew.
@@ -293,6 +297,7 @@ impl State {
         to: Option<NodeId>,
         events: &mut Vec<Event>,
     ) -> Applied {
+        self.check_is_no_job(&slot.service, "moved")?;
         if self.existing_service(&slot.service)?.spec.mode.is_promotable() {
             return self.replace_member(slot, to, events);
         }

@@ -62,10 +62,12 @@ impl State {
         let id = inputs.copy.unwrap_or(cluster.id);
         self.cluster = Some(crate::state::Cluster { id, incarnation: Incarnation(inputs.base.0), ..cluster });
         self.end_old_sessions()?;
+        self.abandon_runs();
         let me = self.become_only_voter(&inputs)?;
         self.replace_trust(&inputs.authority)?;
         if inputs.copy.is_some() {
             self.isolate_copy(me)?;
+            self.resume_schedules(restore.source_time);
         } else if inputs.is_same_host {
             self.release_holds_of(me, "the host was recovered", &mut Vec::new());
         }

@@ -152,6 +152,7 @@ impl State {
                 unknown.join(", ")
             )));
         }
+        self.resume_schedules(restore.source_time);
         self.restore = Some(Arc::new(Restore { finished: Some(self.now), ..restore }));
         events.push(self.event(EventKind::RestoreFinished, "the disaster recovery is finished".to_owned()));
         Ok(Effect::TOPOLOGY)

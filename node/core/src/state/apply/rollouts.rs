@@ -176,13 +176,14 @@ impl State {
         let pins = std::mem::replace(&mut service.pins, pins);
         service.is_scaling_paused &= restored.scale.is_some();
         let bad = std::mem::replace(&mut service.spec, Arc::new(restored));
-        service.former.push(Former { spec: bad, pins, made, left: false });
+        service.former.push(Former { spec: Arc::clone(&bad), pins, made, left: false });
         service.former.iter_mut().skip(at).for_each(|former| former.left = true);
         service.declared = now;
         service.made = if restored_made.0 > 0 { restored_made } else { now };
         service.rollout = rollout;
         let halt = why.map(|why| Halt::Reverted(why.into()));
         service.progress = Progress { halt, ..Progress::default() };
+        self.follow_job_spec(name, Some(&bad));
         self.forget_failures(name);
         let because = why.map(|why| format!(": {why}")).unwrap_or_default();
         let message = format!("service {name} was reverted to its previous version{because}");

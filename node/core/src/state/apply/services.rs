@@ -117,19 +117,20 @@ impl State {
                 wanted: true,
                 removing: false,
                 is_scaling_paused: false,
+                job: None,
                 made,
                 former: Vec::new(),
                 annotations: imbl::OrdMap::new(),
                 created: now,
             };
-            self.services.insert(name, Arc::new(service));
-            return;
+            self.services.insert(name.clone(), Arc::new(service));
+            return self.follow_job_spec(&name, None);
         };
         let rollout = service.spec.needs_rollout(&spec);
         let before = Arc::clone(&service.spec);
         let pins = std::mem::replace(&mut service.pins, pins);
         service.former.push(Former {
-            spec: before,
+            spec: Arc::clone(&before),
             pins,
             made: made_before.unwrap_or_default(),
             left: false,
@@ -141,6 +142,7 @@ impl State {
         service.progress.fallback = unfinished;
         let fallback = if rollout { fallback } else { unfinished };
         self.forget_former(&name, fallback);
+        self.follow_job_spec(&name, Some(&before));
         if rollout {
             self.begin_rollout(&name, runs_since, true);
             self.set_fallback(&name, fallback);
@@ -177,6 +179,7 @@ impl State {
             name,
             format!("service {name} is being removed"),
         ));
+        self.cancel_runs(name, None, "the job is being removed", events);
         self.drop_vacant_slots(name);
         self.finish_removal(name, events);
         Ok(Effect::TOPOLOGY)
@@ -235,6 +238,7 @@ impl State {
             (EventKind::ServiceStopped, "stopped")
         };
         if !wanted {
+            self.cancel_runs(name, None, "the job was stopped", events);
             self.drop_vacant_slots(name);
         }
         events.push(self.service_event(kind, name, format!("service {name} is being {verb}")));
@@ -242,6 +246,7 @@ impl State {
     }
 
     pub(super) fn restart_service(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
+        self.check_is_no_job(name, "restarted")?;
         let service = self.existing_service(name)?;
         let unfinished = self.unfinished_fallback(service).map(|_| service.progress.clone());
         self.begin_rollout(name, None, false);
@@ -271,7 +276,9 @@ impl State {
             Mode::Promotable(replication) => {
                 (replication.count, Mode::Promotable(Replication { count, ..replication }))
             }
-            Mode::Exclusive | Mode::Everywhere => return Err(Refusal::NotReplicated(name.clone())),
+            Mode::Exclusive | Mode::Everywhere | Mode::Job => {
+                return Err(Refusal::NotReplicated(name.clone()));
+            }
         };
         if count > MAX_COUNT {
             return Err(Refusal::Limit { what: "instances of a service", limit: MAX_COUNT as usize });

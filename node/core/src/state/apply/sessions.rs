@@ -14,6 +14,7 @@ use crate::scheduler::plan::Plan;
 use crate::spec::{HostPath, Mode, Replication};
 use crate::state::failover::FailoverCause;
 use crate::state::image::is_pulling;
+use crate::state::job::{RunOutcome, RunResult};
 use crate::state::node::{Lost, LostCause};
 use crate::state::service::Service;
 use crate::state::session::Session;
@@ -233,6 +234,7 @@ impl State {
     fn has_unplaced_slot(&self, service: &Service) -> bool {
         let wanted = match service.spec.mode {
             Mode::Exclusive => 1,
+            Mode::Job => usize::from(service.wants_run()),
             Mode::Replicated { count } | Mode::Promotable(Replication { count, .. }) => {
                 usize::try_from(count).unwrap_or(usize::MAX)
             }
@@ -301,6 +303,13 @@ impl State {
                 self.instance_event(EventKind::InstanceLost, &slot, node, message)
                     .with("generation", generation),
             );
+            if self.job(&slot.service).is_some() {
+                let result = RunResult::new(
+                    RunOutcome::Lost,
+                    "its node was lost, so it is unknown whether the work was done",
+                );
+                self.end_attempt(&slot, node, result, events);
+            }
             if let Some(fence) = fence {
                 self.hold_slot(&slot, &session, fence, events);
             }

@@ -22,9 +22,16 @@ impl State {
         }
         let on_trial = self.is_trial(&stopped.slot.service, Some(&placement));
         self.forget_placement(&stopped.slot, stopped.generation);
+        if self.job(&stopped.slot.service).is_some() {
+            self.stop_attempt(stopped, &placement, events);
+            self.finish_removal(&stopped.slot.service, events);
+            return Ok(Effect::TOPOLOGY);
+        }
         let name = self.name_of(stopped.node);
         let in_order = match &stopped.why {
-            StopCause::Revoked => Some(format!("instance {} stopped on {name}", stopped.slot)),
+            StopCause::Revoked | StopCause::Finished(_) => {
+                Some(format!("instance {} stopped on {name}", stopped.slot))
+            }
             StopCause::Killed { message } => {
                 Some(format!("instance {} stopped on {name}: {message}", stopped.slot))
             }

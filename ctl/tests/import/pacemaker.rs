@@ -63,19 +63,14 @@ fn a_group_is_a_service_with_ordered_tasks() {
         "restart": {"attempts": 1, "window": "10m"},
         "task": [
             {"name": "db", "mounts": mounts, "health": {"notify": true, "start_timeout": "1m30s"},
-             "ocf": {"agent": "test:mysql", "parameters": {"datadir": "/srv/db"}, "interval": "1m"}},
+             "ocf": {"agent": "test:mysql", "parameters": {"datadir": "/srv/db"}, "interval": "1m",
+                     "monitor_timeout": "7s"}},
             {"name": "php", "mounts": mounts, "unit": {"name": "php8.2-fpm.service"}},
             {"name": "ip", "vip": {"address": "10.0.0.50", "interface": "eth1", "prefix_length": 24}},
         ],
     });
     assert_eq!(imported.service("shop"), &expected);
-    imported.assert_comments(&[
-        "pcs cluster stop --all",
-        "future=1",
-        "arp_count=3",
-        "op monitor: timeout=7s",
-        "mask php8.2",
-    ]);
+    imported.assert_comments(&["pcs cluster stop --all", "future=1", "arp_count=3", "mask php8.2"]);
 }
 
 #[test]

@@ -22,6 +22,8 @@ use crate::foreground::{ForegroundError, after, failed, told};
 use muster_base::clock;
 use muster_base::notify;
 
+/// The variable that holds the time limit of `monitor` in milliseconds, if the service sets one.
+pub const MONITOR_TIMEOUT: &str = "MUSTER_MONITOR_TIMEOUT_MS";
 /// Where an agent does not say how long an action may take, and how often it is to look.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -59,6 +61,10 @@ pub fn run(
         reloads: Reloads::listen(said),
         meta: MetaData::default(),
         interval: Duration::ZERO,
+        monitor_timeout: std::env::var(MONITOR_TIMEOUT)
+            .ok()
+            .and_then(|ms| ms.parse().ok())
+            .map(Duration::from_millis),
         stop_time,
         said,
         stops: false,
@@ -103,6 +109,7 @@ struct Agent {
     reloads: Reloads,
     meta: MetaData,
     interval: Duration,
+    monitor_timeout: Option<Duration>,
     stop_time: Duration,
     said: fn(&str),
     /// A stop is under way, and another one changes nothing.
@@ -181,6 +188,13 @@ impl Agent {
                         Some(ExitHow::Code(NOT_RUNNING)) => {
                             return Err(Halt::Ended("the resource is no longer running".to_owned()));
                         }
+                        None => {
+                            let time = self.time_of("monitor");
+                            let why = format!(
+                                "monitor timed out after {time:?}; if it needs longer, set monitor_timeout"
+                            );
+                            return Err(Halt::Ended(why));
+                        }
                         how => return Err(Halt::Ended(failure("monitor", how))),
                     }
                     looked = clock::monotonic();
@@ -227,7 +241,11 @@ impl Agent {
     fn time_of(&self, action: &str) -> Duration {
         let time = self.meta.action(action).and_then(|action| action.timeout);
         let advised = time.filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT);
-        if action == "stop" { advised.max(self.stop_time) } else { advised }
+        match action {
+            "stop" => advised.max(self.stop_time),
+            "monitor" => self.monitor_timeout.unwrap_or(advised),
+            _ => advised,
+        }
     }
 
     fn begin(&self, action: &str, output: &impl AsFd) -> Result<Pid, Halt> {

@@ -103,7 +103,7 @@ fn ocf(
     if interval.is_none() {
         draft.notes.push(format!("changed: {id} is monitored at the interval that its agent recommends"));
     }
-    Ok(OcfEntry { agent: Some(agent), parameters, interval })
+    Ok(OcfEntry { agent: Some(agent), parameters, interval, monitor_timeout: operations.timeout("monitor") })
 }
 
 fn vip(parameters: &Settings<'_>, notes: &mut Vec<String>) -> Result<VipEntry, String> {

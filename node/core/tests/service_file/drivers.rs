@@ -108,6 +108,7 @@ fn units_and_agents_that_there_can_not_be_are_named() {
         ("ocf]\nagent = 'heartbeat:../redis'", "'heartbeat:../redis' is not a valid resource agent name"),
         ("ocf]\nagent = 'redis'\nparameters = { 'a b' = 'c' }", "'a b' is not a valid parameter name"),
         ("ocf]\nagent = 'redis'\ninterval = '8d'", "interval"),
+        ("ocf]\nagent = 'redis'\nmonitor_timeout = '8d'", "monitor_timeout"),
     ] {
         let error = read(&with_table(table)).unwrap_err();
         assert!(error.contains(message), "{table}: {error}");
@@ -274,7 +275,9 @@ fn a_sandbox_is_read_printed_and_checked() {
     for (text, expected) in [
         (file("capability_bounding_set = []"), "capability_bounding_set = []"),
         (file("system_call_filter = ['@system-service', '~@mount:EPERM']"), "~@mount:EPERM"),
+        (file("private_users = true\nproc_subset = 'pid'"), "private_users = true"),
         (task("[service.task.unit]\nname = 'a'\nsandbox = false"), "sandbox = false"),
+        (task("[service.task.ocf]\nagent = 'redis'\nmonitor_timeout = '2m'"), "monitor_timeout = \"2m\""),
     ] {
         let specs = read(&text).unwrap();
         let printed =
@@ -290,6 +293,7 @@ fn a_sandbox_is_read_printed_and_checked() {
     for keys in [
         "capability_bounding_set = ['CAP_FLY']",
         "protect_system = 'no'",
+        "proc_subset = 'all'",
         "read_only_paths = ['etc']",
         "read_write_paths = ['/a/../b']",
         "bind_paths = ['/a:b']",

@@ -7,6 +7,7 @@ use muster_guard::protocol as guard;
 
 use super::StartOrder;
 use super::under_guard::environment;
+use muster_runners::ocf::MONITOR_TIMEOUT;
 use muster_runners::reload_socket;
 
 /// What the guard is told to run; `muster`: this host's program. Parameters reach an agent as variables.
@@ -18,9 +19,11 @@ pub(super) fn work(ocf: &OcfSpec, order: &StartOrder, muster: &Path) -> guard::T
     let parameters = parameters.map(|(name, value)| (format!("OCF_RESKEY_{name}"), value.as_str().into()));
     let instance = format!("{}-{}-{}", order.id.slot.service, order.id.slot.index, order.id.task);
     let instance = ("OCF_RESOURCE_INSTANCE".to_owned(), instance.into());
+    let timeout =
+        ocf.monitor_timeout.map(|time| (MONITOR_TIMEOUT.to_owned(), time.as_millis().to_string().into()));
     guard::TaskSpec {
         argv: argv.into_iter().chain(interval).chain([stop]).collect(),
-        env: environment(order, parameters.chain([instance, reload_socket::variable(order)])),
+        env: environment(order, parameters.chain([instance, reload_socket::variable(order)]).chain(timeout)),
         // It has the agent stop the others.
         kill_mode: guard::KillMode::Main,
         ..guard::TaskSpec::default()

@@ -111,7 +111,7 @@ pub fn secret_name() -> impl Strategy<Value = SecretName> {
 fn sandbox() -> impl Strategy<Value = Box<SandboxSpec>> {
     use prop::collection::vec;
     let parts =
-        (vec(any::<bool>(), 14), vec(option::of(texts()), 2), vec(texts(), 9), vec(option::of(text()), 5));
+        (vec(any::<bool>(), 15), vec(option::of(texts()), 2), vec(texts(), 9), vec(option::of(text()), 6));
     let all = parts.prop_map(|(flags, sets, lists, values)| {
         Box::new(SandboxSpec {
             no_new_privileges: flags[0],
@@ -120,6 +120,8 @@ fn sandbox() -> impl Strategy<Value = Box<SandboxSpec>> {
             protect_system: values[0].clone(),
             protect_home: values[1].clone(),
             protect_proc: values[2].clone(),
+            proc_subset: values[5].clone(),
+            private_users: flags[14],
             private_tmp: flags[1],
             private_devices: flags[2],
             protect_kernel_tunables: flags[3],
@@ -305,8 +307,11 @@ fn task() -> impl Strategy<Value = TaskSpec> {
     );
     let unit = (text(), any::<bool>())
         .prop_map(|(name, sandbox)| Driver::Unit(UnitSpec::new(name).with_sandbox(sandbox)));
-    let ocf = (text(), text_map(), option::of(time()))
-        .prop_map(|(agent, parameters, interval)| Driver::Ocf(OcfSpec::new(agent, parameters, interval)));
+    let ocf = (text(), text_map(), option::of(time()), option::of(time())).prop_map(
+        |(agent, parameters, interval, timeout)| {
+            Driver::Ocf(OcfSpec::new(agent, parameters, interval).with_monitor_timeout(timeout))
+        },
+    );
     let container = container().prop_map(|container| Driver::Container(Box::new(container)));
     let postgres = crate::promotion_strategy::postgres().prop_map(|spec| Driver::Postgres(Box::new(spec)));
     let driver =

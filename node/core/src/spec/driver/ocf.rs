@@ -45,6 +45,8 @@ pub struct OcfSpec {
     pub parameters: BTreeMap<String, String>,
     /// How often the agent looks whether it is well; none: as the agent advises.
     pub interval: Option<Duration>,
+    /// The time limit of a `monitor` action. Default: the one in the agent's meta-data.
+    pub monitor_timeout: Option<Duration>,
     needs: [HostPath; 1],
 }
 
@@ -57,6 +59,8 @@ table!(
         parameters: BTreeMap<String, Parameter>,
         /// Default: as the agent advises.
         interval: Option<Time>,
+        /// Default: the timeout in the agent's meta-data.
+        monitor_timeout: Option<Time>,
     }
 );
 
@@ -72,7 +76,8 @@ impl OcfEntry {
         let agent = agent.strip_prefix("ocf:").unwrap_or(&agent).to_owned();
         let agent = if agent.contains(':') { agent } else { format!("{USUAL_PROVIDER}:{agent}") };
         let parameters = self.parameters.into_iter().map(|(name, value)| (name, value.0)).collect();
-        Ok(OcfSpec::new(agent, parameters, self.interval.map(|time| time.0)))
+        let ocf = OcfSpec::new(agent, parameters, self.interval.map(|time| time.0));
+        Ok(ocf.with_monitor_timeout(self.monitor_timeout.map(|time| time.0)))
     }
 }
 
@@ -81,7 +86,13 @@ impl OcfSpec {
     #[must_use]
     pub fn new(agent: String, parameters: BTreeMap<String, String>, interval: Option<Duration>) -> Self {
         let needs = [HostPath::Exists(format!("{AGENTS}/{}", agent.replace(':', "/")))];
-        Self { agent, parameters, interval, needs }
+        Self { agent, parameters, interval, monitor_timeout: None, needs }
+    }
+
+    /// The same agent with this time limit for its `monitor` action.
+    #[must_use]
+    pub fn with_monitor_timeout(self, monitor_timeout: Option<Duration>) -> Self {
+        Self { monitor_timeout, ..self }
     }
 
     /// `PROVIDER:AGENT`.
@@ -105,7 +116,7 @@ impl DriverTable for OcfSpec {
     }
 
     fn features(&self) -> u32 {
-        features::LEVEL_6_DRIVERS
+        if self.monitor_timeout.is_some() { features::LEVEL_13_SANDBOX } else { features::LEVEL_6_DRIVERS }
     }
 
     fn print(&self, task: &mut TaskEntry) {
@@ -114,6 +125,7 @@ impl DriverTable for OcfSpec {
             agent: Some(self.agent.clone()),
             parameters: parameters.map(|(name, value)| (name.clone(), Parameter(value.clone()))).collect(),
             interval: self.interval.map(Time),
+            monitor_timeout: self.monitor_timeout.map(Time),
         });
     }
 
@@ -147,8 +159,10 @@ impl DriverTable for OcfSpec {
             let problem = "is longer than 64 KiB or contains a NUL character";
             return Err(wrong(format!("{at}.parameters"), problem, "use a file"));
         }
-        if self.interval.is_some_and(|time| time.is_zero() || time > MAX_DURATION) {
-            return Err(wrong(format!("{at}.interval"), "is out of range", "use 10ms to 7d"));
+        for (key, time) in [("interval", self.interval), ("monitor_timeout", self.monitor_timeout)] {
+            if time.is_some_and(|time| time.is_zero() || time > MAX_DURATION) {
+                return Err(wrong(format!("{at}.{key}"), "is out of range", "use 10ms to 7d"));
+            }
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ const ADDRESS_FAMILIES: &str = "UNSPEC UNIX INET AX25 IPX APPLETALK NETROM BRIDG
     NETBEUI SECURITY KEY NETLINK PACKET ASH ECONET ATMSVC RDS SNA IRDA PPPOX WANPIPE LLC IB MPLS CAN TIPC \
     BLUETOOTH IUCV RXRPC ISDN PHONET IEEE802154 CAIF ALG NFC VSOCK KCM QIPCRTR SMC XDP MCTP";
 /// The names of the groups of system calls, separated by spaces.
-pub const SYSTEM_CALL_GROUPS: &str = "@aio @basic-io @chown @clock @cpu-emulation @debug @default @file-system \
+const SYSTEM_CALL_GROUPS: &str = "@aio @basic-io @chown @clock @cpu-emulation @debug @default @file-system \
     @io-event @ipc @keyring @known @memlock @module @mount @network-io @obsolete @pkey @privileged @process \
     @raw-io @reboot @resources @sandbox @setuid @signal @swap @sync @system-service @timer";
 
@@ -43,6 +43,10 @@ table!(
         protect_home: Option<String>,
         /// "noaccess", "invisible" or "ptraceable".
         protect_proc: Option<String>,
+        /// "pid": `/proc` shows only processes.
+        proc_subset: Option<String>,
+        /// It has a user namespace in which only root and its own user and group exist.
+        private_users: bool,
         /// It has its own `/tmp` and `/var/tmp`.
         private_tmp: bool,
         /// Its `/dev` has only pseudo devices.
@@ -241,6 +245,7 @@ impl SandboxSpec {
                 |name| matches!(name, "noaccess" | "invisible" | "ptraceable"),
                 "use \"noaccess\", \"invisible\" or \"ptraceable\"",
             ),
+            ("proc_subset", self.proc_subset.as_slice(), "", |name| name == "pid", "use \"pid\""),
         ]
     }
 

@@ -10,7 +10,7 @@ mod calls;
 mod checks;
 pub(crate) mod child;
 pub(crate) mod directories;
-mod env_file;
+pub(crate) mod env_file;
 mod exec_session;
 pub(crate) mod identity;
 mod log;

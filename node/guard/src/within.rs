@@ -16,7 +16,7 @@ use nix::unistd::{Pid, getpid, pipe2};
 use crate::guard::starting::refusal_of;
 use crate::init::child::{self, Command, FAILURE_BYTES_MAX, Failure};
 use crate::init::identity::Identity;
-use crate::init::{directories, readiness};
+use crate::init::{directories, env_file, readiness};
 use crate::launch::{Isolation, Launch, Ordinary};
 use crate::process::Process;
 use crate::protocol::{EnvText, ExitHow, Refusal, TaskSpec};
@@ -94,6 +94,19 @@ fn failure_of(pipe: BorrowedFd<'_>) -> Option<Failure> {
 pub fn environment(spec: &TaskSpec) -> Result<BTreeMap<String, EnvText>, Refusal> {
     let found = Identity::find(spec).and_then(|identity| child::environment(spec, identity.as_ref()));
     found.map_err(|failure| refusal_of(spec, failure.step, failure.errno as i32))
+}
+
+/// The variables in the `EnvironmentFile`s of a unit, in order.
+///
+/// # Errors
+/// The path of a file that cannot be read, and the cause.
+pub fn unit_variables(paths: &[String]) -> Result<Vec<(String, String)>, (String, io::Error)> {
+    env_file::read_with(paths, false)
+}
+
+/// Restores the default action of all signals. A Rust program ignores `SIGPIPE`, and an `exec` preserves that.
+pub fn reset_signal_actions() {
+    kernel::default_signal_actions();
 }
 
 /// Makes a directory for the user of these surroundings, with just these permissions.

@@ -13,12 +13,20 @@ const BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// Names the file that can't be read, and why.
 pub(super) fn read(paths: &[String]) -> Result<Vec<(String, String)>, (String, io::Error)> {
+    read_with(paths, true)
+}
+
+/// The same. Unless `allows_export`, an assignment with `export` before its name is skipped, as in systemd.
+pub(crate) fn read_with(
+    paths: &[String],
+    allows_export: bool,
+) -> Result<Vec<(String, String)>, (String, io::Error)> {
     let mut variables = Vec::new();
     for path in paths {
         let (path, may_be_missing) =
             path.strip_prefix('-').map_or((path.as_str(), false), |path| (path, true));
         match read_text(Path::new(path)) {
-            Ok(text) => variables.extend(parse(&text)),
+            Ok(text) => variables.extend(parse(&text, allows_export)),
             Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err((path.to_owned(), error)),
         }
@@ -43,19 +51,23 @@ fn read_text(path: &Path) -> io::Result<String> {
 }
 
 /// Lines without a name and `=`, and those that begin with `#` or `;`, say nothing.
-fn parse(text: &str) -> Vec<(String, String)> {
+fn parse(text: &str, allows_export: bool) -> Vec<(String, String)> {
     let mut letters = text.chars();
     let mut variables = Vec::new();
     while !letters.as_str().is_empty() {
         let line = letters.as_str().split('\n').next().unwrap_or_default();
         let name = line.split_once('=').map_or("", |(name, _)| name.trim());
-        let name = name.strip_prefix("export ").map_or(name, str::trim_start);
+        let exported = name.strip_prefix("export ").map(str::trim_start);
+        let name = exported.unwrap_or(name);
         if !is_name(name) {
             letters.by_ref().take_while(|letter| *letter != '\n').for_each(drop);
             continue;
         }
         letters.by_ref().take_while(|letter| *letter != '=').for_each(drop);
-        variables.push((name.to_owned(), value(&mut letters)));
+        let value = value(&mut letters);
+        if allows_export || exported.is_none() {
+            variables.push((name.to_owned(), value));
+        }
     }
     variables
 }
@@ -129,10 +141,11 @@ mod tests {
             ("A=it's", &[("A", "it's")]),
             ("A=\"never closed", &[("A", "never closed")]),
         ] {
-            let read = parse(text);
+            let read = parse(text, true);
             let read: Vec<(&str, &str)> = read.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
             assert_eq!(read, expected, "{text:?}");
         }
+        assert_eq!(parse("export A='1\nB=2'\nC=3", false), [("C".to_owned(), "3".to_owned())]);
     }
 
     #[test]

@@ -64,9 +64,23 @@ fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
     spec.tasks.iter().filter(|_| delegate::applies_to(spec)).filter_map(of_task).collect()
 }
 
-/// The settings that are ignored, one line for each task, followed by [`outliving_work`].
+/// Warnings about units with a PID file, which the host's tools cannot use.
+fn pid_files(spec: &ServiceSpec) -> Vec<String> {
+    let of_task = |task: &TaskSpec| {
+        let path = unit_of(task)?.ok()?.pid_file?;
+        let (service, task) = (&spec.name, &task.name);
+        Some(format!(
+            "service {service}: task {task}: PIDFile={path} holds a process ID of the task's namespace, so tools on the host \
+             that signal it, such as a logrotate script, miss the process; use 'musterctl service signal {service} SIGNAL \
+             --task {task}' there"
+        ))
+    };
+    spec.tasks.iter().filter_map(of_task).collect()
+}
+
+/// The settings that are ignored, one line for each task, followed by [`outliving_work`] and [`pid_files`].
 pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
-    [lines(spec, |work| work.left_out.join(", ")), outliving_work(spec)].concat()
+    [lines(spec, |work| work.left_out.join(", ")), outliving_work(spec), pid_files(spec)].concat()
 }
 
 /// The same for whoever wants to know something else: of many settings the first ones.
@@ -113,15 +127,12 @@ mod tests {
         let path = dir.path().join("a.service");
         let spec = declared(path.to_str().unwrap());
         assert!(check(&spec).is_ok() && remarks(&spec).is_empty(), "it is not here");
-        std::fs::write(
-            &path,
-            "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateUsers=yes\nRemoveIPC=yes\n",
-        )
-        .unwrap();
+        std::fs::write(&path, "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateIPC=yes\nRemoveIPC=yes\n")
+            .unwrap();
         assert!(check(&spec).is_ok());
         assert_eq!(
             remarks(&spec),
-            ["service a: task main: a.service runs without these settings: PrivateUsers, RemoveIPC"]
+            ["service a: task main: a.service runs without these settings: PrivateIPC, RemoveIPC"]
         );
         std::fs::write(&path, "[Service]\nExecStart=/bin/a\nType=dbus\n").unwrap();
         let refused = check(&spec).unwrap_err();

@@ -18,7 +18,7 @@ CapabilityBoundingSet=
 ProtectSystem=strict
 ReadWriteDirectories=-/srv
 SystemCallFilter=~@mount @swap
-PrivateUsers=yes
+PrivateIPC=yes
 """
 
 
@@ -109,7 +109,7 @@ def test_the_variables_of_a_task_do_not_reach_the_privileged_runner(cluster: Clu
 @pytest.mark.parametrize(
     ("name", "key", "ignored", "flag"),
     [
-        ("kept", "", "PrivateUsers\n", "1"),
+        ("kept", "", "PrivateIPC\n", "1"),
         ("dropped", "sandbox = false", "NoNewPrivileges, CapabilityBoundingSet, ProtectSystem", "0"),
     ],
 )
@@ -122,6 +122,26 @@ def test_apply_names_the_ignored_settings_of_a_unit(
     applied = cluster.run("service", "apply", "-f", "-", input=text)
     assert f"runs without these settings: {ignored}" in applied.stderr
     assert wait_for_log(cluster, name, "NoNewPrivs:").split("NoNewPrivs:")[1].split("\n")[0].endswith(flag)
+
+
+def test_validate_warns_about_a_pid_file(tmp_path: Path) -> None:
+    unit = tmp_path / "web.service"
+    unit.write_text("[Service]\nType=forking\nPIDFile=web.pid\nExecStart=/usr/sbin/web\n")
+    text = task("web", f'[service.task.unit]\nname = "{unit}"')
+    printed = run(binary("musterctl"), "service", "validate", "-f", "-", input=text).stderr
+    assert "PIDFile=/run/web.pid holds a process ID of the task's namespace" in printed
+    assert "'musterctl service signal web SIGNAL --task main'" in printed
+
+
+def test_a_resource_agent_is_monitored_within_the_timeout_of_its_service(cluster: Cluster) -> None:
+    if not Path("/usr/lib/ocf/resource.d/heartbeat/Delay").exists():
+        missing("the package resource-agents is not installed")
+    # The agent's own timeout is longer than this delay.
+    parameters = "parameters = { startdelay = 0, stopdelay = 0, mondelay = 15 }"
+    keys = f'agent = "Delay"\n{parameters}\ninterval = "100ms"\nmonitor_timeout = "500ms"'
+    cluster.apply(task("slow", f"[service.task.ocf]\n{keys}"), "--detach")
+    wait_for_log(cluster, "slow", "monitor timed out after 500ms; if it needs longer, set monitor_timeout")
+    cluster.ctl("service", "remove", "slow")
 
 
 def test_import_carries_the_sandbox_over(tmp_path: Path) -> None:
@@ -137,4 +157,4 @@ def test_import_carries_the_sandbox_over(tmp_path: Path) -> None:
         "read_write_paths": ["-/srv", "-/var/log/app"],
         "system_call_filter": ["~@mount", "~@swap"],
     }
-    assert "# PrivateUsers=yes: " in printed
+    assert "# PrivateIPC=yes: " in printed

@@ -2,13 +2,15 @@
 
 import os
 import shlex
+import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 import systemd_host
 from cluster import run
-from support import binary, missing
+from support import binary, missing, require_tool
 from unit_cases import CASES, HELPERS, Case
 
 UNITS = "/run/systemd/system"
@@ -39,28 +41,70 @@ def check(case: Case, printed: str, log: str = "") -> None:
     assert (status == "0", output) == (case.succeeds, case.output.split()), log
 
 
-@pytest.mark.parametrize("name", CASES)
-def test_a_unit_under_muster(name: str) -> None:
+def under_muster(name: str, case: Case, prefix: str = "") -> subprocess.CompletedProcess[str]:
+    """Runs a case in namespaces of its own. `prefix` is a command that runs Muster."""
     if os.geteuid() != 0:
         missing("sandboxes need root")
+    require_tool("systemd-analyze")
     # The program is opened first, because it may be below one of the directories that are covered.
     private = f"exec 9<{shlex.quote(binary('muster'))}\n"
     private += "for place in /run /var/lib /var/log; do mount -t tmpfs -o mode=755 test $place; done\n"
-    script = script_of(name, CASES[name], "/proc/self/fd/9 run-unit $UNIT", "kill $!")
+    script = script_of(name, case, f"{prefix} /proc/self/fd/9 run-unit $UNIT", "kill $!")
     namespaces = ["unshare", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child"]
-    done = run(*namespaces, "sh", "-ec", private + script)
+    return run(*namespaces, "sh", "-ec", private + script)
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_unit_under_muster(name: str) -> None:
+    done = under_muster(name, CASES[name])
     check(CASES[name], done.stdout, done.stderr)
 
 
+@pytest.mark.parametrize(
+    ("settings", "works"),
+    [
+        ("SystemCallFilter=@system-service\nRestrictAddressFamilies=AF_UNIX", True),
+        ("ProtectSystem=strict", False),
+        ("PrivateTmp=yes", False),
+        ("PrivateUsers=yes", False),
+        ("CapabilityBoundingSet=", False),
+    ],
+)
+def test_without_root_a_unit_has_its_whole_sandbox_or_does_not_start(settings: str, works: bool) -> None:
+    case = Case(settings, "status Seccomp", "2" if works else "", succeeds=works, prepare="chown nobody $D/output")
+    done = under_muster("user", case, "setpriv --reuid nobody --regid nogroup --clear-groups")
+    check(case, done.stdout, done.stderr)
+    assert works or "needs a guard that runs as root" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("calls", "works", "message"),
+    [
+        ("@system-service", False, "install the package systemd"),
+        ("~@mount", False, "install the package systemd"),
+        ("~chroot:EPERM chrot", True, "cannot deny chrot"),
+    ],
+)
+def test_groups_of_system_calls_need_systemd_analyze(calls: str, works: bool, message: str) -> None:
+    hide = "mount --bind /dev/null $(command -v systemd-analyze)"
+    settings = f"SystemCallFilter={calls}\nPrivateDevices=yes"
+    case = Case(settings, "call 'chroot(q(/))'", "1" if works else "", succeeds=works, prepare=hide)
+    done = under_muster("groups", case)
+    check(case, done.stdout, done.stderr)
+    assert message in done.stderr
+
+
 @pytest.fixture(scope="module")
-def host() -> Iterator[None]:
+def systemd_version() -> Iterator[int]:
     with systemd_host.booted():
-        yield
+        yield int(systemd_host.shell("systemctl --version").split()[1])
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("host")
 @pytest.mark.parametrize("name", CASES)
-def test_a_unit_under_systemd(name: str) -> None:
+def test_a_unit_under_systemd(name: str, systemd_version: int) -> None:
+    case = CASES[name]
+    if systemd_version < case.fixed_in[0]:
+        case = replace(case, output=case.fixed_in[1])
     start = "systemctl daemon-reload; systemctl start --wait $UNIT"
-    check(CASES[name], systemd_host.shell(script_of(name, CASES[name], start, "systemctl stop $UNIT")))
+    check(case, systemd_host.shell(script_of(name, case, start, "systemctl stop $UNIT")))

@@ -16,6 +16,8 @@ class Case:
     # The unit does not end by itself, and is stopped when it has written "up".
     stays: bool = False
     drop_ins: dict[str, str] = field(default_factory=dict)
+    # The first version of systemd that behaves as its manual says, and the output of earlier ones.
+    fixed_in: tuple[int, str] = (0, "")
 
 
 HELPERS = r"""
@@ -27,6 +29,9 @@ call() { perl -e "print(($1) ? 'ok' : \$! + 0, qq(\n))"; }
 NONE = "0000000000000000"
 # Waits until the process $1 has exited, and then long enough for a supervisor to react.
 OUTLIVE = "outlive() { while kill -0 $1 2>/dev/null; do sleep 0.05; done; sleep 0.5; }\n"
+# A mount unit for $D/disk that cannot be started.
+MOUNT_UNIT = r"""mkdir $D/disk
+printf '[Mount]\nWhat=none\nWhere=%s\nType=missing\n' $D/disk > "$UNITS/$(systemd-escape -p --suffix=mount $D/disk)" """
 
 SANDBOX = {
     "no-new-privileges": Case("NoNewPrivileges=yes", "status NoNewPrivs", "1"),
@@ -35,6 +40,29 @@ SANDBOX = {
         "CapabilityBoundingSet=CAP_CHOWN CAP_KILL\nCapabilityBoundingSet=~CAP_KILL CAP_SETUID",
         "status CapBnd CapEff",
         "0000000000000001 0000000000000001",
+    ),
+    "bounding-set-stays-empty": Case("CapabilityBoundingSet=\nCapabilityBoundingSet=~CAP_KILL", "status CapBnd", NONE),
+    "unknown-names-allow-nothing": Case(
+        "CapabilityBoundingSet=CAP_NEW\nRestrictAddressFamilies=AF_NEW\nRestrictAddressFamilies=~AF_INET",
+        "status CapBnd; call 'socket(S, 1, 1, 0)'",
+        f"{NONE} 97",
+    ),
+    "invalid-values-change-nothing": Case(
+        "NoNewPrivileges=yes\nNoNewPrivileges=noo\nProtectSystem=full\nProtectSystem=stirct",
+        "status NoNewPrivs; writes /etc",
+        "1 no",
+    ),
+    "private-users": Case(
+        "PrivateUsers=yes\nUser=daemon\nCapabilityBoundingSet=CAP_KILL\nProtectSystem=full",
+        "cat /proc/self/uid_map /proc/self/setgroups; id -u; stat -c %u $D/f; status CapBnd CapEff; writes /etc",
+        f"0 0 1 1 1 1 deny 1 65534 0000000000000020 {NONE} no",
+        prepare="touch $D/f; chown 2 $D/f",
+    ),
+    "private-users-root": Case(
+        "PrivateUsers=yes\nProtectSystem=full",
+        "id -u; can cat $D/f; can mount -o remount,bind,rw /etc; writes /etc",
+        "0 no no no",
+        prepare="touch $D/f; chown 2:2 $D/f; chmod 600 $D/f",
     ),
     "ambient": Case(
         "User=nobody\nAmbientCapabilities=CAP_NET_RAW CAP_IPC_LOCK",
@@ -53,7 +81,14 @@ SANDBOX = {
     ),
     "protect-home": Case("ProtectHome=yes", "stat -c %a /home /root; writes /root", "0 0 no"),
     "protect-home-read-only": Case("ProtectHome=read-only", "writes /home /var/lib", "no yes"),
-    "protect-home-tmpfs": Case("ProtectHome=tmpfs\nBindPaths=@D@:/home/it", "ls /home; writes /home/it", "it yes"),
+    # systemd.exec(5) says that the file system is read-only, but systemd lost that flag until version 257:
+    # https://github.com/systemd/systemd/issues/34825
+    "protect-home-tmpfs": Case(
+        "ProtectHome=tmpfs\nBindPaths=@D@:/home/it",
+        "ls /home; writes /home/it /home",
+        "it yes no",
+        fixed_in=(257, "it yes yes"),
+    ),
     "private-tmp": Case(
         "PrivateTmp=yes\nProtectSystem=strict\nUser=nobody\nExecStartPre=/bin/touch /tmp/a /var/tmp/b",
         "ls -A /tmp; ls -A /var/tmp; stat -c %a /tmp",
@@ -61,8 +96,9 @@ SANDBOX = {
     ),
     "private-devices": Case(
         "PrivateDevices=yes",
-        "find /dev -type b; can test -c /dev/null; can head -c1 /dev/urandom; writes /dev /dev/shm",
-        "yes yes no yes",
+        "find /dev -type b; can test -c /dev/null; can head -c1 /dev/urandom; writes /dev /dev/shm\n"
+        "can sh -c 'exec < /dev/ptmx'",
+        "yes yes no yes yes",
     ),
     "kernel": Case(
         "ProtectKernelTunables=yes\nProtectControlGroups=yes\nProtectKernelLogs=yes\nProtectKernelModules=yes",
@@ -71,6 +107,7 @@ SANDBOX = {
         "ro ro ro no 0",
     ),
     "protect-proc": Case("ProtectProc=invisible\nUser=nobody", "can test -e /proc/1", "no"),
+    "proc-subset": Case("ProcSubset=pid\nProtectKernelTunables=yes", "can ls /proc/self; can ls /proc/sys", "yes no"),
     "nested-paths": Case(
         "ReadOnlyPaths=@D@/a\nReadWritePaths=@D@/a/b\nReadOnlyDirectories=@D@/a/b/c",
         "writes $D $D/a $D/a/b $D/a/b/c '$D/a/m\\ n'",
@@ -117,6 +154,17 @@ SANDBOX = {
         "call 'chroot(q(/))'; call 'setpriority(0, 0, 1)'; call 'chdir(q(/))'",
         "1 1 ok",
     ),
+    "filter-denies-filters": Case(
+        "SystemCallFilter=@system-service\nSystemCallFilter=~prctl:EPERM seccomp:EPERM\nIgnoreSIGPIPE=no",
+        "can setpriv --nnp true",
+        "no",
+    ),
+    "filter-unknown-call": Case("SystemCallFilter=@system-service", "call 'syscall(1000) >= 0'", "38"),
+    "write-execute": Case(
+        "MemoryDenyWriteExecute=yes",
+        'for p in 3 7; do can /usr/bin/python3 -Sc "import mmap; mmap.mmap(-1, 4096, prot=$p)"; done',
+        "yes no",
+    ),
     "restrictions": Case(
         "RestrictNamespaces=yes\nRestrictSUIDSGID=yes\nLockPersonality=yes\nRestrictRealtime=yes\nProtectHostname=yes",
         "touch $D/f; can unshare -m true; can chmod u+s $D/f; can chmod 700 $D/f; can setarch -R true\n"
@@ -132,6 +180,7 @@ SANDBOX = {
 
 BEHAVIOUR = {
     "drop-in-by-prefix": Case("", "echo $A", "1", drop_ins={"case-drop-in-by-.service.d/a.conf": "Environment=A=1"}),
+    "drop-in-of-all": Case("", "echo $OF_ALL", "1", drop_ins={"service.d/case.conf": "Environment=OF_ALL=1"}),
     "alias": Case(
         "",
         "echo $A",
@@ -150,6 +199,25 @@ BEHAVIOUR = {
         "echo $A $B",
         "1 3",
         prepare=r"printf '# caf\351\nA=1\nB=2\n' > $D/a.env; echo B=3 > $D/b.env",
+    ),
+    "export": Case(
+        "EnvironmentFile=@D@/env", "echo ${A-unset} $B", "unset 2", prepare=r"printf 'export A=1\nB=2\n' > $D/env"
+    ),
+    "groups": Case("User=nobody\nSupplementaryGroups=daemon 2", "id -G", "65534 1 2"),
+    "pid-file-with-lines": Case(
+        "Type=forking\nPIDFile=@D@/pid\nExecStartPost=/bin/echo up",
+        r"sleep 1000 & printf '%s\n/srv/data\n' $! > $D/pid",
+        "up",
+        stays=True,
+    ),
+    "mount-missing": Case(
+        "[Unit]\nRequiresMountsFor=@D@/disk/data", "echo ran", "", succeeds=False, prepare=MOUNT_UNIT
+    ),
+    "mount-present": Case(
+        "[Unit]\nRequiresMountsFor=@D@/disk/data /usr/share",
+        "echo ran",
+        "ran",
+        prepare=f"{MOUNT_UNIT}; mount -t tmpfs case $D/disk",
     ),
     "latin-1": Case("", "echo ran", "ran", prepare=r"printf '# caf\351\n' >> $UNITS/case-latin-1.service"),
     "sigpipe": Case("", "kill -PIPE $$; echo alive", "alive"),

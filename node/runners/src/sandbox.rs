@@ -6,10 +6,11 @@
 
 mod filters;
 mod groups;
-mod identity;
+pub(crate) mod identity;
 pub(crate) mod mounts;
 mod paths;
 pub(crate) mod report;
+mod users;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,14 +19,12 @@ use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use muster_core::spec::SandboxSpec;
 use muster_core::spec::driver::NOT_UP;
 use muster_guard::protocol::{EnvText, TaskSpec};
 use muster_guard::within;
-use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::unistd::{Pid, getppid};
 use serde::{Deserialize, Serialize};
@@ -42,7 +41,8 @@ const ORDER: &str = "MUSTER_SANDBOX";
 const PASSED: &str = "MUSTER_SANDBOX_ENV_";
 /// Muster's own variables keep their names.
 const OWN: &str = "MUSTER_";
-const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+/// So do those that the guard adds.
+const ADDED_BY_GUARD: [&str; 2] = ["NOTIFY_SOCKET", "TERM"];
 
 /// How to run the program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -55,6 +55,8 @@ pub(crate) struct Order {
     pub program: Option<String>,
     /// Directories that stay writable.
     pub writable: Vec<String>,
+    /// Supplementary groups, in addition to those of the user.
+    pub groups: Vec<String>,
     /// Variables to remove.
     pub unset: Vec<String>,
     pub ignore_sigpipe: bool,
@@ -109,26 +111,39 @@ pub fn beside(argv: Vec<String>, muster: &Path) -> Vec<String> {
 /// Executes the command in `arguments` as the environment orders. Returns only on failure, with an exit status.
 #[must_use]
 pub fn run(arguments: &[String]) -> u8 {
-    let is_beside = arguments.first().is_some_and(|first| first == BESIDE);
-    let json = std::env::var(ORDER).unwrap_or_default();
-    let unreported = match serde_json::from_str::<Order>(&json) {
-        Err(error) => Some(format!("cannot read the sandbox settings in {ORDER}: {error}")),
-        Ok(mut order) => {
-            let reporter = order.report.as_deref().and_then(report::Reporter::connect);
-            if is_beside {
-                order.sandbox =
-                    SandboxSpec { private_tmp: order.sandbox.private_tmp, ..SandboxSpec::default() };
-            }
-            let Err(why) = execute(&order, arguments.get(1..).unwrap_or_default(), is_beside);
+    let mode = arguments.first().map(String::as_str);
+    if mode == Some(users::HELPER) {
+        return users::help();
+    }
+    let unreported = match read_order(mode == Some(BESIDE)) {
+        Err(why) => Some(why),
+        Ok((order, reporter)) => {
+            let Err(why) = execute(&order, arguments.get(1..).unwrap_or_default(), mode == Some(BESIDE));
             let is_reported = reporter.is_some_and(|reporter| reporter.send(&why));
             (!is_reported).then_some(why)
         }
     };
     if let Some(why) = unreported {
-        // A closed log leaves only the exit status.
-        let _lost = writeln!(std::io::stderr(), "error: {}", muster_base::console::shown(&why));
+        log("error", &why);
     }
     u8::try_from(NOT_UP).unwrap_or(1)
+}
+
+fn read_order(is_beside: bool) -> Result<(Order, Option<report::Reporter>), String> {
+    let json = std::env::var(ORDER).unwrap_or_default();
+    let mut order: Order =
+        serde_json::from_str(&json).map_err(cannot(format!("read the sandbox settings in {ORDER}")))?;
+    if is_beside {
+        order.sandbox = SandboxSpec { private_tmp: order.sandbox.private_tmp, ..SandboxSpec::default() };
+    }
+    // The unit's runner waits for this connection, so the program must not run without it.
+    let reporter = order.report.as_deref().map(report::Reporter::connect).transpose();
+    Ok((order, reporter.map_err(cannot("connect to the unit's runner"))?))
+}
+
+fn log(level: &str, text: &str) {
+    // A closed log leaves only the exit status.
+    let _lost = writeln!(std::io::stderr(), "{level}: {}", muster_base::console::shown(text));
 }
 
 /// Describes a failed step, given as a verb phrase.
@@ -136,11 +151,25 @@ fn cannot<E: Display>(step: impl Display) -> impl Fn(E) -> String {
     move |error| format!("cannot {step}: {error}")
 }
 
+/// The same for a step that only root can take.
+fn needs_root<E: Display>(step: impl Display) -> impl Fn(E) -> String {
+    move |error| {
+        format!(
+            "cannot {step}: {error}; this sandbox needs a guard that runs as root with the capabilities of \
+             muster-guard.service (to run a unit without its sandbox, set sandbox = false)"
+        )
+    }
+}
+
+/// The order matters. Lookups and helper programs come first, because the mounts can hide or disable them. The mounts need
+/// root. The directory and the program are found with the program's own permissions. The filters come last, because
+/// they can forbid any of the other steps.
 fn execute(order: &Order, argv: &[String], is_beside: bool) -> Result<Infallible, String> {
     let sandbox = &order.sandbox;
     let environment = environment(order)?;
-    let identity = Identity::find(&order.task)?;
+    let identity = Identity::find(&order.task, &order.groups)?;
     let filters = filters::compile(sandbox)?;
+    let users = sandbox.private_users.then(|| users::create(identity.ids())).transpose()?;
     redirect(&order.output)?;
     // Directly under the init, this is the mount namespace of the task, in which its checks run too.
     if sandbox.private_tmp && !is_beside && order.report.is_none() && getppid() == Pid::from_raw(1) {
@@ -149,24 +178,37 @@ fn execute(order: &Order, argv: &[String], is_beside: bool) -> Result<Infallible
     mounts::apply(sandbox, &order.writable)?;
     // A change of user clears it.
     let death_signal = prctl::get_pdeathsig().map_err(cannot("read the parent-death signal"))?;
-    identity.assume(sandbox, order.task.low_ports)?;
+    identity.assume(sandbox, order.task.low_ports, users)?;
     prctl::set_pdeathsig(death_signal).map_err(cannot("set the parent-death signal"))?;
     let directory = order.task.directory.as_deref().unwrap_or("/");
     std::env::set_current_dir(directory).map_err(cannot(format!("enter the directory {directory}")))?;
     let name = order.program.as_ref().or(argv.first()).ok_or("no program is given")?;
     let program = locate(name, environment.get("PATH").map_or("", String::as_str))?;
+    let step = format!("execute {name}");
+    let program = CString::new(program.as_os_str().as_encoded_bytes()).map_err(cannot(&step))?;
+    let argv = c_strings(argv.iter().cloned()).map_err(cannot(&step))?;
+    let variables = environment.iter().map(|(name, value)| format!("{name}={value}"));
+    let variables = c_strings(variables).map_err(cannot(&step))?;
+    if !order.ignore_sigpipe {
+        within::reset_signal_actions();
+    }
     if sandbox.no_new_privileges || (sandbox.protect_kernel_tunables && !nix::unistd::geteuid().is_root()) {
         prctl::set_no_new_privs().map_err(cannot("set no_new_privileges"))?;
     }
     filters::install(&filters)?;
-    let error = replace_process(&program, argv, &environment, order.ignore_sigpipe);
-    Err(cannot(format!("execute {name}"))(error))
+    nix::unistd::execve(&program, &argv, &variables)
+        .map_err(|errno| cannot(&step)(std::io::Error::from(errno)))
+}
+
+fn c_strings(texts: impl Iterator<Item = String>) -> Result<Vec<CString>, std::ffi::NulError> {
+    texts.map(CString::new).collect()
 }
 
 /// The program's environment. Also creates the runtime and state directories.
 fn environment(order: &Order) -> Result<BTreeMap<String, String>, String> {
-    let inherited = std::env::vars()
-        .filter(|(name, _)| (name.starts_with(OWN) && !name.starts_with(ORDER)) || name == NOTIFY_SOCKET);
+    let inherited = std::env::vars().filter(|(name, _)| {
+        (name.starts_with(OWN) && !name.starts_with(ORDER)) || ADDED_BY_GUARD.contains(&name.as_str())
+    });
     let passed =
         std::env::vars().filter_map(|(name, value)| Some((name.strip_prefix(PASSED)?.to_owned(), value)));
     let env = passed.chain(inherited).map(|(name, value)| (name, value.into())).collect();
@@ -201,31 +243,4 @@ fn locate(name: &str, search: &str) -> Result<PathBuf, String> {
     let mut candidates =
         search.split(':').filter(|part| !part.is_empty()).map(|part| Path::new(part).join(name));
     candidates.find(is_program).ok_or_else(|| format!("cannot execute {name}: it is not in PATH"))
-}
-
-/// A Rust program ignores `SIGPIPE`. `execve` preserves that, and `Command` restores the default action.
-#[expect(clippy::disallowed_methods, reason = "it starts no process, but replaces this one")]
-fn replace_process(
-    program: &Path,
-    argv: &[String],
-    environment: &BTreeMap<String, String>,
-    ignore_sigpipe: bool,
-) -> std::io::Error {
-    let Some((name, arguments)) = argv.split_first() else { return Errno::EINVAL.into() };
-    if !ignore_sigpipe {
-        return std::process::Command::new(program)
-            .arg0(name)
-            .args(arguments)
-            .env_clear()
-            .envs(environment)
-            .exec();
-    }
-    let attempt = || -> std::io::Result<Infallible> {
-        let argv = argv.iter().map(|word| CString::new(word.as_str())).collect::<Result<Vec<_>, _>>()?;
-        let variables = environment.iter().map(|(name, value)| CString::new(format!("{name}={value}")));
-        let program = CString::new(program.as_os_str().as_encoded_bytes())?;
-        Ok(nix::unistd::execve(&program, &argv, &variables.collect::<Result<Vec<_>, _>>()?)?)
-    };
-    let Err(error) = attempt();
-    error
 }

@@ -2,6 +2,7 @@
 //! end.
 
 mod ending;
+mod host;
 
 use std::fs;
 use std::io;
@@ -46,6 +47,7 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     if !work.left_out.is_empty() {
         said(&format!("{} runs without these settings: {}", work.name, work.left_out_in_short()));
     }
+    host::check_mounts(&work).map_err(ForegroundError::NotUp)?;
     let children = Children::begin().map_err(failed("monitor child processes"))?;
     let reloads = Reloads::listen(said);
     let environment =
@@ -123,6 +125,9 @@ impl Life {
     fn live(&mut self) -> io::Result<Outcome> {
         let started = self.come_up();
         let is_up = started.is_ok();
+        if is_up {
+            host::notice(&self.work.name, "started");
+        }
         let outcome = match started.and_then(|()| self.stay()) {
             Ok(how) => Outcome::Ended(how),
             Err(Halt::Stop) => Outcome::Stopped,
@@ -140,6 +145,9 @@ impl Life {
         self.export_result(&outcome);
         self.run_all(|work| &work.after_stop, self.work.stop_timeout)?;
         self.children.kill_all()?;
+        if is_up {
+            host::notice(&self.work.name, "no longer runs");
+        }
         Ok(outcome)
     }
 

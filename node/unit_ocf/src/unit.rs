@@ -7,6 +7,7 @@
 pub mod claim;
 pub mod command;
 pub mod load;
+pub mod mount_units;
 mod reader;
 pub mod run_plan;
 pub mod sandbox;

@@ -17,6 +17,7 @@ use nix::unistd::{Gid, Pid, Uid};
 
 use super::{leftovers, patterns};
 use crate::reload_socket;
+use crate::sandbox::identity::Identity;
 use crate::sandbox::{Order, mounts, report};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
@@ -70,6 +71,7 @@ impl ProcessEnvironment {
         let order = Order {
             sandbox: work.sandbox.clone(),
             writable: own.map(|directory| format!("{}/{}", directory.base, directory.name)).collect(),
+            groups: work.supplementary_groups.clone(),
             unset: work.unset_env.clone(),
             ignore_sigpipe: work.ignore_sigpipe,
             output: work.output.clone(),
@@ -103,19 +105,23 @@ impl ProcessEnvironment {
     /// Starts a command. Files with variables are read anew each time: one command may write them for the next.
     pub fn start(&self, line: &Line, main: Option<Pid>, output: BorrowedFd<'_>) -> Result<Pid, String> {
         let mut spec = self.of_program.clone();
-        spec.env_files = spec.env_files.iter().flat_map(|path| patterns::expand(path)).collect();
+        let files: Vec<String> = spec.env_files.drain(..).flat_map(|path| patterns::expand(&path)).collect();
+        let from_files = within::unit_variables(&files)
+            .map_err(|(path, error)| format!("cannot read the EnvironmentFile {path}: {error}"))?;
+        let from_files = from_files.into_iter().filter(|(name, _)| !name.starts_with(MUSTERS));
+        spec.env.extend(from_files.map(|(name, value)| (name, value.into())));
         spec.env = within::environment(&spec).map_err(|refusal| refusal.to_string())?;
-        spec.env_files = Vec::new();
         self.order.unset.iter().for_each(|name| drop(spec.env.remove(name)));
         spec.env.extend(main.map(|pid| ("MAINPID".to_owned(), pid.to_string().into())));
         let env = spec.env.iter().map(|(name, value)| (name.clone(), value.as_str().to_owned())).collect();
         spec.argv = line.arguments(&env);
-        if line.as_root {
-            (spec.user, spec.group, spec.low_ports) = (None, None, false);
-        }
         let listener = report::Listener::bind().map_err(|error| format!("cannot bind a socket: {error}"))?;
         let (program, report) = (Some(line.program.clone()), Some(listener.name.clone()));
         let mut order = Order { program, report, ..self.order.clone() };
+        if line.as_root {
+            (spec.user, spec.group, spec.low_ports) = (None, None, false);
+            order.groups.clear();
+        }
         if line.is_unconfined {
             order.sandbox = SandboxSpec::default();
         }
@@ -143,19 +149,15 @@ fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str,
         let roots = TaskSpec::default();
         let owner = if directory.variable == "CONFIGURATION_DIRECTORY" { &roots } else { spec };
         let (base, name) = (directory.base, directory.name.as_str());
-        let owner_now = || {
-            Path::new(base)
-                .join(name)
-                .metadata()
-                .ok()
-                .map(|it| (Uid::from_raw(it.uid()), Gid::from_raw(it.gid())))
-        };
-        let before = owner_now();
-        let path = within::own_directory(base, name, directory.mode, owner).map_err(|why| why.to_string())?;
-        if let Some(owner) = owner_now().filter(|now| before.is_some_and(|before| before != *now)) {
-            leftovers::hand_over(base, name, owner)
+        // The directory's own owner changes last, so that an interrupted change is repeated.
+        if let Ok(now) = Path::new(base).join(name).metadata()
+            && let Some(ids) = Identity::find(owner, &[])?.ids()
+            && ids != (Uid::from_raw(now.uid()), Gid::from_raw(now.gid()))
+        {
+            leftovers::hand_over(base, name, ids)
                 .map_err(|error| format!("cannot change the owner of the files in {base}/{name}: {error}"))?;
         }
+        let path = within::own_directory(base, name, directory.mode, owner).map_err(|why| why.to_string())?;
         let paths = all.entry(directory.variable).or_default();
         if !paths.is_empty() {
             paths.push(':');

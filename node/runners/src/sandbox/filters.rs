@@ -11,8 +11,8 @@ use seccompiler::{
     SeccompRule, sock_filter,
 };
 
-use super::cannot;
-use super::groups::numbers;
+use super::groups::{self, Groups};
+use super::{cannot, log};
 
 /// For each system call, the alternatives under which it matches; without any, it always matches.
 type Rules = BTreeMap<i64, Vec<SeccompRule>>;
@@ -46,9 +46,16 @@ const SHM_EXEC: i32 = 0o100_000;
 /// The highest error number that has a name.
 const LAST_ERRNO: i32 = 133;
 
+// The instructions of classic BPF that are used here.
+const LOAD_NUMBER: u16 = 0x20;
+const JUMP_IF_EQUAL: u16 = 0x15;
+const JUMP_IF_AT_LEAST: u16 = 0x35;
+const RETURN: u16 = 0x06;
+
 /// The filters in the order of their installation.
 pub(super) fn compile(sandbox: &SandboxSpec) -> Result<Vec<BpfProgram>, String> {
     let mut filters = restrictions(sandbox).map_err(cannot("compile the system call filter"))?;
+    // It is last, because it may forbid installing another.
     filters.extend(system_call_filter(sandbox)?);
     if !filters.is_empty() || sandbox.system_call_architectures.is_some() {
         // Every compiled filter kills a process that uses another architecture's calls, except those of x32.
@@ -74,13 +81,14 @@ fn program(
     SeccompFilter::new(rules, otherwise, matched, std::env::consts::ARCH.try_into()?)?.try_into()
 }
 
+/// If it is a jump whose test fails, it skips `jf` instructions.
+const fn instruction(code: u16, jf: u8, k: u32) -> sock_filter {
+    sock_filter { code, jt: 0, jf, k }
+}
+
 /// The x32 ABI has the architecture of x86-64 and other numbers, which would bypass a deny list.
 fn without_x32() -> BpfProgram {
-    const LOAD_NUMBER: u16 = 0x20;
-    const JUMP_IF_AT_LEAST: u16 = 0x35;
-    const RETURN: u16 = 0x06;
     const X32_BIT: u32 = 0x4000_0000;
-    let instruction = |code, jf, k| sock_filter { code, jt: 0, jf, k };
     vec![
         instruction(LOAD_NUMBER, 0, 0),
         instruction(JUMP_IF_AT_LEAST, 1, X32_BIT),
@@ -105,7 +113,7 @@ fn has_bits(argument: u8, bits: i32) -> Test {
 struct Denials(BTreeMap<i32, Rules>);
 
 impl Denials {
-    /// Denies a call or group if all tests hold.
+    /// Denies a call if all tests hold and this architecture has it.
     fn add(
         &mut self,
         errno: i32,
@@ -117,7 +125,7 @@ impl Denials {
         };
         let conditions = tests.into_iter().map(condition).collect::<Result<Vec<_>, _>>()?;
         let rule = (!conditions.is_empty()).then(|| SeccompRule::new(conditions)).transpose()?;
-        for number in numbers(name) {
+        if let Some(number) = groups::number(name) {
             self.0.entry(errno).or_default().entry(number).or_default().extend(rule.clone());
         }
         Ok(())
@@ -164,14 +172,14 @@ impl Denials {
 fn restrictions(sandbox: &SandboxSpec) -> Result<Vec<BpfProgram>, BackendError> {
     let mut denials = Denials::default();
     let whole_calls = [
-        (sandbox.private_devices, "@raw-io"),
-        (sandbox.protect_kernel_modules, "@module"),
+        (sandbox.private_devices, "ioperm iopl pciconfig_iobase pciconfig_read pciconfig_write"),
+        (sandbox.protect_kernel_modules, "init_module finit_module delete_module"),
         (sandbox.protect_kernel_logs, "syslog"),
-        (sandbox.protect_clock, "@clock"),
-        (sandbox.protect_hostname, "sethostname"),
-        (sandbox.protect_hostname, "setdomainname"),
+        (sandbox.protect_clock, "settimeofday clock_settime adjtimex clock_adjtime"),
+        (sandbox.protect_hostname, "sethostname setdomainname"),
     ];
-    for (_, name) in whole_calls.into_iter().filter(|(is_set, _)| *is_set) {
+    for name in whole_calls.into_iter().filter(|(is_set, _)| *is_set).flat_map(|(_, names)| names.split(' '))
+    {
         denials.add(libc::EPERM, name, [])?;
     }
     if let Some(names) = &sandbox.restrict_address_families {
@@ -203,57 +211,58 @@ fn restrictions(sandbox: &SandboxSpec) -> Result<Vec<BpfProgram>, BackendError> 
         .collect()
 }
 
-/// The number of an error such as `EPERM`; `None` for `kill`.
-fn errno_of(name: &str) -> Result<Option<i32>, String> {
+/// The result of a denied call, given an error such as `EPERM`, its number, or `kill`.
+fn denial(name: &str) -> Result<SeccompAction, String> {
     let named = || match name {
         "ENOTSUP" => Some(libc::ENOTSUP),
         "EWOULDBLOCK" => Some(libc::EWOULDBLOCK),
         _ => (1..=LAST_ERRNO).find(|number| format!("{:?}", Errno::from_raw(*number)) == name),
     };
     if name == "kill" {
-        return Ok(None);
+        return Ok(SeccompAction::KillProcess);
     }
-    name.parse()
-        .ok()
-        .or_else(named)
-        .map(Some)
-        .ok_or_else(|| format!("the system call filter names an unknown error: {name}"))
+    let errno = name.parse().ok().or_else(named);
+    errno.map(fails_with).ok_or_else(|| format!("the system call filter names an unknown error: {name}"))
 }
 
-fn system_call_filter(sandbox: &SandboxSpec) -> Result<Vec<BpfProgram>, String> {
-    let Some(first) = sandbox.system_call_filter.first() else { return Ok(Vec::new()) };
-    let default = errno_of(sandbox.system_call_error_number.as_deref().unwrap_or("kill"))?;
-    let implied = (!first.starts_with('~')).then(|| "@default".to_owned());
-    let entries: Vec<String> =
-        implied.into_iter().chain(sandbox.system_call_filter.iter().cloned()).collect();
-    let allowed = Selection::of(&entries, |entry| numbers(entry.split(':').next().unwrap_or(entry)));
-    // The result of each call that is denied by name.
-    let mut denied: BTreeMap<i64, Option<i32>> = BTreeMap::new();
-    for entry in entries.iter().filter_map(|entry| entry.strip_prefix('~')) {
-        let (name, errno) = match entry.split_once(':') {
-            Some((name, error)) => (name, errno_of(error)?),
-            None => (entry, default),
+/// One filter with a result for each call. The last entry that names a call decides.
+fn system_call_filter(sandbox: &SandboxSpec) -> Result<Option<BpfProgram>, String> {
+    let entries = &sandbox.system_call_filter;
+    let Some(is_allow_list) = entries.first().map(|first| !first.starts_with('~')) else { return Ok(None) };
+    let has_groups = is_allow_list || entries.iter().any(|entry| entry.contains('@'));
+    let groups = if has_groups { Groups::of_host()? } else { Groups::default() };
+    let default = denial(sandbox.system_call_error_number.as_deref().unwrap_or("kill"))?;
+    let mut results: BTreeMap<i64, SeccompAction> = BTreeMap::new();
+    if is_allow_list {
+        results.extend(groups.known().into_iter().map(|call| (call, default.clone())));
+    }
+    for entry in is_allow_list.then_some("@default").into_iter().chain(entries.iter().map(String::as_str)) {
+        let (is_denied, rest) = entry.strip_prefix('~').map_or((false, entry), |rest| (true, rest));
+        let (name, result) = match rest.split_once(':') {
+            Some((name, error)) => (name, denial(error)?),
+            None => (rest, default.clone()),
         };
-        denied.extend(
-            numbers(name).into_iter().filter(|call| !allowed.contains(call)).map(|call| (call, errno)),
-        );
+        let result = if is_denied { result } else { SeccompAction::Allow };
+        match groups.numbers(name) {
+            Some(calls) => results.extend(calls.into_iter().map(|call| (call, result.clone()))),
+            None if !is_denied => {}
+            None if name.starts_with('@') => {
+                return Err(format!(
+                    "cannot deny {name}: the systemd of this host has no such group; see 'systemd-analyze syscall-filter'"
+                ));
+            }
+            None => {
+                log("warning", &format!("the system call filter cannot deny {name}: no such call is known"))
+            }
+        }
     }
-    denied.retain(|_, errno| allowed.is_inverted || *errno != default);
-    let mut by_errno: BTreeMap<Option<i32>, Rules> = BTreeMap::new();
-    for (call, errno) in &denied {
-        by_errno.entry(*errno).or_default().insert(*call, Vec::new());
+    // As in systemd, a call that is newer than the groups appears to be missing, so that the C library uses an older one.
+    let otherwise = if is_allow_list { fails_with(libc::ENOSYS) } else { SeccompAction::Allow };
+    let mut filter = vec![instruction(LOAD_NUMBER, 0, 0)];
+    for (call, result) in results.into_iter().filter(|(_, result)| *result != otherwise) {
+        let call = u32::try_from(call).map_err(cannot("compile the system call filter"))?;
+        filter.extend([instruction(JUMP_IF_EQUAL, 1, call), instruction(RETURN, 0, result.into())]);
     }
-    let mut lists: Vec<_> = by_errno.into_iter().collect();
-    // No filter can be installed after one that denies these calls.
-    lists.sort_by_key(|(_, rules)| {
-        [libc::SYS_prctl, libc::SYS_seccomp].iter().any(|call| rules.contains_key(call))
-    });
-    let action = |errno: Option<i32>| errno.map_or(SeccompAction::KillProcess, fails_with);
-    let mut filters: Vec<_> =
-        lists.into_iter().map(|(errno, rules)| program(rules, SeccompAction::Allow, action(errno))).collect();
-    if !allowed.is_inverted {
-        let rules = allowed.listed.iter().chain(denied.keys()).map(|call| (*call, Vec::new())).collect();
-        filters.push(program(rules, action(default), SeccompAction::Allow));
-    }
-    filters.into_iter().collect::<Result<_, _>>().map_err(cannot("compile the system call filter"))
+    filter.push(instruction(RETURN, 0, otherwise.into()));
+    Ok(Some(filter))
 }

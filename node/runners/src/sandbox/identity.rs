@@ -1,23 +1,25 @@
 //! Becomes the program's user, with the capabilities that its sandbox allows.
 
 use std::ffi::CString;
+use std::fs::File;
 
 use caps::{CapSet, Capability, CapsHashSet};
 use muster_core::spec::SandboxSpec;
 use muster_core::spec::driver::sandbox::{Selection, capability_number};
 use muster_guard::protocol::TaskSpec;
+use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 
-use super::cannot;
+use super::{cannot, needs_root};
 
 /// The user and groups. They are looked up before the sandbox can hide the user database.
-pub(super) struct Identity(Option<(Uid, Gid, Vec<Gid>)>);
+pub(crate) struct Identity(Option<(Uid, Gid, Vec<Gid>)>);
 
 impl Identity {
     /// Follows the guard's rules: a number needs no entry in the user database.
-    pub fn find(task: &TaskSpec) -> Result<Self, String> {
+    pub fn find(task: &TaskSpec, more_groups: &[String]) -> Result<Self, String> {
         let (uid, user) = match &task.user {
-            None if task.group.is_none() => return Ok(Self(None)),
+            None if task.group.is_none() && more_groups.is_empty() => return Ok(Self(None)),
             None => (Uid::effective(), None),
             Some(name) => find_user(name).map_err(cannot(format!("find the user {name}")))?,
         };
@@ -25,30 +27,46 @@ impl Identity {
             Some(name) => find_group(name).map_err(cannot(format!("find the group {name}")))?,
             None => user.as_ref().map_or(Gid::from_raw(uid.as_raw()), |user| user.gid),
         };
-        if (uid, gid) == (Uid::effective(), Gid::effective()) && !uid.is_root() {
+        if (uid, gid) == (Uid::effective(), Gid::effective()) && !uid.is_root() && more_groups.is_empty() {
             return Ok(Self(None));
         }
-        let groups = match user.and_then(|user| CString::new(user.name).ok()) {
+        let mut groups = match user.and_then(|user| CString::new(user.name).ok()) {
             Some(name) => getgrouplist(&name, gid).map_err(cannot("list the user's groups"))?,
             None => vec![gid],
         };
+        for name in more_groups {
+            groups.push(find_group(name).map_err(cannot(format!("find the group {name}")))?);
+        }
         Ok(Self(Some((uid, gid, groups))))
     }
 
-    pub fn assume(&self, sandbox: &SandboxSpec, low_ports: bool) -> Result<(), String> {
+    /// The user and group, unless they stay those of this process.
+    pub fn ids(&self) -> Option<(Uid, Gid)> {
+        self.0.as_ref().map(|(uid, gid, _)| (*uid, *gid))
+    }
+
+    /// `users` is the user namespace to enter. That forbids changing the groups and refills the bounding set, so it comes
+    /// between those two steps.
+    pub fn assume(&self, sandbox: &SandboxSpec, low_ports: bool, users: Option<File>) -> Result<(), String> {
+        if let Some((uid, gid, groups)) = &self.0 {
+            setgroups(groups).and_then(|()| setgid(*gid)).map_err(cannot(format!("become user {uid}")))?;
+        }
+        if let Some(users) = users {
+            if low_ports {
+                return Err("low_ports has no effect with private_users: remove one of them".to_owned());
+            }
+            setns(users, CloneFlags::CLONE_NEWUSER).map_err(needs_root("enter the user namespace"))?;
+        }
         let available = caps::read(None, CapSet::Bounding).map_err(cannot("read the capabilities"))?;
         let is_root = self.0.as_ref().map_or(Uid::effective(), |(uid, ..)| *uid).is_root();
         let is_allowed = bounding_set(sandbox);
         let ambient = ambient_set(sandbox, low_ports && !is_root, &available, &is_allowed)?;
         for capability in available.iter().filter(|capability| !is_allowed(**capability)) {
-            let step = format!("remove {capability} from the bounding set (the guard must run as root)");
-            caps::drop(None, CapSet::Bounding, *capability).map_err(cannot(step))?;
+            let step = format!("remove {capability} from the bounding set");
+            caps::drop(None, CapSet::Bounding, *capability).map_err(needs_root(step))?;
         }
-        if let Some((uid, gid, groups)) = &self.0 {
-            let changed = nix::sys::prctl::set_keepcaps(!ambient.is_empty())
-                .and_then(|()| setgroups(groups))
-                .and_then(|()| setgid(*gid))
-                .and_then(|()| setuid(*uid));
+        if let Some((uid, _)) = self.ids() {
+            let changed = nix::sys::prctl::set_keepcaps(!ambient.is_empty()).and_then(|()| setuid(uid));
             changed.map_err(cannot(format!("become user {uid}")))?;
         }
         let sets = [CapSet::Inheritable, CapSet::Effective, CapSet::Permitted];

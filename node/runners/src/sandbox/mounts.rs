@@ -6,7 +6,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use muster_core::spec::SandboxSpec;
@@ -14,9 +14,10 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, SFlag, mknod, umask};
 
-use super::cannot;
 use super::paths::{self, Effect, Rule};
+use super::{cannot, needs_root};
 
 /// The mount point of a task's private files. It is empty on the host.
 const SCRATCH: &str = "/run/muster-sandbox";
@@ -45,7 +46,7 @@ const NONE: Option<&str> = None;
 pub(crate) fn enter_namespace() -> Result<(), String> {
     unshare(CloneFlags::CLONE_NEWNS)
         .and_then(|()| mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE))
-        .map_err(cannot("create the mount namespace of the sandbox (the guard must run as root)"))
+        .map_err(needs_root("create the mount namespace of the sandbox"))
 }
 
 /// Mounts the scratch file system in the current namespace, unless it is there. Sandboxes that are created from this
@@ -64,7 +65,7 @@ pub(crate) fn provide_scratch() -> Result<(), String> {
         }
         OpenOptions::new().write(true).create_new(true).mode(0o0).open(scratch.join(INACCESSIBLE)).map(drop)
     };
-    provide().map_err(cannot(format!("mount {SCRATCH} for the sandbox (the guard must run as root)")))
+    provide().map_err(needs_root(format!("mount {SCRATCH} for the sandbox")))
 }
 
 /// Applies the settings that need namespaces, if there are any.
@@ -84,13 +85,13 @@ pub(super) fn apply(sandbox: &SandboxSpec, writable: &[String]) -> Result<(), St
     let sources = rules.iter().map(open_source).collect::<Result<Vec<_>, _>>()?;
     let mut applied = Vec::new();
     for (rule, source) in rules.into_iter().zip(sources) {
-        match make(&rule, source.as_ref()) {
-            Ok(()) => applied.push(rule),
-            Err(error) if rule.is_optional && error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => {
-                return Err(cannot(format!("set up {} in the sandbox", rule.path.display()))(error));
-            }
+        // Only a missing path is skipped, never a failed mount.
+        if rule.is_optional && rule.path.try_exists().is_ok_and(|exists| !exists) {
+            continue;
         }
+        make(&rule, source.as_ref())
+            .map_err(cannot(format!("set up {} in the sandbox", rule.path.display())))?;
+        applied.push(rule);
     }
     restrict(&applied)
 }
@@ -119,9 +120,9 @@ fn bind(source: &File, target: &Path, flags: MsFlags) -> io::Result<()> {
         let is_directory = source.metadata()?.is_dir();
         let directory = if is_directory { target } else { target.parent().unwrap_or(target) };
         // The program's umask must not keep it from reaching the target.
-        let umask = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+        let own = umask(Mode::from_bits_truncate(0o022));
         let created = fs::create_dir_all(directory);
-        nix::sys::stat::umask(umask);
+        umask(own);
         created?;
         if !is_directory {
             File::create_new(target)?;
@@ -147,13 +148,10 @@ fn make(rule: &Rule, source: Option<&File>) -> io::Result<()> {
             bind(source, path, MsFlags::empty())?;
             Ok(remount(path, sealed)?)
         }
-        (Effect::Temporary(_), Some(source)) => {
-            path.metadata().and_then(|_| bind(source, path, MsFlags::empty()))
-        }
+        (Effect::Temporary(_), Some(source)) => bind(source, path, MsFlags::empty()),
         (Effect::Empty, _) => tmpfs(path, MsFlags::MS_NODEV, "mode=755"),
         (Effect::Devices, _) => private_devices(path),
-        (Effect::Processes(hidden), _) => {
-            let options = format!("hidepid={hidden}");
+        (Effect::Processes(options), _) => {
             Ok(mount(Some("proc"), path, Some("proc"), sealed - MsFlags::MS_RDONLY, Some(options.as_str()))?)
         }
         _ if path == Path::new("/") => Ok(()),
@@ -169,12 +167,24 @@ fn private_devices(dev: &Path) -> io::Result<()> {
     for (path, link, source) in entries {
         match (link, source) {
             (Ok(target), _) => symlink(target, path)?,
-            (_, Ok(source)) => bind(&source, &path, MsFlags::MS_REC)?,
+            (_, Ok(source)) => copy_device(&source, &path)?,
             (_, Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
             (_, Err(error)) => return Err(error),
         }
     }
     DEVICE_LINKS.iter().try_for_each(|(name, target)| symlink(target, dev.join(name)))
+}
+
+/// A bind mount is the second choice for a device: it shares its permissions with the host, and the kernel finds no
+/// pseudo-terminals through one of `/dev/ptmx`.
+fn copy_device(source: &File, target: &Path) -> io::Result<()> {
+    let file = source.metadata()?;
+    if file.file_type().is_char_device() && mknod(target, SFlag::S_IFCHR, Mode::empty(), file.rdev()).is_ok()
+    {
+        std::os::unix::fs::chown(target, Some(file.uid()), Some(file.gid()))?;
+        return fs::set_permissions(target, file.permissions());
+    }
+    bind(source, target, MsFlags::MS_REC)
 }
 
 /// Makes every mount read-only or not executable for which the rules say so.

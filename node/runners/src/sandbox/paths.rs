@@ -34,7 +34,7 @@ pub(super) enum Effect {
     /// A directory of the scratch file system, with this name.
     Temporary(&'static str),
     Devices,
-    /// A `/proc` with this value of `hidepid`.
+    /// A `/proc` with these options.
     Processes(String),
     ReadOnly,
     /// As on the host.
@@ -122,8 +122,11 @@ pub(super) fn rules(sandbox: &SandboxSpec, writable: &[String]) -> Vec<Rule> {
         &["/proc/sys/kernel/hostname", "/proc/sys/kernel/domainname"],
         &ReadOnly,
     );
-    if let Some(hidden) = &sandbox.protect_proc {
-        rules.add("/proc", Effect::Processes(hidden.clone()), false);
+    let options = [("hidepid", &sandbox.protect_proc), ("subset", &sandbox.proc_subset)];
+    let options: Vec<String> =
+        options.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?))).collect();
+    if !options.is_empty() {
+        rules.add("/proc", Effect::Processes(options.join(",")), false);
     }
     rules.declared(&sandbox.read_write_paths, &Writable);
     rules.declared(&sandbox.read_only_paths, &ReadOnly);

@@ -20,8 +20,8 @@ const MAX_REPORT_BYTES: u64 = 8192;
 pub(super) struct Reporter(UnixStream);
 
 impl Reporter {
-    pub fn connect(name: &str) -> Option<Self> {
-        UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?).ok().map(Self)
+    pub fn connect(name: &str) -> io::Result<Self> {
+        UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?).map(Self)
     }
 
     /// Returns whether it was sent.

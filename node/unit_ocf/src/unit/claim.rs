@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::load::{FOLDERS, find_in, is_mask};
 
 /// There while systemd runs the host.
-const RUNS: &str = "run/systemd/system";
+pub(super) const RUNS: &str = "run/systemd/system";
 /// There is a link for each unit that is active.
 const ACTIVE: &str = "run/systemd/units";
 /// In a folder with one of these endings are links to what is started by itself.

@@ -124,6 +124,9 @@ pub struct RunPlan {
     pub reload_signal: Option<String>,
     pub user: Option<String>,
     pub group: Option<String>,
+    pub supplementary_groups: Vec<String>,
+    /// `RequiresMountsFor`.
+    pub required_mounts: Vec<String>,
     pub directory: Option<String>,
     pub umask: u32,
     pub env: BTreeMap<String, String>,
@@ -195,6 +198,8 @@ impl RunPlan {
             reload_signal: Some(reload_signal).filter(|_| reloads),
             user: reader.one("User")?,
             group: reader.one("Group")?,
+            supplementary_groups: reader.list("SupplementaryGroups")?,
+            required_mounts: required_mounts(&mut reader),
             directory: reader.one("WorkingDirectory")?,
             umask: reader.mode("UMask")?.unwrap_or(0o022),
             env: environment(&mut reader)?,
@@ -274,6 +279,22 @@ fn start_lines(reader: &mut Reader, kind: Kind) -> Result<Vec<Line>, Unsupported
         return Err(Unsupported::new("ExecStart", "/bin/true", why));
     }
     Ok(start)
+}
+
+/// A path that cannot be read stays among the ignored settings.
+fn required_mounts(reader: &mut Reader) -> Vec<String> {
+    const KEY: &str = "RequiresMountsFor";
+    let mut paths = Vec::new();
+    for line in reader.settings.all("Unit", KEY) {
+        let expanded = |word: &syntax::Word| reader.expanded(KEY, &word.text).ok();
+        let words: Option<Vec<String>> =
+            syntax::words(&line).ok().and_then(|words| words.iter().map(expanded).collect());
+        match words.filter(|words| words.iter().all(|path| path.starts_with('/'))) {
+            Some(words) => paths.extend(words),
+            None => reader.settings.put_back("Unit", KEY, &line),
+        }
+    }
+    paths
 }
 
 /// Standard error follows standard output unless it is set. Output that does not go to a file goes to the task's log.

@@ -30,7 +30,13 @@ impl Settings {
                 let keys = ALIASES.iter().find(|(alias, _)| *alias == key).map(|(_, keys)| keys.to_vec());
                 for key in keys.unwrap_or_else(|| vec![key.as_str()]) {
                     let values = all.values_of(&section, key);
-                    if value.is_empty() { values.clear() } else { values.push(value.clone()) }
+                    if value.is_empty() {
+                        values.clear();
+                    }
+                    // Its empty value is the empty set, not the default.
+                    if !value.is_empty() || key == "CapabilityBoundingSet" {
+                        values.push(value.clone());
+                    }
                 }
             }
         }

@@ -79,12 +79,12 @@ fn a_unit_says_how_it_is_run() {
 
 #[test]
 fn of_many_settings_that_are_left_out_the_first_are_told() {
-    let text = "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateUsers=yes\nProtectHome=yes\nProtectClock=yes\n\
+    let text = "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateIPC=yes\nProtectHome=yes\nProtectClock=yes\n\
                 RemoveIPC=yes\nRestrictRealtime=yes\nMemoryMax=1G\nRuntimeDirectory=a\nRuntimeDirectoryPreserve=restart\n";
-    assert_eq!(read("a.service", text).unwrap().left_out, ["MemoryMax", "PrivateUsers", "RemoveIPC"]);
+    assert_eq!(read("a.service", text).unwrap().left_out, ["MemoryMax", "PrivateIPC", "RemoveIPC"]);
     let found = Found { name: "a.service".to_owned(), files: vec![(PathBuf::new(), text.to_owned())] };
     let work = RunPlan::read_with(&found, BTreeMap::new(), false).unwrap();
-    let told = "MemoryMax, PrivateTmp, PrivateUsers, ProtectHome, ProtectClock and 2 more, listed by";
+    let told = "MemoryMax, PrivateTmp, PrivateIPC, ProtectHome, ProtectClock and 2 more, listed by";
     assert!(work.left_out_in_short().starts_with(told), "{}", work.left_out_in_short());
     assert!(!work.reloads() && work.directories.iter().all(|directory| directory.outlasts));
 }

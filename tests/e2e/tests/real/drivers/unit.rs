@@ -132,7 +132,7 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
     let path = cluster.dir().join("debian.toml");
     write(&path, &files)?;
     let judged = cluster.musterctl(&["service", "validate", "-f", &path.display().to_string()])?;
-    says(&judged, 0, &["redis-server.service runs without these settings", "PrivateUsers", "RemoveIPC"])?;
+    says(&judged, 0, &["redis-server.service runs without these settings", "RemoveIPC"])?;
     cluster.api().apply(&files)?;
     for server in &servers {
         let here = server.answers(cluster)?;

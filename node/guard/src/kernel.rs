@@ -99,6 +99,16 @@ pub(crate) fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
+/// Opens the PID namespace of the process's future children, even one that has no process yet. Needs Linux 6.11.
+pub(crate) fn pidfd_children_namespace(pidfd: BorrowedFd<'_>) -> nix::Result<OwnedFd> {
+    /// `PIDFD_GET_PID_FOR_CHILDREN_NAMESPACE` of linux/pidfd.h.
+    const REQUEST: libc::Ioctl = libc::_IO(0xFF, 6);
+    // SAFETY: integers only; the result is a new descriptor that nobody else owns.
+    let fd = Errno::result(unsafe { libc::ioctl(pidfd.as_raw_fd(), REQUEST, 0_usize) })?;
+    // SAFETY: as above.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
 /// Sends a signal to exactly the process behind the descriptor, whoever has its number by now.
 pub(crate) fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: Signal) -> nix::Result<()> {
     // SAFETY: the information is null, which the kernel allows.

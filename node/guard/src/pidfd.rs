@@ -33,6 +33,14 @@ impl Process {
         Ok(())
     }
 
+    /// Opens the PID namespace of its future children, even one that has no process yet.
+    ///
+    /// # Errors
+    /// On kernels before Linux 6.11, and when it has ended.
+    pub fn children_namespace(&self) -> io::Result<OwnedFd> {
+        Ok(kernel::pidfd_children_namespace(self.0.as_fd())?)
+    }
+
     /// Sends it a signal.
     ///
     /// # Errors

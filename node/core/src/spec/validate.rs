@@ -80,6 +80,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         }
         check_task(task, spec.mode)?;
     }
+    super::driver::container::check_service(spec)?;
     super::task_file::check(spec)?;
     super::replication::check(spec)?;
     mount::check(spec)

@@ -1,7 +1,9 @@
 //! The driver `container`.
 
 use muster_core::spec::ContainerSpec;
-use muster_core::spec::driver::container::{ContainerOptions, Engine, PublishedPort, Pull, Ulimit};
+use muster_core::spec::driver::container::{
+    Attachment, ContainerOptions, Engine, PidNamespace, PublishedPort, Pull, Subnet, Ulimit,
+};
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, secret_name};
@@ -55,7 +57,7 @@ pub(super) fn container_from_proto(container: v1::ContainerSpec) -> Result<Conta
         stop_signal: container.stop_signal,
         memory_max_bytes: container.memory_max_bytes,
         cpu_max_percent: container.cpu_max_percent,
-        options: container.options.map(options_from_proto).unwrap_or_default(),
+        options: container.options.map(options_from_proto).transpose()?.unwrap_or_default(),
         engine: match known(container.engine, "container.engine")? {
             v1::ContainerEngine::Auto => Engine::Auto,
             v1::ContainerEngine::Podman => Engine::Podman,
@@ -87,11 +89,41 @@ fn options_to_proto(options: ContainerOptions) -> v1::ContainerOptions {
             .map(|(name, l)| (name, v1::Ulimit { soft: l.soft, hard: l.hard }))
             .collect(),
         labels: options.labels,
+        networks: options.networks.into_iter().map(|(name, one)| (name, attachment_to_proto(one))).collect(),
+        hostname: options.hostname,
+        extra_hosts: options.extra_hosts,
+        dns: options.dns,
+        pid_namespace: match options.pid_namespace {
+            PidNamespace::Auto => v1::PidNamespace::Auto,
+            PidNamespace::Task => v1::PidNamespace::Task,
+            PidNamespace::Nested => v1::PidNamespace::Nested,
+            PidNamespace::Engine => v1::PidNamespace::Engine,
+        }
+        .into(),
     }
 }
 
-fn options_from_proto(options: v1::ContainerOptions) -> ContainerOptions {
-    ContainerOptions {
+fn attachment_to_proto(attachment: Attachment) -> v1::NetworkAttachment {
+    v1::NetworkAttachment {
+        address: attachment.address.map(u32::from),
+        subnet: attachment.subnet.map(|subnet| subnet.base.into()),
+        prefix_length: attachment.subnet.map_or(0, |subnet| subnet.prefix),
+        internal: attachment.internal,
+        external: attachment.external,
+    }
+}
+
+fn attachment_from_proto(attachment: v1::NetworkAttachment) -> Attachment {
+    Attachment {
+        address: attachment.address.map(Into::into),
+        subnet: attachment.subnet.map(|base| Subnet { base: base.into(), prefix: attachment.prefix_length }),
+        internal: attachment.internal,
+        external: attachment.external,
+    }
+}
+
+fn options_from_proto(options: v1::ContainerOptions) -> Result<ContainerOptions, DecodeError> {
+    Ok(ContainerOptions {
         cap_add: options.cap_add.into_iter().collect(),
         cap_drop: options.cap_drop.into_iter().collect(),
         no_new_privileges: options.no_new_privileges,
@@ -108,5 +140,19 @@ fn options_from_proto(options: v1::ContainerOptions) -> ContainerOptions {
             .map(|(name, l)| (name, Ulimit { soft: l.soft, hard: l.hard }))
             .collect(),
         labels: options.labels,
-    }
+        networks: options
+            .networks
+            .into_iter()
+            .map(|(name, one)| (name, attachment_from_proto(one)))
+            .collect(),
+        hostname: options.hostname,
+        extra_hosts: options.extra_hosts,
+        dns: options.dns,
+        pid_namespace: match known(options.pid_namespace, "container.pid_namespace")? {
+            v1::PidNamespace::Auto => PidNamespace::Auto,
+            v1::PidNamespace::Task => PidNamespace::Task,
+            v1::PidNamespace::Nested => PidNamespace::Nested,
+            v1::PidNamespace::Engine => PidNamespace::Engine,
+        },
+    })
 }

@@ -251,7 +251,37 @@ fn container_options() -> BoxedStrategy<ContainerOptions> {
                 sysctls,
                 ulimits,
                 labels,
+                ..ContainerOptions::default()
             }
+        })
+        .prop_flat_map(with_namespaces)
+        .boxed()
+}
+
+fn with_namespaces(options: ContainerOptions) -> BoxedStrategy<ContainerOptions> {
+    use muster_core::spec::driver::container::{Attachment, PidNamespace, Subnet};
+
+    let attachment = any::<(Option<u32>, Option<(u32, u32)>, bool, bool)>().prop_map(
+        |(address, subnet, internal, external)| {
+            let subnet = subnet.map(|(base, prefix)| Subnet { base: base.into(), prefix });
+            Attachment { address: address.map(Into::into), subnet, internal, external }
+        },
+    );
+    let pid_namespace =
+        select(vec![PidNamespace::Auto, PidNamespace::Task, PidNamespace::Nested, PidNamespace::Engine]);
+    (
+        prop::collection::btree_map(text(), attachment, 0..2),
+        option::of(text()),
+        [texts(), texts()],
+        pid_namespace,
+    )
+        .prop_map(move |(networks, hostname, [extra_hosts, dns], pid_namespace)| ContainerOptions {
+            networks,
+            hostname,
+            extra_hosts,
+            dns,
+            pid_namespace,
+            ..options.clone()
         })
         .boxed()
 }

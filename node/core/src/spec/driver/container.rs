@@ -2,6 +2,7 @@
 
 mod check;
 pub(in crate::spec) mod file;
+pub mod networks;
 pub mod options;
 mod port;
 
@@ -12,10 +13,12 @@ use super::DriverTable;
 use crate::id::SecretName;
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
-use crate::spec::validate::SpecError;
-use crate::spec::{Check, Enforcement, HealthSpec};
+use crate::spec::validate::{SpecError, wrong};
+use crate::spec::{Check, Enforcement, HealthSpec, ServiceSpec, TaskSpec};
 use crate::state::features;
-pub use options::{ContainerOptions, Ulimit};
+pub use file::{AttachmentEntry, NetworksEntry};
+pub use networks::{Attachment, Subnet};
+pub use options::{ContainerOptions, PidNamespace, Ulimit};
 pub use port::{Protocol, PublishedPort};
 
 /// With these statuses its task ends when there is no container engine on the host,
@@ -80,6 +83,28 @@ pub struct ContainerSpec {
     pub options: ContainerOptions,
 }
 
+/// Checks the settings that concern several containers, or a container and its service.
+///
+/// # Errors
+/// The first setting that is wrong.
+pub fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
+    let is_outside = |task: &&TaskSpec| {
+        task.driver
+            .as_container()
+            .is_some_and(|container| container.options.pid_namespace == PidNamespace::Engine)
+    };
+    let needs_kernel = spec.mode.needs_lease() && spec.enforcement == Enforcement::Kernel;
+    if let Some(task) = spec.tasks.iter().find(is_outside).filter(|_| needs_kernel) {
+        return Err(wrong(
+            format!("task.{}.container.pid_namespace", task.name),
+            "with \"engine\", the guard kills the container when the lease expires, not the kernel; if the guard hangs, \
+             the service can run on two hosts",
+            "use \"nested\" on Linux 6.11 and later, or accept this with enforcement = \"user\" in [[service]]",
+        ));
+    }
+    networks::check_service(spec)
+}
+
 /// Who runs containers on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
@@ -112,10 +137,10 @@ impl ContainerSpec {
         sources.filter(|source| source.starts_with('/')).chain(devices)
     }
 
-    /// Whether it shares a network with the other containers of its instance, in which they know each other by name.
+    /// Whether it shares one network namespace with the other containers of its instance that name no network.
     #[must_use]
     pub fn shares_network(&self) -> bool {
-        self.network.is_none()
+        self.network.is_none() && self.options.networks.is_empty()
     }
 }
 
@@ -125,11 +150,20 @@ impl DriverTable for ContainerSpec {
     }
 
     fn enforcement(&self) -> Enforcement {
-        Enforcement::Kernel
+        match self.options.pid_namespace {
+            PidNamespace::Auto | PidNamespace::Task | PidNamespace::Nested => Enforcement::Kernel,
+            PidNamespace::Engine => Enforcement::User,
+        }
     }
 
     fn features(&self) -> u32 {
-        if self.options == ContainerOptions::default() {
+        let options = &self.options;
+        if !options.networks.is_empty()
+            || options.name_key().is_some()
+            || options.pid_namespace != PidNamespace::Auto
+        {
+            features::LEVEL_13_CONTAINER_GROUPS
+        } else if *options == ContainerOptions::default() {
             features::LEVEL_6_DRIVERS
         } else {
             features::LEVEL_12_CONTAINER_OPTIONS
@@ -142,6 +176,7 @@ impl DriverTable for ContainerSpec {
 
     fn check(&self, at: &str) -> Result<(), SpecError> {
         check::check(self, at)?;
+        networks::check(self, at)?;
         self.options.check(at, self.network.as_deref())
     }
 

@@ -1,9 +1,13 @@
 //! `[service.task.container]` of a service file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::options::capability;
-use super::{ContainerOptions, ContainerSpec, Engine, PublishedPort, Pull, Ulimit};
+use super::{Attachment, ContainerOptions, ContainerSpec, Engine, PidNamespace, PublishedPort, Pull, Ulimit};
 use crate::id::SecretName;
 use crate::spec::file::print::unless;
 use crate::spec::file::read::missing;
@@ -58,6 +62,16 @@ table!(
         pids_max: Option<u32>,
         /// Further host names.
         aliases: BTreeSet<String>,
+        /// Default: chosen by the engine.
+        hostname: Option<String>,
+        /// Texts such as "db.example:192.0.2.7".
+        extra_hosts: Vec<String>,
+        /// Addresses of name servers.
+        dns: Vec<String>,
+        /// Default: auto.
+        pid_namespace: Option<Choice<PidNamespace>>,
+        /// Networks of the instance.
+        networks: NetworksEntry,
         /// Kernel parameters.
         sysctls: BTreeMap<String, String>,
         /// Resource limits.
@@ -70,6 +84,94 @@ table!(
         secrets: BTreeMap<String, SecretName>,
     }
 );
+
+table!(
+    /// One table of `networks`.
+    AttachmentEntry, "network" {
+        /// Default: the lowest free one.
+        address: Option<String>,
+        /// Default: chosen by the engine.
+        subnet: Option<String>,
+        /// Whether it has no route to the outside.
+        internal: bool,
+        /// Whether it is an existing network of the engine.
+        external: bool,
+    }
+);
+
+/// `networks`: a list of names, or a table with the settings of each network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworksEntry(pub BTreeMap<String, AttachmentEntry>);
+
+impl Serialize for NetworksEntry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.values().all(|entry| *entry == AttachmentEntry::default()) {
+            serializer.collect_seq(self.0.keys())
+        } else {
+            self.0.serialize(serializer)
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for NetworksEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Value;
+        impl<'de> de::Visitor<'de> for Value {
+            type Value = NetworksEntry;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a list of network names, or a table of networks")
+            }
+
+            fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<NetworksEntry, A::Error> {
+                let names = Vec::<String>::deserialize(SeqAccessDeserializer::new(list))?;
+                Ok(NetworksEntry(names.into_iter().map(|name| (name, AttachmentEntry::default())).collect()))
+            }
+
+            fn visit_map<A: de::MapAccess<'de>>(self, table: A) -> Result<NetworksEntry, A::Error> {
+                BTreeMap::deserialize(MapAccessDeserializer::new(table)).map(NetworksEntry)
+            }
+        }
+        deserializer.deserialize_any(Value)
+    }
+}
+
+impl AttachmentEntry {
+    fn read(self, path: &str) -> Result<Attachment, SpecError> {
+        let address = |text: String| {
+            let problem = format!("{text:?} is not an IPv4 address");
+            text.parse().map_err(|_| wrong(format!("{path}.address"), problem, "write it as \"172.20.0.2\""))
+        };
+        let subnet = |text: String| {
+            text.parse().map_err(|problem: String| {
+                wrong(format!("{path}.subnet"), problem, "write it as \"172.20.0.0/24\"")
+            })
+        };
+        Ok(Attachment {
+            address: self.address.map(address).transpose()?,
+            subnet: self.subnet.map(subnet).transpose()?,
+            internal: self.internal,
+            external: self.external,
+        })
+    }
+}
+
+impl From<Attachment> for AttachmentEntry {
+    fn from(attachment: Attachment) -> Self {
+        Self {
+            address: attachment.address.map(|address| address.to_string()),
+            subnet: attachment.subnet.map(|subnet| subnet.to_string()),
+            internal: attachment.internal,
+            external: attachment.external,
+        }
+    }
+}
+
+impl Named for PidNamespace {
+    const KEY: &'static str = "pid_namespace";
+    const NAMES: &'static [&'static str] = &["auto", "task", "nested", "engine"];
+    const VALUES: &'static [Self] = &[Self::Auto, Self::Task, Self::Nested, Self::Engine];
+}
 
 impl Named for Engine {
     const KEY: &'static str = "engine";
@@ -94,6 +196,9 @@ impl ContainerEntry {
             text.parse().map_err(|_| {
                 wrong(format!("{path}.ports"), format!("'{text}' is not a valid port mapping"), remedy)
             })
+        };
+        let attachment = |(name, entry): (String, AttachmentEntry)| {
+            entry.read(&format!("{path}.networks.{name}")).map(|attachment| (name, attachment))
         };
         Ok(ContainerSpec {
             image,
@@ -129,6 +234,11 @@ impl ContainerEntry {
                 sysctls: self.sysctls,
                 ulimits: self.ulimits,
                 labels: self.labels,
+                networks: self.networks.0.into_iter().map(attachment).collect::<Result<_, _>>()?,
+                hostname: self.hostname,
+                extra_hosts: self.extra_hosts,
+                dns: self.dns,
+                pid_namespace: self.pid_namespace.map_or_else(PidNamespace::default, |choice| choice.0),
             },
         })
     }
@@ -178,6 +288,13 @@ impl From<&ContainerSpec> for ContainerEntry {
             sysctls: options.sysctls,
             ulimits: options.ulimits,
             labels: options.labels,
+            networks: NetworksEntry(
+                options.networks.into_iter().map(|(name, one)| (name, one.into())).collect(),
+            ),
+            hostname: options.hostname,
+            extra_hosts: options.extra_hosts,
+            dns: options.dns,
+            pid_namespace: unless(options.pid_namespace, &PidNamespace::default()).map(Choice),
         }
     }
 }

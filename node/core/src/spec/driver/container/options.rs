@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::de::{self, Deserialize, Deserializer};
 use serde::{Serialize, Serializer};
 
+use super::Attachment;
 use crate::spec::validate::{SpecError, wrong};
 
 /// The maximum number of entries of each setting.
@@ -64,6 +65,31 @@ pub struct ContainerOptions {
     pub ulimits: BTreeMap<String, Ulimit>,
     /// Labels of the container in its engine.
     pub labels: BTreeMap<String, String>,
+    /// The networks of the instance on which it has its own address.
+    pub networks: BTreeMap<String, Attachment>,
+    /// Its own host name.
+    pub hostname: Option<String>,
+    /// Entries of its hosts file: `NAME:ADDRESS`.
+    pub extra_hosts: Vec<String>,
+    /// The addresses of its name servers.
+    pub dns: Vec<String>,
+    /// The PID namespace that it runs in.
+    pub pid_namespace: PidNamespace,
+}
+
+/// The PID namespace of a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PidNamespace {
+    /// [`Self::Nested`] if the image starts an init system and the kernel supports it, and [`Self::Task`] otherwise.
+    #[default]
+    Auto,
+    /// The task's. The main process is not PID 1.
+    Task,
+    /// A new one inside the task's. The main process is PID 1.
+    Nested,
+    /// A new one outside the task's. The main process is PID 1, and the kernel does not kill it with the task.
+    Engine,
 }
 
 /// A resource limit. `None` is unlimited.
@@ -155,6 +181,17 @@ pub fn device_parts(device: &str) -> (&str, &str, &str) {
 }
 
 impl ContainerOptions {
+    /// The first of the keys for name resolution that is set. They need a network namespace of the container's own.
+    #[must_use]
+    pub fn name_key(&self) -> Option<&'static str> {
+        let keys = [
+            ("hostname", self.hostname.is_some()),
+            ("extra_hosts", !self.extra_hosts.is_empty()),
+            ("dns", !self.dns.is_empty()),
+        ];
+        keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
+    }
+
     /// Checks the settings of a container; `network` is its key of that name.
     ///
     /// # Errors
@@ -238,7 +275,7 @@ fn is_device(device: &str) -> bool {
         && permissions.bytes().all(|byte| b"rwm".contains(&byte))
 }
 
-fn is_host_name(name: &str) -> bool {
+pub(super) fn is_host_name(name: &str) -> bool {
     name.len() <= 253
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))

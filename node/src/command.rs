@@ -161,7 +161,7 @@ pub enum Command {
         /// Block device
         device: PathBuf,
     },
-    /// Remove a container task's temporary bind mounts from the host (internal; cleanup after hold-container)
+    /// Remove a container task's temporary bind mounts and networks from the host (internal; cleanup after hold-container)
     #[command(hide = true)]
     TakeBackMounts {
         /// Host directory that contains the bind mounts

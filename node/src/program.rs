@@ -99,8 +99,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             mount::await_device(&device, command::say);
             Ok(())
         }
-        Command::TakeBackMounts { folder } => container::bind_mount::take_back(&folder)
-            .map_err(|source| CommandError::Io { what: folder.display().to_string(), source }),
+        Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
         Command::WriteFiles { socket } => muster_runners::files::run(&socket)
             .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)

@@ -2,6 +2,8 @@
 //! the kernel kills it when the lease expires, whatever happens to the engine, the guard or this process (decision 32).
 
 pub mod bind_mount;
+mod group;
+mod init_system;
 mod inside;
 mod leftovers;
 mod limits;
@@ -9,6 +11,8 @@ mod main_process;
 mod namespace;
 pub mod order;
 mod output;
+pub mod release;
+mod running;
 pub mod runtime;
 mod secret_files;
 mod signals;
@@ -20,20 +24,20 @@ use std::time::Duration;
 
 use hyper::Method;
 use muster_core::spec::driver::container::{
-    DOCKER_SILENT, NO_ENGINE, NO_IMAGE, NO_RUNTIME, NOT_PREPARED, PODMAN_SILENT, REFUSED,
+    DOCKER_SILENT, NO_ENGINE, NO_IMAGE, NO_RUNTIME, NOT_PREPARED, PODMAN_SILENT, PidNamespace, REFUSED,
 };
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 
 use crate::engine::{Engine, EngineError, EngineRequest, Kind};
 use bind_mount::{Lent, Taken, TemporaryBindMount};
+use group::Membership;
 pub use inside::{Inside, run as run_inside};
 use leftovers::remove;
-use main_process::{Found, MainProcess};
-use muster_base::notify;
 use namespace::Namespace;
 use order::Order;
 use output::Output;
+use release::PidFile;
+use running::{Begun, Place};
 use secret_files::SecretFiles;
 use signals::Signals;
 
@@ -41,12 +45,6 @@ use signals::Signals;
 const STEP_TIME: Duration = Duration::from_secs(60);
 /// Between attempts to reach an engine that is being restarted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long after the end the engine may take to say how it was, and to hand over the last output.
-const STATUS_TIME: Duration = Duration::from_secs(5);
-/// No container runs for longer.
-const FOR_EVER: Duration = Duration::from_secs(1 << 32);
-/// The status of a task whose own is not known.
-const UNKNOWN: i32 = 1;
 /// As shells say it: the signal's number is added.
 const KILLED: i32 = 128;
 /// Shorter values of secrets occur in any text, and hiding them there would reveal them.
@@ -78,6 +76,20 @@ pub enum HoldError {
          that directory on the mount and list it in 'volumes'"
     )]
     VolumeOverMount(String),
+    /// The container exited because it is not PID 1.
+    #[error("the image must run as PID 1; set pid_namespace = \"nested\" for this container")]
+    NotPid1,
+    /// The container must be PID 1, and the kernel cannot kill such a container with its task.
+    #[error(
+        "running as PID 1 needs Linux 6.11 or later; on this host, set pid_namespace = \"engine\" for the container and, for an \
+         exclusive service, enforcement = \"user\""
+    )]
+    NoNestedNamespace,
+    /// The holder of the shared network stopped.
+    #[error(
+        "the container was stopped, because the container that holds the network of its instance had stopped"
+    )]
+    NetworkLost,
 }
 
 impl HoldError {
@@ -103,7 +115,11 @@ impl HoldError {
             Self::Engine(EngineError::Refused { .. } | EngineError::Broken { .. }) | Self::Astray(_) => {
                 REFUSED
             }
-            Self::System { .. } | Self::VolumeOverMount(_) => NOT_PREPARED,
+            Self::System { .. }
+            | Self::VolumeOverMount(_)
+            | Self::NotPid1
+            | Self::NoNestedNamespace
+            | Self::NetworkLost => NOT_PREPARED,
         }
     }
 
@@ -157,7 +173,7 @@ async fn hold(order: Order, namespace: &Namespace, lent: Option<Lent>) -> Result
     let mut signals = Signals::listen().map_err(failed("install signal handlers"))?;
     let (wanted, name) = (order.engine.into(), order.name.clone());
     let secrets: Vec<String> = order.secrets.values().cloned().collect();
-    let begun = tokio::select! {
+    let (begun, membership) = tokio::select! {
         begun = begin(order, namespace) => begun.map_err(|error| error.without(&secrets))?,
         signal = signals.next_that_ends() => {
             remove(&Engine::find(wanted).await?, &name).await?;
@@ -165,29 +181,22 @@ async fn hold(order: Order, namespace: &Namespace, lent: Option<Lent>) -> Result
         }
     };
     drop((lent, secrets));
-    begun.until_its_end(&mut signals).await
+    begun.until_its_end(&mut signals, membership.holder.as_deref()).await
 }
 
-/// A container that was started.
-struct Begun {
-    engine: Engine,
-    id: String,
-    /// What the engine was told of it.
-    told: Value,
-    output: Output,
-    /// The status with which it ends, if the engine can say so.
-    status: JoinHandle<Option<i32>>,
-}
-
-async fn begin(mut order: Order, namespace: &Namespace) -> Result<Begun, HoldError> {
+async fn begin(mut order: Order, namespace: &Namespace) -> Result<(Begun, Membership), HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
     leftovers::remove_earlier(&engine, &order).await?;
-    volumes::provide(&engine, &mut order).await?;
+    let path = format!("/images/{}/json", order.container["Image"].as_str().unwrap_or_default());
+    let image = match ask(&engine, "inspecting the image", Method::GET, &path, None).await {
+        Err(error) if error.is_not_found() => return Err(HoldError::NoImage(error)),
+        known => known?,
+    };
+    volumes::provide(&engine, &mut order, &image).await?;
+    let membership = group::join(&engine, &mut order).await?;
     let files = SecretFiles::write(&order.name, &order.secrets).map_err(failed("write its secrets"))?;
-    let Order { name, mut container, .. } = order;
-    namespace.put_into(&mut container, engine.kind);
-    files.put_into(&mut container);
-    let host = &mut container["HostConfig"];
+    files.put_into(&mut order.container);
+    let host = &mut order.container["HostConfig"];
     if engine.kind == Kind::Docker {
         // A Docker that is restarted with live-restore kills the containers that it is to remove.
         host["AutoRemove"] = json!(false);
@@ -198,9 +207,13 @@ async fn begin(mut order: Order, namespace: &Namespace) -> Result<Begun, HoldErr
         host["NetworkMode"] = json!(format!("container:{id}"));
     }
     let begun = loop {
-        match start(engine, &name, &container).await {
+        let (mut container, (place, path)) = (order.container.clone(), place(&order, &image, namespace)?);
+        if let Some(path) = path {
+            namespace::put_into(&path, &mut container, engine.kind);
+        }
+        match start(engine, &order.name, container, place, &membership).await {
             Err(EngineError::Refused { engine, status, message }) => {
-                let Some(note) = limits::relax(&mut container, &message) else {
+                let Some(note) = limits::relax(&mut order.container, &message) else {
                     return Err(EngineError::Refused { engine, status, message }.into());
                 };
                 eprintln!("muster: {note}");
@@ -210,77 +223,56 @@ async fn begin(mut order: Order, namespace: &Namespace) -> Result<Begun, HoldErr
     };
     // The container has them. Nobody else needs to.
     drop(files);
-    Ok(begun)
+    Ok((begun, membership))
 }
 
-async fn start(engine: Engine, name: &str, container: &Value) -> Result<Begun, EngineError> {
-    let id = leftovers::create(&engine, name, container).await?;
+/// Prepares the PID namespace for one attempt to start the container. Returns its path, unless the engine creates it.
+fn place(order: &Order, image: &Value, namespace: &Namespace) -> Result<(Place, Option<String>), HoldError> {
+    let of_task =
+        |place| Ok((place, Some(namespace.of_task().map_err(failed("find the task's namespace"))?)));
+    match order.pid_namespace {
+        PidNamespace::Engine => {
+            let file = PidFile::of(&order.name);
+            file.create().map_err(failed("write the container's PID file"))?;
+            Ok((Place::Engine(file), None))
+        }
+        PidNamespace::Task => of_task(Place::Task),
+        PidNamespace::Auto if !init_system::is_started_by(&order.container, image) => of_task(Place::Task),
+        PidNamespace::Auto | PidNamespace::Nested => {
+            match namespace.nested().map_err(failed("create a PID namespace"))? {
+                Some(path) => Ok((Place::Nested, Some(path))),
+                // Some init programs also work as another process.
+                None if order.pid_namespace == PidNamespace::Auto => of_task(Place::TaskOnOldKernel),
+                None => Err(HoldError::NoNestedNamespace),
+            }
+        }
+    }
+}
+
+async fn start(
+    engine: Engine,
+    name: &str,
+    told: Value,
+    place: Place,
+    membership: &Membership,
+) -> Result<Begun, EngineError> {
+    let id = leftovers::create(&engine, name, &told).await?;
     let output = Output::attach(engine, &id).await?;
-    let status = tokio::spawn(status(engine, id.clone()));
-    let path = format!("/containers/{id}/start");
-    let started = ask(&engine, "starting the container", Method::POST, &path, None).await;
+    let status = tokio::spawn(running::status(engine, id.clone()));
+    let started = async {
+        membership.connect(&engine, &id).await?;
+        ask(&engine, "starting the container", Method::POST, &format!("/containers/{id}/start"), None).await
+    };
+    let started = started.await;
     if let Err(EngineError::Refused { .. }) = started {
-        remove_ended(&engine, &id).await;
+        running::remove_ended(&engine, &id).await;
     }
     started?;
-    Ok(Begun { engine, id, told: container.clone(), output, status })
+    Ok(Begun { engine, id, told, output, status, place })
 }
 
-/// The end of a task does not depend on the engine. If this fails, the next start removes the container.
-async fn remove_ended(engine: &Engine, id: &str) {
-    let _left = tokio::time::timeout(STATUS_TIME, remove(engine, id)).await;
-}
-
-impl Begun {
-    async fn until_its_end(self, signals: &mut Signals) -> Result<i32, HoldError> {
-        let Self { engine, id, told, output, status } = self;
-        let path = format!("/containers/{id}/json");
-        let known = match ask(&engine, "inspecting the container", Method::GET, &path, None).await {
-            // It has ended already, and is removed.
-            Err(error) if error.is_not_found() => Value::Null,
-            known => known?,
-        };
-        if known["State"]["Running"] == json!(true) {
-            for note in limits::dropped(&told, &known) {
-                eprintln!("muster: {note}");
-            }
-            let number = known["State"]["Pid"].as_i64().unwrap_or_default();
-            match MainProcess::find(number).map_err(failed("watch the container"))? {
-                Found::Here(process) => {
-                    notify::ready();
-                    tidy_up(engine, &told);
-                    let stop = signals::of_image(&known["Config"]["StopSignal"]);
-                    process.until_its_end(signals, stop).await.map_err(failed("watch the container"))?;
-                }
-                Found::Gone => {}
-                Found::Elsewhere => {
-                    // podman's removal alone would give it all of its stop timeout.
-                    let path = format!("/containers/{id}/kill");
-                    let _ended = ask(&engine, "killing the container", Method::POST, &path, None).await;
-                    remove(&engine, &id).await?;
-                    return Err(HoldError::Astray(engine.kind));
-                }
-            }
-        }
-        output.finish(STATUS_TIME).await;
-        // It ended all the same.
-        let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
-            return Ok(UNKNOWN);
-        };
-        if told["HostConfig"]["AutoRemove"] == json!(false) {
-            remove_ended(&engine, &id).await;
-        }
-        if (NO_ENGINE..=NOT_PREPARED).contains(&status) {
-            // The agent would take it for a failure to start, and the container's output for the reason.
-            eprintln!("muster: the container exited with status {status}, which is reported as {UNKNOWN}");
-            return Ok(UNKNOWN);
-        }
-        Ok(status)
-    }
-}
-
-/// Deals with what earlier containers left on the host, in the background.
-fn tidy_up(engine: Engine, told: &Value) {
+/// Redirects the UDP flows of earlier containers to the ports of this description, in the background.
+fn forget_udp_flows(told: &Value) {
     let ports = udp_flows::published(told);
     if !ports.is_empty() {
         tokio::task::spawn_blocking(move || {
@@ -292,9 +284,6 @@ fn tidy_up(engine: Engine, told: &Value) {
             }
         });
     }
-    if engine.kind == Kind::Docker {
-        tokio::spawn(leftovers::remove_exited(engine));
-    }
 }
 
 async fn ask(
@@ -305,65 +294,4 @@ async fn ask(
     body: Option<&Value>,
 ) -> Result<Value, EngineError> {
     engine.ask(EngineRequest { step, method, path, body, limit: STEP_TIME }).await
-}
-
-/// Waits for the end of the container; how it was, if the engine can say so.
-async fn status(engine: Engine, id: String) -> Option<i32> {
-    // It is asked before the start.
-    let mut condition = "next-exit";
-    loop {
-        let path = format!("/containers/{id}/wait?condition={condition}");
-        let question = EngineRequest {
-            step: "waiting for the container to exit",
-            method: Method::POST,
-            path: &path,
-            body: None,
-            limit: FOR_EVER,
-        };
-        match engine.ask(question).await {
-            Ok(answer) => {
-                return answer["StatusCode"].as_i64().and_then(|status| i32::try_from(status).ok());
-            }
-            Err(error) if error.is_not_found() => return None,
-            // The engine itself is restarted.
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-        }
-        condition = "not-running";
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::{BufRead, BufReader};
-    use std::process::Stdio;
-
-    use super::*;
-
-    /// The engine names a process of another PID namespace.
-    #[tokio::test]
-    #[expect(clippy::disallowed_methods, reason = "it takes such a process")]
-    async fn a_container_outside_of_its_task_is_removed() {
-        let mut unshare = std::process::Command::new("unshare");
-        unshare.args(["-Urpf", "sh", "-c", "read pid rest < /proc/self/stat; echo $pid; read end"]);
-        let mut other = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let pid = BufReader::new(other.stdout.take().unwrap()).lines().next();
-        let Some(pid) = pid.map(|pid| pid.unwrap().parse::<i64>().unwrap()) else {
-            other.wait().unwrap();
-            return muster_test_support::skip_or_panic("user namespaces are not available");
-        };
-        let (asked, last) = tokio::sync::watch::channel(String::new());
-        let routes = axum::Router::new().fallback(move |method: Method, uri: hyper::Uri| async move {
-            if method == Method::DELETE {
-                asked.send_replace(uri.to_string());
-            }
-            json!({ "State": { "Running": true, "Pid": pid } }).to_string()
-        });
-        let (engine, _folder) = crate::engine::stand_in(routes).await;
-        let (output, status) = (Output::attach(engine, "a").await.unwrap(), tokio::spawn(async { None }));
-        let begun = Begun { engine, id: "a".into(), told: Value::Null, output, status };
-        let ended = begun.until_its_end(&mut Signals::default()).await;
-        other.wait().unwrap();
-        assert!(matches!(ended, Err(HoldError::Astray(_))), "{ended:?}");
-        assert_eq!(*last.borrow(), "/containers/a?force=1");
-    }
 }

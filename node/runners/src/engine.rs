@@ -194,6 +194,12 @@ impl Engine {
         tokio::time::timeout(limit, asking).await.map_err(silent)?
     }
 
+    /// The same engine, addressed with another API version. Podman's own endpoints have their own versions.
+    #[must_use]
+    pub fn with_version(self, version: (u16, u16)) -> Self {
+        Self { version: Some(version), ..self }
+    }
+
     fn broken(&self, problem: &dyn std::fmt::Display) -> EngineError {
         EngineError::Broken { engine: self.kind, problem: problem.to_string() }
     }

@@ -1,30 +1,32 @@
 //! The `container` driver: a Muster process has the host's engine run the container alongside it.
 
+mod network;
 mod options;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use muster_core::id::{SlotId, TaskName};
-use muster_core::spec::driver::container::{DOCKER_SILENT, NO_ENGINE, PODMAN_SILENT, PublishedPort};
-use muster_core::spec::{self, Check, ContainerSpec, HealthSpec, Restart, ServiceSpec, TaskSpec};
+use muster_core::spec::driver::container::{DOCKER_SILENT, NO_ENGINE, PODMAN_SILENT, PidNamespace};
+use muster_core::spec::{self, Check, ContainerSpec, HealthSpec, TaskSpec};
 use muster_guard::protocol::{self as guard, EnvText, ExitHow};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::under_guard::environment;
 use super::{Cause, SecretValues, StartOrder, mount};
 use muster_runners::container::bind_mount::TemporaryBindMount;
-use muster_runners::container::order::{Order, TASK_LABEL};
+use muster_runners::container::order::{NETWORK_LABEL, Order, TASK_LABEL};
+use muster_runners::container::release::{self, Release};
+use network::NetworkMode;
 
 /// What the program is told that runs a command in a container.
 const INSIDE: &str = "in-container";
 /// How long it may take beyond the command's own time.
 const INSIDE_SLACK: Duration = Duration::from_secs(2);
-/// The labels of containers: the instance, and the instance whose network they share.
+/// The label with a container's instance.
 const INSTANCE_LABEL: &str = "muster.instance";
-const NETWORK_LABEL: &str = "muster.network";
-const LOCALHOST: &str = "127.0.0.1";
+/// The first guard protocol with clean-ups.
+const CLEANS_UP: u32 = 2;
 /// Engines count processor time in billionths.
 const NANOS_PER_PERCENT: u64 = 10_000_000;
 
@@ -49,10 +51,6 @@ pub(super) fn work(
     };
     let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
-    // It may be killed while the host has them.
-    let clean_up = loan
-        .as_ref()
-        .map(|loan| mount::clean_up(order, muster, "take-back-mounts", &loan.folder.to_string_lossy()));
     let told = Order {
         name: name_of(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
@@ -60,8 +58,11 @@ pub(super) fn work(
         guests: guests.collect(),
         secrets: container.secrets.iter().filter_map(value).collect(),
         loan,
-        container: description(container, order, company, &binds),
+        container: description(container, order, &company, &binds),
+        pid_namespace: container.options.pid_namespace,
+        group: network::group(container, order, &company),
     };
+    let clean_up = clean_up(&told, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
     let told = told.variables().map_err(|error| Cause::Guard(error.to_string()))?;
     Ok(guard::TaskSpec {
         argv: vec![muster.display().to_string(), "hold-container".to_owned()],
@@ -73,14 +74,40 @@ pub(super) fn work(
     })
 }
 
+/// The guard protocol that it needs. A guard that ignored the clean-up would leave a container outside its task running.
+pub(super) fn needed_version(container: &ContainerSpec) -> u32 {
+    if container.options.pid_namespace == PidNamespace::Engine { CLEANS_UP } else { 0 }
+}
+
+/// The command that removes the task's traces from the host, also after it was killed.
+fn clean_up(told: &Order, order: &StartOrder, muster: &Path) -> serde_json::Result<Option<guard::CleanUp>> {
+    // The watchdog would reset the host for a slow engine. The next start of a container removes the networks instead.
+    let may_wait = order.service.fence != Some(spec::Fence::Watchdog);
+    let work = Release {
+        engine: told.engine,
+        container: (told.pid_namespace == PidNamespace::Engine).then(|| told.name.clone()),
+        instance: told.group.as_ref().filter(|_| may_wait).map(|group| group.instance.clone()),
+    };
+    let mut clean_up = mount::clean_up(order, muster, "take-back-mounts", &loan_folder(order));
+    if work.container.is_none() && work.instance.is_none() {
+        return Ok(told.loan.is_some().then_some(clean_up));
+    }
+    clean_up.env.insert(release::VARIABLE.to_owned(), serde_json::to_string(&work)?.into());
+    clean_up.timeout_ms += release::NETWORK_TIME.as_secs() * 1000;
+    Ok(Some(clean_up))
+}
+
+/// The host directory for the task's temporary bind mounts. No name has a '+'.
+fn loan_folder(order: &StartOrder) -> String {
+    format!("{}+{}", mount::way_to_host(order), order.id.task)
+}
+
 /// Its volumes and mounts as the engine finds them, and what has to be lent to the host for that.
 fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<TemporaryBindMount>) {
     let mounts = &order.spec.mounts;
-    // No name has a '+'.
-    let folder = format!("{}+{}", mount::way_to_host(order), order.id.task);
     let mut loan = TemporaryBindMount {
         host: mount::way_to_host(order).into(),
-        folder: folder.into(),
+        folder: loan_folder(order).into(),
         parts: Vec::new(),
     };
     let targets = || container.volumes.iter().filter_map(|volume| volume.split(':').nth(1));
@@ -102,44 +129,11 @@ fn name_of(slot: &SlotId, task: &TaskName) -> String {
     format!("muster-{}-{}-{task}", slot.service, slot.index)
 }
 
-/// The network namespace that a container uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum NetworkMode {
-    /// Its own, or the one that it names.
-    Alone,
-    /// Its own, which those after it share.
-    Host,
-    /// That of this task.
-    Guest(TaskName),
-}
-
-impl NetworkMode {
-    fn of(service: &ServiceSpec, task: &TaskName) -> Self {
-        let mut all = sociable(service);
-        // Its network has to last as long as the instance.
-        let Some(host) = all.clone().find(|(known, _)| known.restart != Restart::Once) else {
-            return Self::Alone;
-        };
-        let place = |name: &TaskName| service.tasks.iter().position(|known| known.name == *name);
-        match all.find(|(known, _)| known.name == *task) {
-            Some(_) if host.0.name == *task => Self::Host,
-            Some(_) if place(task) > place(&host.0.name) => Self::Guest(host.0.name.clone()),
-            _ => Self::Alone,
-        }
-    }
-}
-
-/// The containers of a service that share a network.
-fn sociable(service: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &ContainerSpec)> + Clone {
-    let containers = service.tasks.iter().filter_map(|task| Some((task, task.driver.as_container()?)));
-    containers.filter(|(_, container)| container.shares_network())
-}
-
 /// What the engine is told.
 fn description(
     container: &ContainerSpec,
     order: &StartOrder,
-    company: NetworkMode,
+    company: &NetworkMode,
     binds: &[String],
 ) -> Value {
     let texts = container.env.iter().map(|(name, text)| (name.clone(), EnvText::from(text.as_str())));
@@ -148,57 +142,27 @@ fn description(
     let env = environment(order, texts).into_iter();
     let env = env.filter(|(name, _)| !base.contains(&name.as_str()) || container.env.contains_key(name));
     let env: Vec<String> = env.map(|(name, text)| format!("{name}={}", text.as_str())).collect();
-    let mut host = json!({
-        "AutoRemove": true,
-        "RestartPolicy": { "Name": "no" },
-        "LogConfig": { "Type": "none" },
-        "Binds": binds,
-    });
-    let mut labels = json!({ INSTANCE_LABEL: order.id.slot.to_string(), TASK_LABEL: order.id.to_string() });
-    if company != NetworkMode::Alone {
-        labels[NETWORK_LABEL] = json!(order.id.slot.to_string());
-    }
-    let (mut ports, mut names) = (container.ports.clone(), Vec::new());
-    let mut network_of = vec![container];
-    match company {
-        NetworkMode::Alone => {}
-        NetworkMode::Host => {
-            let all: Vec<_> = sociable(&order.service).collect();
-            ports = all.iter().flat_map(|(_, container)| container.ports.iter().copied()).collect();
-            let aliases =
-                all.iter().flat_map(|(_, container)| &container.options.aliases).map(String::as_str);
-            let known = all.iter().map(|(task, _)| task.name.as_str()).chain(aliases);
-            names = known.map(|name| format!("{name}:{LOCALHOST}")).collect();
-            network_of = all.iter().map(|(_, container)| *container).collect();
-        }
-        NetworkMode::Guest(of) => {
-            host["NetworkMode"] = json!(format!("container:{}", name_of(&order.id.slot, &of)));
-            ports.clear();
-            network_of.clear();
-        }
-    }
-    if let Some(network) = &container.network {
-        host["NetworkMode"] = json!(network);
-    }
-    host["ExtraHosts"] = json!(names);
-    host["PortBindings"] = published(&ports);
+    let mut all = network::description(container, order, company);
+    let host = &mut all["HostConfig"];
+    host["AutoRemove"] = json!(true);
+    host["RestartPolicy"] = json!({ "Name": "no" });
+    host["LogConfig"] = json!({ "Type": "none" });
+    host["Binds"] = json!(binds);
     if let Some(bytes) = container.memory_max_bytes {
         host["Memory"] = json!(bytes);
     }
     if let Some(percent) = container.cpu_max_percent {
         host["NanoCpus"] = json!(u64::from(percent) * NANOS_PER_PERCENT);
     }
-    let exposed: Map<String, Value> = ports.iter().map(|port| (inside(port), json!({}))).collect();
-    let mut all = json!({
-        "Image": container.image,
-        "Env": env,
-        "Labels": labels,
-        "ExposedPorts": exposed,
-        // In seconds; it applies when the engine itself stops the container.
-        "StopTimeout": order.stop_timeout.as_millis().div_ceil(1000),
-        "HostConfig": host,
-    });
-    options::add(&mut all, container, &network_of);
+    all["Image"] = json!(container.image);
+    all["Env"] = json!(env);
+    all["Labels"] = json!({ INSTANCE_LABEL: order.id.slot.to_string(), TASK_LABEL: order.id.to_string() });
+    if matches!(company, NetworkMode::Host | NetworkMode::Guest(_)) {
+        all["Labels"][NETWORK_LABEL] = json!(order.id.slot.to_string());
+    }
+    // In seconds; it applies when the engine itself stops the container.
+    all["StopTimeout"] = json!(order.stop_timeout.as_millis().div_ceil(1000));
+    options::add(&mut all, container);
     add_program(&mut all, container);
     all
 }
@@ -218,20 +182,6 @@ fn add_program(all: &mut Value, container: &ContainerSpec) {
     if let Some(name) = &container.stop_signal {
         all["StopSignal"] = json!(format!("SIG{}", name.strip_prefix("SIG").unwrap_or(name)));
     }
-}
-
-fn inside(port: &PublishedPort) -> String {
-    format!("{}/{}", port.inside, port.protocol.as_str())
-}
-
-fn published(ports: &[PublishedPort]) -> Value {
-    let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for port in ports {
-        let address = port.address.map(|address| address.to_string()).unwrap_or_default();
-        let outside = json!({ "HostIp": address, "HostPort": port.outside.to_string() });
-        all.entry(inside(port)).or_default().push(outside);
-    }
-    json!(all)
 }
 
 /// How the health of a task is judged: a command runs in its container.

@@ -285,11 +285,8 @@ pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
     let of_driver = match &task.driver {
         spec::Driver::Exec(exec) => exec::needed_version(exec),
         spec::Driver::Mount(_) => HOLDS,
-        spec::Driver::Container(_)
-        | spec::Driver::Ocf(_)
-        | spec::Driver::Unit(_)
-        | spec::Driver::Vip(_)
-        | spec::Driver::Postgres(_) => 0,
+        spec::Driver::Container(container) => container::needed_version(container),
+        spec::Driver::Ocf(_) | spec::Driver::Unit(_) | spec::Driver::Vip(_) | spec::Driver::Postgres(_) => 0,
     };
     let of_mounts = if task.mounts.is_empty() { 0 } else { HOLDS };
     of_driver.max(of_mounts).max(if notifies(task) { HEEDS_ALL } else { 0 })

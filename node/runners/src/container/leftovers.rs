@@ -8,9 +8,9 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::ask;
 use super::order::{Order, TASK_LABEL};
-use crate::engine::{Engine, EngineError, escaped};
+use super::{STEP_TIME, ask};
+use crate::engine::{Engine, EngineError, EngineRequest, escaped};
 use muster_base::clock;
 
 /// How long a removal is retried while the engine reports the container as running: it may still have its ports.
@@ -102,7 +102,28 @@ pub(super) async fn renamed(engine: &Engine, name: &str) -> Result<Option<String
     Ok(running.first().and_then(|one| one["Id"].as_str()).map(str::to_owned))
 }
 
-async fn list(engine: &Engine, filters: &Value, with_stopped: bool) -> Result<Vec<Value>, EngineError> {
+/// Sends a POST request, and discards the response.
+pub(super) async fn command(
+    engine: &Engine,
+    step: &'static str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<(), EngineError> {
+    let sending = async {
+        let mut response =
+            engine.open(EngineRequest { step, method: Method::POST, path, body, limit: STEP_TIME }).await?;
+        while response.next().await?.is_some() {}
+        Ok(())
+    };
+    let silent = |_| EngineError::Silent { engine: engine.kind, step, limit: STEP_TIME };
+    tokio::time::timeout(STEP_TIME, sending).await.map_err(silent)?
+}
+
+pub(super) async fn list(
+    engine: &Engine,
+    filters: &Value,
+    with_stopped: bool,
+) -> Result<Vec<Value>, EngineError> {
     let path = format!("/containers/json?all={with_stopped}&filters={}", escaped(&filters.to_string()));
     match ask(engine, "listing containers", Method::GET, &path, None).await? {
         Value::Array(listed) => Ok(listed),

@@ -1,4 +1,4 @@
-//! The container's main process. It runs in this process's PID namespace, so it can be signalled and its exit observed
+//! The container's main process. It runs in or below this process's PID namespace, so it can be signalled and its exit observed
 //! without the engine.
 
 use std::io;
@@ -8,8 +8,6 @@ use std::sync::Arc;
 use muster_guard::pidfd::Process;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
-
-use super::signals::Signals;
 
 /// Where the first process of a container is.
 pub enum Found {
@@ -27,10 +25,12 @@ pub struct MainProcess {
 }
 
 impl MainProcess {
-    /// The process that has this number on the host.
-    pub fn find(number: i64) -> io::Result<Found> {
-        if let Some(own) = number_in_namespace(number)?
-            && let Ok(process) = Process::open(own)
+    /// The process that has this number on the host. `is_nested`: it is expected one namespace below this process.
+    pub fn find(number: i64, is_nested: bool) -> io::Result<Found> {
+        let (depth, all) = (numbers("self")?.len(), numbers(&number.to_string())?);
+        if all.len() == depth + usize::from(is_nested)
+            && let Some(own) = depth.checked_sub(1).and_then(|level| all.get(level))
+            && let Ok(process) = Process::open(*own)
         {
             // Another one may have the same number in here.
             let about = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd()))?;
@@ -38,25 +38,19 @@ impl MainProcess {
                 return Ok(Found::Here(Self { process: Arc::new(process) }));
             }
         }
-        let is_there = number_in_namespace(number)?.is_some();
-        Ok(if is_there { Found::Elsewhere } else { Found::Gone })
+        Ok(if numbers(&number.to_string())?.is_empty() { Found::Gone } else { Found::Elsewhere })
     }
 
-    /// Waits for its end, and passes on to it what signals this process gets. `stop`: what asks it to stop.
-    pub async fn until_its_end(&self, signals: &mut Signals, stop: Signal) -> io::Result<()> {
+    /// Waits for its exit.
+    pub async fn until_its_end(&self) -> io::Result<()> {
         let process = Arc::clone(&self.process);
-        let mut end = tokio::task::spawn_blocking(move || process.until_its_end());
-        loop {
-            tokio::select! {
-                ended = &mut end => return ended.map_err(io::Error::other)?,
-                signal = signals.next() => {
-                    let signal = if signal == Signal::SIGTERM { stop } else { signal };
-                    self.send(signal)?;
-                    // One that somebody stopped has to go on to hear it.
-                    self.send(Signal::SIGCONT)?;
-                }
-            }
-        }
+        tokio::task::spawn_blocking(move || process.until_its_end()).await.map_err(io::Error::other)?
+    }
+
+    /// Sends it a signal, and continues it if it is stopped.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        self.send(signal)?;
+        self.send(Signal::SIGCONT)
     }
 
     fn send(&self, signal: Signal) -> io::Result<()> {
@@ -77,6 +71,24 @@ pub(super) fn number_in_namespace(number: i64) -> io::Result<Option<i32>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The IDs of a process, one for each namespace that it is in; none if it is gone.
+fn numbers(process: &str) -> io::Result<Vec<i32>> {
+    let status = match std::fs::read_to_string(format!("/proc/{process}/status")) {
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound
+                || error.raw_os_error() == Some(Errno::ESRCH as i32) =>
+        {
+            return Ok(Vec::new());
+        }
+        status => status?,
+    };
+    Ok(field(&status, "NSpid:")
+        .unwrap_or_default()
+        .split_whitespace()
+        .filter_map(|id| id.parse().ok())
+        .collect())
 }
 
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {

@@ -1,4 +1,4 @@
-//! Exposes the task's PID namespace under a path that an engine can open.
+//! Exposes the task's PID namespace, or a new one inside it, under a path that an engine can open.
 //!
 //! ```text
 //!   /proc/NUMBER/root/tmp/TOKEN   the namespace, mounted on a file that only this process sees
@@ -10,46 +10,76 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use muster_guard::pidfd::Process;
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::unistd::getpid;
 use serde_json::{Value, json};
 
 use super::runtime;
 use crate::engine::Kind;
 
 const PROC: &str = "/proc";
+const OWN: &str = "/proc/self/ns/pid";
 /// Every host has it, and this process needs nothing of it.
 const PLACE: &str = "/tmp";
 
-/// The namespace of this process.
+/// Provides paths to PID namespaces that end with this task.
 pub struct Namespace {
-    path: String,
+    /// The ID of this process on the host.
+    number: i32,
 }
 
 impl Namespace {
-    /// Makes the name. From then on `/proc` shows what the engine sees of the host, and not the task's own part.
+    /// Prepares the paths. From then on `/proc` shows what the engine sees of the host, and not the task's own part.
     pub fn find() -> io::Result<Self> {
         let number = reveal_host()?;
-        let nothing = None::<&str>;
         mount(Some("tmpfs"), PLACE, Some("tmpfs"), MsFlags::empty(), Some("mode=0700"))?;
+        Ok(Self { number })
+    }
+
+    /// Returns a path to the task's namespace.
+    pub fn of_task(&self) -> io::Result<String> {
+        self.expose(OWN)
+    }
+
+    /// Returns a path to a new namespace inside the task's. It has no process, so the first one to enter becomes its PID 1, and
+    /// it can be used for only one start. `None`: the kernel cannot open such a namespace. Must be called on the main thread.
+    pub fn nested(&self) -> io::Result<Option<String>> {
+        let own = File::open(OWN)?;
+        let process = Process::open(getpid().as_raw())?;
+        unshare(CloneFlags::CLONE_NEWPID)?;
+        let nested = process.children_namespace();
+        // Until then this process could start no thread.
+        setns(own, CloneFlags::CLONE_NEWPID)?;
+        match nested {
+            Ok(nested) => self.expose(&format!("/proc/self/fd/{}", nested.as_raw_fd())).map(Some),
+            Err(error) if error.raw_os_error() == Some(Errno::ENOTTY as i32) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn expose(&self, namespace: &str) -> io::Result<String> {
         let token = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let file = format!("{PLACE}/{token:016x}");
         File::create_new(&file)?;
-        mount(Some("/proc/self/ns/pid"), file.as_str(), nothing, MsFlags::MS_BIND, nothing)?;
-        Ok(Self { path: format!("{PROC}/{number}/root{file}") })
+        mount(Some(namespace), file.as_str(), None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        Ok(format!("{PROC}/{}/root{file}", self.number))
     }
+}
 
-    /// Has the engine start the container in there.
-    pub fn put_into(&self, container: &mut Value, engine: Kind) {
-        match engine {
-            Kind::Podman => container["HostConfig"]["PidMode"] = json!(format!("ns:{}", self.path)),
-            Kind::Docker => {
-                container["HostConfig"]["Runtime"] = json!(runtime::NAME);
-                if let Some(env) = container["Env"].as_array_mut() {
-                    env.push(json!(format!("{}={}", runtime::VARIABLE, self.path)));
-                }
+/// Has the engine start the container in the namespace at this path.
+pub(super) fn put_into(path: &str, container: &mut Value, engine: Kind) {
+    match engine {
+        Kind::Podman => container["HostConfig"]["PidMode"] = json!(format!("ns:{path}")),
+        Kind::Docker => {
+            container["HostConfig"]["Runtime"] = json!(runtime::NAME);
+            if let Some(env) = container["Env"].as_array_mut() {
+                env.push(json!(format!("{}={path}", runtime::VARIABLE)));
             }
         }
     }

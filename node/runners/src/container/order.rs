@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::Ipv4Addr;
 
-use muster_core::spec::driver::container;
+use muster_core::spec::driver::container::{self, PidNamespace};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -16,6 +17,10 @@ const VARIABLE_BYTES_MAX: usize = 100 << 10;
 
 /// The label of a container or volume that names its task: `SERVICE/INDEX/TASK`.
 pub const TASK_LABEL: &str = "muster.task";
+/// The label of the containers that own or use a shared network without a holder, and of a holder: `SERVICE/INDEX`.
+pub const NETWORK_LABEL: &str = "muster.network";
+/// The label of the networks and containers of a [`Group`]: `SERVICE/INDEX`.
+pub const GROUP_LABEL: &str = "muster.group";
 
 /// A container.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -35,6 +40,58 @@ pub struct Order {
     pub loan: Option<TemporaryBindMount>,
     /// What the engine is told, but for its namespace and its secrets.
     pub container: Value,
+    /// The PID namespace that it runs in.
+    #[serde(default)]
+    pub pid_namespace: PidNamespace,
+    /// The networks that it needs, unless it is the engine's or another task's job to provide them.
+    #[serde(default)]
+    pub group: Option<Group>,
+}
+
+/// The networks of an instance.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Group {
+    /// `SERVICE/INDEX`.
+    pub instance: String,
+    /// The owner of the shared network, if the container uses it.
+    pub holder: Option<Holder>,
+    /// The networks on which containers have their own addresses, including those that this container does not join.
+    pub networks: Vec<Network>,
+}
+
+/// The container that owns a shared network.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Holder {
+    /// Its name in the engine.
+    pub name: String,
+    /// The part of its description that concerns the network: ports, host names and kernel parameters.
+    pub network: Value,
+}
+
+/// A network of an instance.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Network {
+    /// Its name in the engine.
+    pub name: String,
+    /// Default: chosen by the engine.
+    pub subnet: Option<String>,
+    /// Whether it has no route to the outside.
+    pub internal: bool,
+    /// Whether somebody else creates it.
+    pub external: bool,
+    /// Its containers, in the order of the tasks.
+    pub members: Vec<Member>,
+}
+
+/// A container on a [`Network`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Member {
+    /// The name of its task, and its other host names.
+    pub names: Vec<String>,
+    /// Its declared address.
+    pub address: Option<Ipv4Addr>,
+    /// Whether it is the container of this order.
+    pub is_own: bool,
 }
 
 /// [`container::Engine`] on its way.

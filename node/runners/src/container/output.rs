@@ -14,12 +14,16 @@ const ATTACH_PAUSE: Duration = Duration::from_secs(1);
 const ATTACH_TIME: Duration = Duration::from_secs(60);
 /// Each piece has one: from which output it is, and how long.
 const HEADER_BYTES: usize = 8;
+/// Enough for the last few lines.
+const TAIL_BYTES: usize = 512;
 
 /// Passes it on.
 pub struct Output {
     passing: AbortHandle,
     /// Whether somebody hears what the container writes.
     is_heard: watch::Receiver<bool>,
+    /// The last [`TAIL_BYTES`] of the output.
+    tail: watch::Receiver<Vec<u8>>,
 }
 
 impl Output {
@@ -27,9 +31,10 @@ impl Output {
     pub async fn attach(engine: Engine, id: &str) -> Result<Self, EngineError> {
         let first = attach(engine, id).await?;
         let (heard, is_heard) = watch::channel(true);
+        let (last, tail) = watch::channel(Vec::new());
         let id = id.to_owned();
         let passing = tokio::spawn(async move {
-            pass_on(first).await;
+            pass_on(first, &last).await;
             loop {
                 heard.send_replace(false);
                 // While the engine is restarted nobody hears what it writes.
@@ -37,7 +42,7 @@ impl Output {
                 match attach(engine, &id).await {
                     Ok(stream) => {
                         heard.send_replace(true);
-                        pass_on(stream).await;
+                        pass_on(stream, &last).await;
                     }
                     // The container is gone.
                     Err(error) if error.is_not_found() => return,
@@ -45,13 +50,14 @@ impl Output {
                 }
             }
         });
-        Ok(Self { passing: passing.abort_handle(), is_heard })
+        Ok(Self { passing: passing.abort_handle(), is_heard, tail })
     }
 
-    /// Waits for the last of it, but no longer than that.
-    pub async fn finish(mut self, limit: Duration) {
+    /// Waits for the last of it, but no longer than that. Returns its last lines.
+    pub async fn finish(mut self, limit: Duration) -> Vec<u8> {
         let _late = tokio::time::timeout(limit, self.is_heard.wait_for(|is_heard| !is_heard)).await;
         self.passing.abort();
+        self.tail.borrow().clone()
     }
 }
 
@@ -63,10 +69,14 @@ async fn attach(engine: Engine, id: &str) -> Result<Stream, EngineError> {
         .await
 }
 
-async fn pass_on(mut stream: Stream) {
+async fn pass_on(mut stream: Stream, tail: &watch::Sender<Vec<u8>>) {
     let mut pieces = Pieces::default();
     while let Ok(Some(part)) = stream.next().await {
         let written = pieces.take(&part);
+        tail.send_modify(|tail| {
+            tail.extend_from_slice(&written[written.len().saturating_sub(TAIL_BYTES)..]);
+            tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        });
         let write = move || {
             let mut stdout = std::io::stdout().lock();
             stdout.write_all(&written).and_then(|()| stdout.flush())

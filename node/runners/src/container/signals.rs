@@ -51,15 +51,21 @@ impl Signals {
     }
 }
 
-/// What asks a container to stop, by its engine's word: `SIGQUIT`, `QUIT` or `3`.
-pub fn of_image(word: &Value) -> Signal {
-    let number =
-        word.as_i64().or_else(|| word.as_str()?.parse().ok()).and_then(|number| i32::try_from(number).ok());
-    let by_name = || {
-        let name = word.as_str()?;
-        format!("SIG{}", name.strip_prefix("SIG").unwrap_or(name)).parse().ok()
+/// The stop signal of a container, from its engine's description: `SIGQUIT`, `QUIT` or `3`.
+///
+/// # Errors
+/// The engine's name for a signal that only the engine can send, such as systemd's `SIGRTMIN+3`.
+pub fn of_image(word: &Value) -> Result<Signal, String> {
+    let name = match word {
+        Value::String(name) if !name.is_empty() => name.clone(),
+        Value::Number(number) => number.to_string(),
+        _ => return Ok(Signal::SIGTERM),
     };
-    number.and_then(|number| Signal::try_from(number).ok()).or_else(by_name).unwrap_or(Signal::SIGTERM)
+    let known = match name.parse::<i32>() {
+        Ok(number) => Signal::try_from(number),
+        Err(_) => format!("SIG{}", name.strip_prefix("SIG").unwrap_or(&name)).parse(),
+    };
+    known.map_err(|_| name)
 }
 
 #[cfg(test)]
@@ -71,10 +77,12 @@ mod tests {
     #[test]
     fn images_name_their_signal_in_many_ways() {
         for word in [json!("SIGQUIT"), json!("QUIT"), json!("3"), json!(3)] {
-            assert_eq!(of_image(&word), Signal::SIGQUIT);
+            assert_eq!(of_image(&word), Ok(Signal::SIGQUIT));
         }
-        for word in [json!(null), json!(""), json!("SIGRTMIN+3"), json!(4_000_000_000_u64)] {
-            assert_eq!(of_image(&word), Signal::SIGTERM, "{word}");
+        for word in [json!(null), json!("")] {
+            assert_eq!(of_image(&word), Ok(Signal::SIGTERM), "{word}");
         }
+        assert_eq!(of_image(&json!("SIGRTMIN+3")), Err("SIGRTMIN+3".to_owned()));
+        assert_eq!(of_image(&json!(37)), Err("37".to_owned()));
     }
 }

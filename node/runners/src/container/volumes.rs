@@ -21,15 +21,9 @@ const PATH_CHARS_MAX: usize = 64;
 const HASH_CHARS: usize = 8;
 
 /// Creates the volumes that are missing, and has the engine mount them.
-pub(super) async fn provide(engine: &Engine, order: &mut Order) -> Result<(), HoldError> {
-    let image = order.container["Image"].as_str().unwrap_or_default();
-    let path = format!("/images/{image}/json");
-    let known = match ask(engine, "inspecting the image", Method::GET, &path, None).await {
-        Err(error) if error.is_not_found() => return Err(HoldError::NoImage(error)),
-        known => known?,
-    };
+pub(super) async fn provide(engine: &Engine, order: &mut Order, image: &Value) -> Result<(), HoldError> {
     let task = order.container["Labels"][TASK_LABEL].as_str().unwrap_or_default().to_owned();
-    for path in undeclared(&known, &order.container) {
+    for path in undeclared(image, &order.container) {
         if order.loan.as_ref().is_some_and(|loan| is_on_mount(&path, &loan.folder, &order.container)) {
             return Err(HoldError::VolumeOverMount(path));
         }

@@ -4,17 +4,17 @@ use muster_core::spec::ContainerSpec;
 use muster_core::spec::driver::container::options::device_parts;
 use serde_json::{Map, Value, json};
 
-/// `network_of`: the containers that use this container's network namespace, itself included. Only the owner of a namespace can
-/// set its kernel parameters.
-pub(super) fn add(description: &mut Value, container: &ContainerSpec, network_of: &[&ContainerSpec]) {
+use super::network::is_network_sysctl;
+
+/// Kernel parameters of the network are left to the owner of that namespace.
+pub(super) fn add(description: &mut Value, container: &ContainerSpec) {
     let options = &container.options;
     for (name, value) in &options.labels {
         description["Labels"][name] = json!(value);
     }
-    let is_network = |name: &str| name.starts_with("net.");
-    let shared =
-        network_of.iter().flat_map(|other| &other.options.sysctls).filter(|(name, _)| is_network(name));
-    let sysctls = options.sysctls.iter().filter(|(name, _)| !is_network(name)).chain(shared);
+    for (name, value) in options.sysctls.iter().filter(|(name, _)| !is_network_sysctl(name)) {
+        description["HostConfig"]["Sysctls"][name] = json!(value);
+    }
     let tmpfs = options.tmpfs.iter().map(|entry| entry.split_once(':').unwrap_or((entry, "")));
     let devices = options.devices.iter().map(|device| {
         let (host, inside, permissions) = device_parts(device);
@@ -34,7 +34,6 @@ pub(super) fn add(description: &mut Value, container: &ContainerSpec, network_of
         ("Devices", devices.collect()),
         ("ShmSize", json!(options.shm_size_bytes)),
         ("PidsLimit", json!(options.pids_max)),
-        ("Sysctls", sysctls.map(|(name, value)| (name.clone(), json!(value))).collect()),
         ("Ulimits", ulimits.collect()),
     ];
     // An empty list would replace the engine's default.

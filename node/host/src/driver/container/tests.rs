@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_core::id::{Generation, NodeName, SecretName, ServiceName, SessionId};
-use muster_core::spec::{Driver, Mode};
+use muster_core::spec::{Driver, Mode, Restart, ServiceSpec};
 use muster_guard::protocol::Binding;
 
 use super::*;

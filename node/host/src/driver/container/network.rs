@@ -1,0 +1,144 @@
+//! Decides which network a container uses, and describes it for the engine and the runner.
+
+use std::collections::BTreeMap;
+
+use muster_core::id::TaskName;
+use muster_core::spec::driver::container::{PublishedPort, networks};
+use muster_core::spec::{ContainerSpec, Restart, ServiceSpec, TaskSpec};
+use muster_runners::container::order::{Group, Holder, Member, Network};
+use serde_json::{Map, Value, json};
+
+use super::name_of;
+use crate::driver::StartOrder;
+
+const LOCALHOST: &str = "127.0.0.1";
+
+/// The network namespace that a container uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum NetworkMode {
+    /// Its own, or the one that it names.
+    Alone,
+    /// Its own, which those after it share.
+    Host,
+    /// That of this task.
+    Guest(TaskName),
+    /// That of a separate container, which outlasts every task.
+    Held,
+}
+
+impl NetworkMode {
+    pub fn of(service: &ServiceSpec, task: &TaskName) -> Self {
+        let all: Vec<&TaskSpec> = sharing(service).map(|(task, _)| task).collect();
+        let Some(place) = all.iter().position(|known| known.name == *task) else { return Self::Alone };
+        let first = all.iter().enumerate().find(|(_, known)| known.restart != Restart::Once);
+        // The first container can own the network only if it runs whenever a later one does.
+        let may_be_absent = all.iter().any(|known| known.after.is_some())
+            || first.is_some_and(|(at, first)| first.restart != Restart::Always && at + 1 < all.len());
+        match first {
+            _ if may_be_absent && all.len() > 1 => Self::Held,
+            Some((at, _)) if at == place => Self::Host,
+            Some((at, first)) if at < place => Self::Guest(first.name.clone()),
+            _ => Self::Alone,
+        }
+    }
+}
+
+/// The containers of a service that share a network.
+fn sharing(service: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &ContainerSpec)> {
+    let containers = service.tasks.iter().filter_map(|task| Some((task, task.driver.as_container()?)));
+    containers.filter(|(_, container)| container.shares_network())
+}
+
+fn host_names<'a>(task: &'a TaskSpec, container: &'a ContainerSpec) -> impl Iterator<Item = &'a str> {
+    let options = &container.options;
+    let hostname = options
+        .hostname
+        .iter()
+        .filter(|name| *name != task.name.as_str() && !options.aliases.contains(*name));
+    std::iter::once(task.name.as_str()).chain(options.aliases.iter().chain(hostname).map(String::as_str))
+}
+
+/// The part of a container's description that concerns its network.
+pub(super) fn description(container: &ContainerSpec, order: &StartOrder, mode: &NetworkMode) -> Value {
+    let (mut all, network) = match mode {
+        NetworkMode::Alone => (namespace(&[container], Vec::new()), container.network.clone()),
+        NetworkMode::Host => (shared_namespace(&order.service), None),
+        NetworkMode::Guest(of) => {
+            (namespace(&[], Vec::new()), Some(format!("container:{}", name_of(&order.id.slot, of))))
+        }
+        NetworkMode::Held => (namespace(&[], Vec::new()), None),
+    };
+    if let Some(network) = network {
+        all["HostConfig"]["NetworkMode"] = json!(network);
+    }
+    if let Some(hostname) = &container.options.hostname {
+        all["Hostname"] = json!(hostname);
+    }
+    if !container.options.dns.is_empty() {
+        all["HostConfig"]["Dns"] = json!(container.options.dns);
+    }
+    all
+}
+
+fn shared_namespace(service: &ServiceSpec) -> Value {
+    let names = sharing(service).flat_map(|(task, container)| host_names(task, container));
+    let users: Vec<&ContainerSpec> = sharing(service).map(|(_, container)| container).collect();
+    namespace(&users, names.map(|name| format!("{name}:{LOCALHOST}")).collect())
+}
+
+/// The settings that only the owner of a network namespace can have, for all containers that use it.
+fn namespace(users: &[&ContainerSpec], names: Vec<String>) -> Value {
+    let inside = |port: &PublishedPort| format!("{}/{}", port.inside, port.protocol.as_str());
+    let mut published: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    for port in users.iter().flat_map(|user| &user.ports) {
+        let address = port.address.map(|address| address.to_string()).unwrap_or_default();
+        published
+            .entry(inside(port))
+            .or_default()
+            .push(json!({ "HostIp": address, "HostPort": port.outside.to_string() }));
+    }
+    let exposed: Map<String, Value> = published.keys().map(|port| (port.clone(), json!({}))).collect();
+    let hosts: Vec<String> =
+        users.iter().flat_map(|user| user.options.extra_hosts.clone()).chain(names).collect();
+    let mut all =
+        json!({ "ExposedPorts": exposed, "HostConfig": { "PortBindings": published, "ExtraHosts": hosts } });
+    for (name, value) in
+        users.iter().flat_map(|user| &user.options.sysctls).filter(|(name, _)| is_network_sysctl(name))
+    {
+        all["HostConfig"]["Sysctls"][name] = json!(value);
+    }
+    all
+}
+
+pub(super) fn is_network_sysctl(name: &str) -> bool {
+    name.starts_with("net.")
+}
+
+/// The networks that the runner must provide, if there are any.
+pub(super) fn group(container: &ContainerSpec, order: &StartOrder, mode: &NetworkMode) -> Option<Group> {
+    let slot = &order.id.slot;
+    let prefix = format!("muster-{}-{}", slot.service, slot.index);
+    let group = Group { instance: slot.to_string(), ..Group::default() };
+    if *mode == NetworkMode::Held {
+        let holder = Holder { name: format!("{prefix}.network"), network: shared_namespace(&order.service) };
+        return Some(Group { holder: Some(holder), ..group });
+    }
+    if container.options.networks.is_empty() {
+        return None;
+    }
+    let describe = |(name, network): (&str, networks::Network<'_>)| Network {
+        name: if network.external { name.to_owned() } else { format!("{prefix}.{name}") },
+        subnet: network.subnet.map(|subnet| subnet.to_string()),
+        internal: network.internal,
+        external: network.external,
+        members: Vec::from_iter(network.members.iter().map(|(task, container, attachment)| Member {
+            names: host_names(task, container).map(str::to_owned).collect(),
+            address: attachment.address,
+            is_own: task.name == order.id.task,
+        })),
+    };
+    let all = networks::of_service(&order.service).into_iter();
+    let of_engine = all
+        .filter(|(_, network)| network.members.iter().all(|(_, other, _)| other.engine == container.engine));
+    Some(Group { networks: of_engine.map(describe).collect(), ..group })
+}

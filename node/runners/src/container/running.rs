@@ -1,0 +1,247 @@
+//! Watches a started container until it exits, and passes the task's signals to it.
+
+use std::future::pending;
+use std::time::Duration;
+
+use hyper::Method;
+use muster_base::notify;
+use muster_core::spec::driver::container::{NO_ENGINE, NOT_PREPARED};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+
+use super::leftovers::{self, remove};
+use super::main_process::{Found, MainProcess};
+use super::output::Output;
+use super::release::PidFile;
+use super::signals::{self, Signals};
+use super::{HoldError, RETRY_PAUSE, ask, failed, forget_udp_flows, init_system, limits};
+use crate::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
+
+/// How long after the end the engine may take to say how it was, and to hand over the last output.
+const STATUS_TIME: Duration = Duration::from_secs(5);
+/// No container runs for longer.
+const FOR_EVER: Duration = Duration::from_secs(1 << 32);
+/// The status of a task whose own is not known.
+const UNKNOWN: i32 = 1;
+/// The condition of a wait for a container that has been started.
+const NOT_RUNNING: &str = "not-running";
+
+/// The PID namespace in which a container was started.
+pub(super) enum Place {
+    /// The task's.
+    Task,
+    /// The task's, because the kernel cannot provide a nested one.
+    TaskOnOldKernel,
+    /// One inside the task's.
+    Nested,
+    /// One of the engine's.
+    Engine(PidFile),
+}
+
+/// A container that was started.
+pub(super) struct Begun {
+    pub engine: Engine,
+    pub id: String,
+    /// What the engine was told of it.
+    pub told: Value,
+    pub output: Output,
+    /// The status with which it ends, if the engine can say so.
+    pub status: JoinHandle<Option<i32>>,
+    pub place: Place,
+}
+
+/// The end of a task does not depend on the engine. If this fails, the next start removes the container.
+pub(super) async fn remove_ended(engine: &Engine, id: &str) {
+    let _left = tokio::time::timeout(STATUS_TIME, remove(engine, id)).await;
+}
+
+impl Begun {
+    /// Returns its exit status. `holder` is the container whose network it uses.
+    pub async fn until_its_end(self, signals: &mut Signals, holder: Option<&str>) -> Result<i32, HoldError> {
+        let has_lost_network = self.watch(signals, holder).await?;
+        let Self { engine, id, told, output, status, place } = self;
+        let last_lines = output.finish(STATUS_TIME).await;
+        // It ended all the same.
+        let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
+            return Ok(UNKNOWN);
+        };
+        if told["HostConfig"]["AutoRemove"] == json!(false) {
+            remove_ended(&engine, &id).await;
+        }
+        match place {
+            _ if has_lost_network => return Err(HoldError::NetworkLost),
+            _ if status == 0 || !init_system::complains(&last_lines) => {}
+            Place::Task => return Err(HoldError::NotPid1),
+            Place::TaskOnOldKernel => return Err(HoldError::NoNestedNamespace),
+            Place::Nested | Place::Engine(_) => {}
+        }
+        if (NO_ENGINE..=NOT_PREPARED).contains(&status) {
+            // The agent would take it for a failure to start, and the container's output for the reason.
+            eprintln!("muster: the container exited with status {status}, which is reported as {UNKNOWN}");
+            return Ok(UNKNOWN);
+        }
+        Ok(status)
+    }
+
+    /// Waits for its exit. Returns whether it was stopped because the holder of its network had stopped.
+    async fn watch(&self, signals: &mut Signals, holder: Option<&str>) -> Result<bool, HoldError> {
+        let Self { engine, id, told, .. } = self;
+        let known = match ask(
+            engine,
+            "inspecting the container",
+            Method::GET,
+            &format!("/containers/{id}/json"),
+            None,
+        )
+        .await
+        {
+            // It has ended already, and is removed.
+            Err(error) if error.is_not_found() => Value::Null,
+            known => known?,
+        };
+        if known["State"]["Running"] != json!(true) {
+            return Ok(false);
+        }
+        for note in limits::dropped(told, &known) {
+            eprintln!("muster: {note}");
+        }
+        let number = known["State"]["Pid"].as_i64().unwrap_or_default();
+        let process = if let Place::Engine(file) = &self.place {
+            file.write(number).map_err(failed("write the container's PID file"))?;
+            None
+        } else {
+            match MainProcess::find(number, matches!(self.place, Place::Nested))
+                .map_err(failed("watch the container"))?
+            {
+                Found::Here(process) => Some(process),
+                Found::Gone => return Ok(false),
+                Found::Elsewhere => {
+                    // podman's removal alone would give it all of its stop timeout.
+                    let _ended = signal_with_engine(*engine, id.clone(), "SIGKILL".to_owned()).await;
+                    remove(engine, id).await?;
+                    return Err(HoldError::Astray(engine.kind));
+                }
+            }
+        };
+        notify::ready();
+        forget_udp_flows(told);
+        if engine.kind == Kind::Docker {
+            tokio::spawn(leftovers::remove_exited(*engine));
+        }
+        let stop = signals::of_image(&known["Config"]["StopSignal"]);
+        self.forward(signals, process.as_ref(), stop, holder).await.map_err(failed("watch the container"))
+    }
+
+    /// Forwards signals until it exits. Without `process`, only the engine can reach it.
+    async fn forward(
+        &self,
+        signals: &mut Signals,
+        process: Option<&MainProcess>,
+        stop: Result<Signal, String>,
+        holder: Option<&str>,
+    ) -> std::io::Result<bool> {
+        let exit = async {
+            match process {
+                Some(process) => return process.until_its_end().await,
+                None => wait(self.engine, &self.id, NOT_RUNNING).await,
+            };
+            Ok(())
+        };
+        let holder_exit = async {
+            match holder {
+                Some(holder) => wait(self.engine, holder, NOT_RUNNING).await,
+                None => pending().await,
+            }
+        };
+        let grace = Duration::from_secs(self.told["StopTimeout"].as_u64().unwrap_or_default().max(1));
+        tokio::pin!(exit, holder_exit);
+        let mut has_lost_network = false;
+        loop {
+            let signal = tokio::select! {
+                exited = &mut exit => return exited.map(|()| has_lost_network),
+                () = tokio::time::sleep(grace), if has_lost_network => Ok(Signal::SIGKILL),
+                signal = signals.next() => if signal == Signal::SIGTERM { stop.clone() } else { Ok(signal) },
+                _ = &mut holder_exit, if !has_lost_network => {
+                    has_lost_network = true;
+                    stop.clone()
+                }
+            };
+            if let (Some(process), Ok(signal)) = (process, &signal) {
+                process.signal(*signal)?;
+            } else {
+                let name = signal.map_or_else(|name| name, |signal| signal.as_str().to_owned());
+                // If this fails, the stop timeout applies.
+                tokio::spawn(signal_with_engine(self.engine, self.id.clone(), name));
+            }
+        }
+    }
+}
+
+async fn signal_with_engine(engine: Engine, id: String, signal: String) -> Result<Value, EngineError> {
+    let path = format!("/containers/{id}/kill?signal={}", escaped(&signal));
+    ask(&engine, "signalling the container", Method::POST, &path, None).await
+}
+
+/// Waits for the exit of a container that is about to be started; its status, if the engine can say so.
+pub(super) async fn status(engine: Engine, id: String) -> Option<i32> {
+    wait(engine, &id, "next-exit").await
+}
+
+async fn wait(engine: Engine, id: &str, mut condition: &'static str) -> Option<i32> {
+    loop {
+        let path = format!("/containers/{id}/wait?condition={condition}");
+        let question = EngineRequest {
+            step: "waiting for the container to exit",
+            method: Method::POST,
+            path: &path,
+            body: None,
+            limit: FOR_EVER,
+        };
+        match engine.ask(question).await {
+            Ok(answer) => {
+                return answer["StatusCode"].as_i64().and_then(|status| i32::try_from(status).ok());
+            }
+            Err(error) if error.is_not_found() => return None,
+            // The engine itself is restarted.
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+        condition = NOT_RUNNING;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::Stdio;
+
+    use super::*;
+
+    /// The engine names a process of another PID namespace.
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "it takes such a process")]
+    async fn a_container_outside_of_its_task_is_removed() {
+        let mut unshare = std::process::Command::new("unshare");
+        unshare.args(["-Urpf", "sh", "-c", "read pid rest < /proc/self/stat; echo $pid; read end"]);
+        let mut other = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let pid = BufReader::new(other.stdout.take().unwrap()).lines().next();
+        let Some(pid) = pid.map(|pid| pid.unwrap().parse::<i64>().unwrap()) else {
+            other.wait().unwrap();
+            return muster_test_support::skip_or_panic("user namespaces are not available");
+        };
+        let (asked, last) = tokio::sync::watch::channel(String::new());
+        let routes = axum::Router::new().fallback(move |method: Method, uri: hyper::Uri| async move {
+            if method == Method::DELETE {
+                asked.send_replace(uri.to_string());
+            }
+            json!({ "State": { "Running": true, "Pid": pid } }).to_string()
+        });
+        let (engine, _folder) = crate::engine::stand_in(routes).await;
+        let (output, status) = (Output::attach(engine, "a").await.unwrap(), tokio::spawn(async { None }));
+        let begun = Begun { engine, id: "a".into(), told: Value::Null, output, status, place: Place::Task };
+        let ended = begun.until_its_end(&mut Signals::default(), None).await;
+        other.wait().unwrap();
+        assert!(matches!(ended, Err(HoldError::Astray(_))), "{ended:?}");
+        assert_eq!(*last.borrow(), "/containers/a?force=1");
+    }
+}

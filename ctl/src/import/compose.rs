@@ -7,6 +7,7 @@ mod interpolate;
 mod load;
 mod member;
 mod merge;
+mod networks;
 mod normalize;
 mod notes;
 mod services;
@@ -25,9 +26,10 @@ use super::{Imported, shell_quoted};
 use interpolate::Variables;
 use load::Project;
 use member::Member;
+use networks::Networks;
 use notes::{NOT_CONVERTED, Notes};
 use storage::Storage;
-use values::{Table, flag, items, text};
+use values::{Table, items};
 
 /// The maximum number of services in a project.
 const MAX_CONTAINERS: usize = 256;
@@ -40,13 +42,16 @@ pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, Strin
     notes.tell("Podman or Docker must be installed on every host that may run these services");
     notes.tell("each start creates a new container: data outside of volumes is lost at every restart");
     let storage = Storage::read(&mut project, &mut notes);
-    let mut members = members(&mut project, &storage, &mut notes)?;
+    let networks = Networks::read(&mut project.model, &mut notes);
+    let mut members = members(&mut project, &storage, &networks, &mut notes)?;
     if storage.has_named_volumes() {
         notes.tell(
             "named volumes are local to each host: keep the service on its host with placement.require, or use mounts for \
              its data; the existing volumes belong to Docker, so engine = \"docker\"",
         );
-        // All containers of a service need the same engine, because they share a network.
+    }
+    if storage.has_named_volumes() || members.iter().any(Member::joins_external_network) {
+        // Containers on the same network need the same engine.
         let containers = members.iter_mut().flat_map(|member| &mut member.task.container);
         containers.for_each(|container| container.engine = Some(Choice(Engine::Docker)));
     }
@@ -67,7 +72,12 @@ pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, Strin
 }
 
 /// Converts the services that `docker compose up` would start.
-fn members(project: &mut Project, storage: &Storage, notes: &mut Notes) -> Result<Vec<Member>, String> {
+fn members(
+    project: &mut Project,
+    storage: &Storage,
+    networks: &Networks,
+    notes: &mut Notes,
+) -> Result<Vec<Member>, String> {
     let services =
         project.model.convert("services", Table::of).ok_or("not a Compose file: 'services' is missing")?;
     if services.0.len() > MAX_CONTAINERS {
@@ -87,7 +97,7 @@ fn members(project: &mut Project, storage: &Storage, notes: &mut Notes) -> Resul
             ));
             continue;
         }
-        match Member::read(name, table, &project.name, storage)? {
+        match Member::read(name, table, &project.name, storage, networks)? {
             Member { count: Some(0), name, .. } => {
                 notes.tell(format!("{name} is omitted, because it has 0 replicas"))
             }
@@ -114,15 +124,6 @@ fn describe(project: Project, notes: &mut Notes) {
     };
     list("unset variables, replaced with empty strings", variables.missing);
     list("variables taken from the environment of musterctl", variables.from_shell);
-    for (name, settings) in model.table("networks").0 {
-        let mut settings = Table::of(&settings).unwrap_or_default();
-        settings.take("name");
-        settings.convert("driver", |driver| text(driver).filter(|driver| driver == "bridge"));
-        for key in ["external", "internal"] {
-            settings.convert(key, |value| flag(value).filter(|is| !is));
-        }
-        notes.lose_rest(&format!("network {name}: "), settings);
-    }
     // Compose ignores the version.
     model.0.retain(|(key, _)| key != "version" && key != "name");
     notes.lose_rest("", model);

@@ -1,6 +1,5 @@
 //! Converts one Compose service to a task, and collects the settings that concern the whole Muster service.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::id::TaskName;
@@ -13,6 +12,7 @@ use serde_yaml_ng::Value;
 
 use super::super::service_name;
 use super::container;
+use super::networks::Networks;
 use super::notes::Notes;
 use super::storage::Storage;
 use super::values::{Table, duration, flag, items, millis, number, size, text};
@@ -37,17 +37,21 @@ pub struct Member {
     pub stop_timeout: Option<Time>,
     pub resources: ResourcesEntry,
     pub depends_on: Vec<(String, Condition)>,
-    /// The Compose networks that it joins.
-    pub networks: BTreeSet<String>,
     /// The names by which it reaches others, as pairs of a service and an alias.
     pub links: Vec<(String, String)>,
-    /// The ports on which it is known to listen, such as `80/tcp`.
-    pub listens: BTreeSet<String>,
+    /// Whether it is known to listen on a port.
+    pub listens: bool,
     pub notes: Notes,
 }
 
 impl Member {
-    pub fn read(name: String, mut table: Table, project: &str, storage: &Storage) -> Result<Self, String> {
+    pub fn read(
+        name: String,
+        mut table: Table,
+        project: &str,
+        storage: &Storage,
+        networks: &Networks,
+    ) -> Result<Self, String> {
         let mut notes = Notes::default();
         let mut deploy = table.table("deploy");
         let mut resources = deploy.table("resources");
@@ -56,10 +60,7 @@ impl Member {
         let mut container =
             container::read(&mut table, &mut limits, &format!("{project}-{name}"), &mut notes);
         let ports: Vec<PublishedPort> = container.ports.iter().filter_map(|port| port.parse().ok()).collect();
-        let exposed = table.convert("expose", items).unwrap_or_default();
-        let listens = exposed.into_iter().map(|port| if port.contains('/') { port } else { port + "/tcp" });
-        let listens =
-            listens.chain(ports.iter().map(|port| format!("{}/{}", port.inside, port.protocol.as_str())));
+        let listens = !(table.convert("expose", items).unwrap_or_default().is_empty() && ports.is_empty());
         let memory = table.convert("mem_reservation", size).max(reservations.convert("memory", size));
         let reserved = ResourcesEntry {
             cpu_millis: reservations.convert("cpus", millis).unwrap_or_default(),
@@ -67,7 +68,7 @@ impl Member {
             ports: ports.iter().map(|port| port.outside).collect(),
         };
         let task_name = TaskName::new(service_name(&name)?.as_str()).map_err(|error| error.to_string())?;
-        let networks = names(&name, &mut table, &mut container.aliases, &mut notes);
+        networks.attach(&name, &mut table, &mut container, &mut notes);
         container.aliases.retain(|alias| !alias.eq_ignore_ascii_case(task_name.as_str()));
         let mut task = TaskEntry {
             name: Some(task_name),
@@ -90,7 +91,6 @@ impl Member {
         deploy.put_back("resources", resources);
         table.put_back("deploy", deploy);
         notes.lose_rest("", table);
-        let listens = listens.collect();
         Ok(Self {
             name,
             mode,
@@ -99,22 +99,27 @@ impl Member {
             stop_timeout,
             resources: reserved,
             depends_on,
-            networks,
             links,
             listens,
             notes,
         })
     }
 
-    /// Whether it runs on the network that the containers of an instance share.
-    pub fn shares_network(&self) -> bool {
-        self.task.container.as_ref().is_some_and(|container| container.network.is_none())
+    pub fn joins_external_network(&self) -> bool {
+        self.task
+            .container
+            .iter()
+            .flat_map(|container| container.networks.0.values())
+            .any(|network| network.external)
     }
 
-    /// Whether its health check names this host.
-    pub fn checks(&self, host: &str) -> bool {
+    /// Whether its health check names the other container.
+    pub fn checks(&self, other: &Self) -> bool {
+        let aliases = || other.task.container.iter().flat_map(|container| &container.aliases);
         let command = self.task.health.iter().flat_map(|health| &health.exec).flat_map(|command| &command.0);
-        command.flat_map(|word| word.split(['/', ':', ' ', '=', '@'])).any(|word| word == host)
+        command
+            .flat_map(|word| word.split(['/', ':', ' ', '=', '@']))
+            .any(|word| word == other.name || aliases().any(|alias| alias == word))
     }
 }
 
@@ -127,31 +132,6 @@ fn mode(table: &mut Table, deploy: &mut Table) -> (ModeName, Option<u32>) {
         Some(count) if count != 1 => (ModeName::Replicated, Some(count)),
         _ => (ModeName::Exclusive, None),
     }
-}
-
-/// Collects the container's host names in `aliases`, and returns its networks.
-fn names(
-    name: &str,
-    table: &mut Table,
-    aliases: &mut BTreeSet<String>,
-    notes: &mut Notes,
-) -> BTreeSet<String> {
-    aliases.extend(table.convert("container_name", text).into_iter().chain([name.to_owned()]));
-    if let Some(hostname) = table.convert("hostname", text) {
-        notes.lose(
-            &format!("hostname={hostname}"),
-            "other containers reach it by this name, but its own host name differs",
-        );
-        aliases.insert(hostname);
-    }
-    let mut networks = BTreeSet::new();
-    for (network, settings) in table.table("networks").0 {
-        let mut settings = Table::of(&settings).unwrap_or_default();
-        aliases.extend(settings.convert("aliases", items).unwrap_or_default());
-        notes.lose_rest(&format!("network {network}: "), settings);
-        networks.insert(network);
-    }
-    if networks.is_empty() { ["default".to_owned()].into() } else { networks }
 }
 
 fn condition(how: &Value) -> Condition {

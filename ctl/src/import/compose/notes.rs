@@ -30,7 +30,10 @@ impl Notes {
 
 fn reason(key: &str) -> &'static str {
     match key {
-        "network_mode" | "external_links" => "the containers of a service share one network",
+        "network_mode" => "containers that have neither network nor networks share one network namespace",
+        "external_links" => "join the other container's network with external = true in networks",
+        "ipv4_address" => "its network has no IPv4 subnet",
+        "ipv6_address" | "enable_ipv6" => "the networks of an instance use only IPv4",
         "logging" => "'musterctl service logs' shows the output",
         "tty" | "stdin_open" => "containers run without a terminal",
         "privileged" => "list the capabilities and devices that it needs in cap_add and devices",

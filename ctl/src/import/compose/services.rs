@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::spec::driver::container::AttachmentEntry;
 use muster_core::spec::file::{Choice, ModeName, PlacementEntry, ServiceEntry};
 use muster_core::spec::{Enforcement, Restart};
 
@@ -12,6 +13,7 @@ use super::notes::Notes;
 
 pub fn group(mut all: Vec<Member>, project: &str) -> Result<Vec<Part>, String> {
     apply_dependencies(&mut all);
+    break_deadlocks(&mut all);
     let (together, alone): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|member| member.mode == ModeName::Exclusive);
     let common = match together.as_slice() {
@@ -24,6 +26,7 @@ pub fn group(mut all: Vec<Member>, project: &str) -> Result<Vec<Part>, String> {
         parts.push(joined(&common, in_order(together), &separate)?);
     }
     for mut member in alone {
+        simplify_networks(&mut member);
         let needed =
             member.depends_on.iter().map(|(name, _)| if separate.contains(name) { name } else { &common });
         let after: BTreeSet<_> = needed.map(|name| service_name(name)).collect::<Result<_, _>>()?;
@@ -59,7 +62,7 @@ fn apply_dependencies(all: &mut [Member]) {
         let is_setup = is_needed(Condition::Started)
             && member.task.restart == Some(Choice(Restart::Never))
             && !(container.command.0.is_empty() && container.entrypoint.0.is_empty())
-            && member.listens.is_empty()
+            && !member.listens
             && member.task.health.is_none();
         if is_setup && !is_completed {
             member.notes.tell(
@@ -75,71 +78,72 @@ fn apply_dependencies(all: &mut [Member]) {
     }
 }
 
-/// Puts each container after its dependencies and, if possible, after the containers that its health check names.
+/// Removes the waits that would never end. Muster waits for the health of a dependency where Compose waits only for its start, and
+/// that health may need the waiting container.
+fn break_deadlocks(all: &mut [Member]) {
+    for index in 0..all.len() {
+        let mut blocked = vec![&all[index]];
+        let is_among = |members: &[&Member], name: &str| members.iter().any(|member| member.name == name);
+        while let Some(next) = all.iter().find(|other| {
+            !is_among(&blocked, &other.name)
+                && other.depends_on.iter().any(|(name, _)| is_among(&blocked, name))
+        }) {
+            blocked.push(next);
+        }
+        let checking = all.iter().filter(|other| blocked.iter().any(|member| other.checks(member)));
+        let waits: Vec<_> = checking.map(|other| (other.name.clone(), Condition::Started)).collect();
+        let member = &mut all[index];
+        for (name, _) in member.depends_on.extract_if(.., |wait| waits.contains(wait)) {
+            member.notes.tell(format!("it starts together with {name}, whose health check needs it"));
+        }
+    }
+}
+
+/// Puts each container after its dependencies, and lists them in `after`.
 fn in_order(mut left: Vec<Member>) -> Vec<Member> {
-    let mut sorted = Vec::new();
+    let mut sorted: Vec<Member> = Vec::new();
     while !left.is_empty() {
-        let others =
-            |member: &Member| left.iter().filter(|other| other.name != member.name).collect::<Vec<_>>();
-        let is_free = |member: &Member| {
-            others(member).iter().all(|other| member.depends_on.iter().all(|(name, _)| *name != other.name))
-        };
-        let checks_none = |member: &Member| others(member).iter().all(|other| !member.checks(&other.name));
-        let best = left.iter().position(|member| is_free(member) && checks_none(member));
-        let next = best.or_else(|| left.iter().position(is_free)).unwrap_or_default();
-        sorted.push(left.remove(next));
+        let is_waiting = |name: &String| left.iter().any(|other| other.name == *name);
+        let is_free = |member: &Member| !member.depends_on.iter().any(|(name, _)| is_waiting(name));
+        let next = left.iter().position(is_free).unwrap_or_default();
+        let cyclic: Vec<String> =
+            left[next].depends_on.iter().map(|(name, _)| name.clone()).filter(is_waiting).collect();
+        let mut member = left.remove(next);
+        for name in cyclic {
+            member.notes.lose(&format!("depends_on {name}"), "the dependencies form a cycle");
+        }
+        let needed =
+            sorted.iter().filter(|earlier| member.depends_on.iter().any(|(name, _)| *name == earlier.name));
+        member.task.after =
+            (!sorted.is_empty()).then(|| needed.filter_map(|earlier| earlier.task.name.clone()).collect());
+        sorted.push(member);
     }
     sorted
 }
 
-/// Reports the differences between Compose's networks and the one network of an instance.
-fn check_network(members: &[Member], notes: &mut Notes) {
-    let sharing: Vec<&Member> =
-        members.iter().filter(|member| member.shares_network() && !member.task.once).collect();
-    let mut is_isolated = false;
-    for (index, one) in sharing.iter().enumerate() {
-        for other in &sharing[index + 1..] {
-            is_isolated |= one.networks.is_disjoint(&other.networks);
-            for port in one.listens.intersection(&other.listens) {
-                let both = format!("{} and {} both listen on port {port}", one.name, other.name);
-                notes.lose(
-                    &both,
-                    "they share one network; change the port of one, or make it a service of its own",
-                );
+/// Removes the networks of a container that is alone in its service, unless they have settings.
+fn simplify_networks(member: &mut Member) {
+    let networks = &mut member.task.container.get_or_insert_default().networks.0;
+    if member.mode != ModeName::Exclusive {
+        for (name, network) in networks.iter_mut() {
+            if network.subnet.take().or(network.address.take()).is_some() {
+                member.notes.lose(&format!("the addresses of network {name}"), "each instance needs its own");
             }
         }
     }
-    if is_isolated {
-        notes.lose("the isolation between networks", "all containers of this service can reach each other");
-    }
-    let Some(first) = sharing.first() else { return };
-    if sharing.len() > 1 && first.task.restart.is_some() {
-        notes.tell(format!(
-            "the network belongs to {}, and ends if that container exits and is not restarted",
-            first.name
-        ));
-    }
-    if let Some(early) =
-        members.iter().take_while(|member| member.name != first.name).find(|m| m.shares_network())
-    {
-        notes.tell(format!(
-            "{} runs before the shared network exists, and cannot reach the other containers",
-            early.name
-        ));
+    if networks.values().all(|network| *network == AttachmentEntry::default()) {
+        networks.clear();
     }
 }
 
-fn joined(name: &str, members: Vec<Member>, separate: &BTreeSet<String>) -> Result<Part, String> {
+fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> Result<Part, String> {
     let mut entry = service(name, ModeName::Exclusive)?;
     let (mut notes, is_one) = (Notes::default(), members.len() == 1);
-    if !is_one {
+    if is_one {
+        members.iter_mut().for_each(simplify_networks);
+    } else {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        notes.tell(format!(
-            "{} run on one host, and each starts when the earlier ones are healthy; when one restarts, the later ones restart \
-             too. They share one network: each reaches the others by name, and no two may listen on the same port",
-            names.join(", ")
-        ));
-        check_network(&members, &mut notes);
+        notes.tell(format!("{} run on one host, and fail over together", names.join(", ")));
     }
     for mut member in members {
         for (other, _) in member.depends_on.iter().filter(|(other, _)| separate.contains(other)) {

@@ -1,1 +1,29 @@
-//! The schedules of jobs: cron expressions and time zones.
+//! The schedules of jobs: cron expressions, time zones, and the decision which ticks to fire (LEASES.md R24).
+//!
+//! Nothing here reads a clock. The only input besides the arguments is the time zone database.
+
+#![forbid(unsafe_code)]
+
+mod clocks;
+mod firing;
+mod pattern;
+mod schedule;
+mod zone;
+
+pub use clocks::VoterClocks;
+pub use firing::{GRACE_PERIOD, next_firing};
+use muster_core::spec::ServiceSpec;
+use muster_core::spec::validate::SpecError;
+pub use schedule::Schedule;
+
+/// Why a schedule cannot be used. The path is the key `schedule` or `zone`.
+pub type ScheduleError = SpecError;
+
+/// Checks the schedule of a service, if it has one.
+///
+/// # Errors
+/// See [`Schedule::new`].
+pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
+    let schedule = spec.job.as_ref().and_then(|job| job.schedule.as_ref());
+    schedule.map_or(Ok(()), |schedule| Schedule::new(schedule).map(drop))
+}

@@ -26,6 +26,8 @@ mod fence;
 mod forged;
 #[path = "core/hooks.rs"]
 mod hooks;
+#[path = "core/jobs.rs"]
+mod jobs;
 #[path = "core/late.rs"]
 mod late;
 #[path = "core/leases.rs"]

@@ -5,6 +5,8 @@
 mod drivers;
 #[path = "service_file/endpoints.rs"]
 mod endpoints;
+#[path = "service_file/jobs.rs"]
+mod jobs;
 #[path = "service_file/promotable.rs"]
 mod promotable;
 #[path = "service_file/strategy.rs"]
@@ -175,6 +177,7 @@ fn every_key_is_read() {
         ports: [6379].into(),
         named_ports: Vec::new(),
         scale: None,
+        job: None,
         update: UpdatePolicy {
             max_parallel: 2,
             min_healthy: Duration::from_secs(10),
@@ -198,6 +201,7 @@ fn every_key_is_read() {
             only_primary: false,
             role: None,
             files: Vec::new(),
+            after: None,
         }],
         fence: None,
     };

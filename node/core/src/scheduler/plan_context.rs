@@ -311,8 +311,12 @@ impl<'a> PlanContext<'a> {
         service.spec.placement.after.iter().any(|name| !self.is_running(name))
     }
 
-    /// Whether something of the service runs and is healthy.
+    /// Whether something of the service runs and is healthy. A job counts from its first success on, so that a later failure
+    /// cannot hold up the failover of another service.
     pub(super) fn is_running(&self, service: &ServiceName) -> bool {
+        if let Some(job) = self.state.job(service) {
+            return job.last_success.is_some();
+        }
         match self.state.replica_sets.get(service) {
             Some(set) => set.primary().is_some_and(|primary| primary.is_open),
             None => self

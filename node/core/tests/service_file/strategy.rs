@@ -232,6 +232,7 @@ pub fn spec() -> impl Strategy<Value = ServiceSpec> {
                 ports,
                 named_ports: Vec::new(),
                 scale: None,
+                job: None,
                 restart,
                 update: UpdatePolicy { canary, ..update },
                 tasks: tasks.into_iter().map(task).collect(),

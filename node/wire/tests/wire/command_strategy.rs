@@ -206,6 +206,7 @@ fn report_command() -> BoxedStrategy<Command> {
         Just(StopCause::Revoked),
         text().prop_map(|message| StopCause::Killed { message }),
         text().prop_map(|message| StopCause::Failed { message }),
+        crate::job_strategy::result().prop_map(StopCause::Finished),
     ];
     let guard_boot = option::of(number().prop_map(BootId));
     let stopped = (slot_id(), node_id(), option::of(session_id()), generation(), guard_boot, why).prop_map(

@@ -310,6 +310,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         crate::promotion_strategy::promotion_command(),
         crate::access_strategy::access_command(),
         crate::endpoint_strategy::command(),
+        crate::job_strategy::command(),
     ]
     .boxed()
 }

@@ -4,6 +4,7 @@
 mod access;
 mod control;
 mod endpoints;
+mod jobs;
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -431,6 +432,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Hook(_) => "hook",
         Command::Scaling { .. } => "scaling",
         Command::FilesChanged { .. } => "files_changed",
+        Command::Job { .. } => "job",
         Command::IfUnchanged { .. } => "if_unchanged",
     }
 }
@@ -467,7 +469,12 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
     }
     let with_actor = Proposal { actor: actor(), ..proposed(Command::RemoveUser { name: user() }) };
     record(&mut actual, "with_actor", &with_actor);
-    for command in control::commands().into_iter().chain(access::commands()).chain(endpoints::commands()) {
+    for command in control::commands()
+        .into_iter()
+        .chain(access::commands())
+        .chain(endpoints::commands())
+        .chain(jobs::commands())
+    {
         record(&mut actual, kind(&command), &proposed(command));
     }
     for (actual, recorded) in actual.lines().zip(GOLDEN.lines()) {

@@ -5,6 +5,7 @@ mod command_strategy;
 mod control_strategy;
 mod endpoint_strategy;
 mod golden;
+mod job_strategy;
 mod promotion_strategy;
 mod proposals;
 mod replies;

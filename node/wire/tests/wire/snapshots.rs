@@ -142,9 +142,11 @@ fn an_older_agent_refuses_a_state_whose_rules_it_does_not_know() {
         features::LEVEL_9_LEASE_EPOCHS,
         features::LEVEL_10_PROMOTABLE,
         features::LEVEL_11_BEARER_TOKENS,
+        features::LEVEL_12_ENDPOINTS,
+        features::LEVEL_13_JOBS,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]);
 }
 
 #[test]

@@ -365,20 +365,27 @@ fn task() -> impl Strategy<Value = TaskSpec> {
         any::<bool>(),
         option::of(crate::promotion_strategy::role().prop_map(Box::new)),
         crate::endpoint_strategy::files(),
+        option::of(prop::collection::btree_set(
+            "[a-z]{1,3}".prop_map(|name| TaskName::new(&name).expect("legal by construction")),
+            0..2,
+        )),
     )
         .boxed();
     ("[a-z]{1,3}", driver, option::of(health()).boxed(), needs, mounts, means).prop_map(
-        |(name, driver, health, needs, mounts, (restart, on_failure, only_primary, role, files))| TaskSpec {
-            name: TaskName::new(&name).expect("legal by construction"),
-            driver,
-            health,
-            needs,
-            mounts,
-            restart,
-            on_failure,
-            only_primary,
-            role,
-            files,
+        |(name, driver, health, needs, mounts, (restart, on_failure, only_primary, role, files, after))| {
+            TaskSpec {
+                name: TaskName::new(&name).expect("legal by construction"),
+                driver,
+                health,
+                needs,
+                mounts,
+                restart,
+                on_failure,
+                only_primary,
+                role,
+                files,
+                after,
+            }
         },
     )
 }
@@ -388,6 +395,7 @@ fn mode() -> impl Strategy<Value = Mode> {
         Just(Mode::Exclusive),
         any::<u32>().prop_map(|count| Mode::Replicated { count }),
         Just(Mode::Everywhere),
+        Just(Mode::Job),
         crate::promotion_strategy::replication().prop_map(Mode::Promotable),
     ]
 }
@@ -425,13 +433,19 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
     // On the heap: unoptimised, all of it together is too large for a test's stack.
     let tasks = prop::collection::vec(task().boxed(), 0..3).boxed();
     let ports = prop::collection::btree_set(any::<u16>(), 0..3);
-    let ports = (ports, crate::endpoint_strategy::named_ports(), crate::endpoint_strategy::scale()).boxed();
+    let ports = (
+        ports,
+        crate::endpoint_strategy::named_ports(),
+        crate::endpoint_strategy::scale(),
+        crate::job_strategy::settings(),
+    )
+        .boxed();
     let needs = (resources(), ports, option::of(crate::control_strategy::fence()));
     (service_name(), mode(), policy, placement(), needs, restart(), update(), tasks)
         .prop_map(|(name, mode, policy, placement, (resources, ports, fence), restart, update, tasks)| {
             let (priority, stop_timeout, on_quorum_loss, enforcement, replace_after, failback, rto, fenced) =
                 policy;
-            let (ports, named_ports, scale) = ports;
+            let (ports, named_ports, scale, job) = ports;
             ServiceSpec {
                 name,
                 mode,
@@ -449,6 +463,7 @@ pub fn spec() -> BoxedStrategy<ServiceSpec> {
                 ports,
                 named_ports,
                 scale,
+                job,
                 restart,
                 update,
                 tasks,

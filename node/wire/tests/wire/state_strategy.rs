@@ -158,13 +158,13 @@ fn service() -> impl Strategy<Value = Service> {
     }));
     let progress = (option::of(revision()), halt, any::<bool>(), option::of(revision()))
         .prop_map(|(leaves, halt, approved, fallback)| Progress { leaves, halt, approved, fallback });
-    let marks = (any::<(bool, bool, bool)>(), progress);
+    let marks = (any::<(bool, bool, bool)>(), progress, crate::job_strategy::job());
     (spec(), revision(), revision(), marks, made, text_map(), stamp()).prop_map(
         |(
             spec,
             declared,
             rollout,
-            ((wanted, removing, is_scaling_paused), progress),
+            ((wanted, removing, is_scaling_paused), progress, job),
             (made, pins, former),
             annotations,
             created,
@@ -178,6 +178,7 @@ fn service() -> impl Strategy<Value = Service> {
                 wanted,
                 removing,
                 is_scaling_paused,
+                job,
                 made,
                 former,
                 annotations: annotations.into_iter().map(|(k, v)| (k, Arc::from(v))).collect(),

@@ -151,7 +151,7 @@ pub const AT_REST: [(&str, AtRest); 12] = [
 fn wanted(sight: Sight<'_>) -> Vec<SlotId> {
     let slots = sight.0.services.values().flat_map(|service| {
         let indexes: Vec<u64> = match service.spec.mode {
-            Mode::Exclusive => vec![0],
+            Mode::Exclusive | Mode::Job => vec![0],
             Mode::Replicated { count } => (0..u64::from(count)).collect(),
             Mode::Everywhere => sight.0.nodes.keys().map(|id| id.0).collect(),
             Mode::Promotable(_) => sight.0.replica_sets[&service.spec.name].members.keys().copied().collect(),

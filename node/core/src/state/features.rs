@@ -18,7 +18,7 @@
 //! | 10 | [`LEVEL_10_PROMOTABLE`] |
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
-//! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
+//! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
 
 use super::State;
 use crate::command::Command;
@@ -83,6 +83,8 @@ pub const LEVEL_12_FILES: u32 = 12;
 pub const LEVEL_12_CONTAINER_OPTIONS: u32 = 12;
 /// An `exec` task can have a sandbox, and a `unit` task can disable that of its unit.
 pub const LEVEL_13_SANDBOX: u32 = 13;
+/// An `ocf` task can set the timeout of its monitor action.
+pub const LEVEL_13_MONITOR_TIMEOUT: u32 = 13;
 /// The containers of an instance can have a network of their own and start together, and an image can run as PID 1.
 pub const LEVEL_13_CONTAINER_GROUPS: u32 = 13;
 /// Batch and scheduled jobs (LEASES.md R23, R24).

@@ -116,7 +116,11 @@ impl DriverTable for OcfSpec {
     }
 
     fn features(&self) -> u32 {
-        if self.monitor_timeout.is_some() { features::LEVEL_13_SANDBOX } else { features::LEVEL_6_DRIVERS }
+        if self.monitor_timeout.is_some() {
+            features::LEVEL_13_MONITOR_TIMEOUT
+        } else {
+            features::LEVEL_6_DRIVERS
+        }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -27,6 +27,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         // Equal messages have equal bytes: maps are written in order.
         .btree_map(".")
+        // The status of a service that is no job stays small.
+        .boxed(".muster.v1.ServiceStatus.job")
         .build_transport(true)
         .compile_fds(descriptors)?;
     Ok(())

@@ -15,6 +15,7 @@ pub mod conditions;
 pub mod drill;
 pub mod fence;
 pub mod hook;
+pub mod job;
 pub mod monitor;
 pub mod node;
 pub mod placement;
@@ -136,6 +137,12 @@ pub enum Verb {
         /// What to do.
         #[command(subcommand)]
         verb: ServiceVerb,
+    },
+    /// Run batch and scheduled jobs, and show their history and output
+    Job {
+        /// The subcommand.
+        #[command(subcommand)]
+        verb: job::JobVerb,
     },
     /// Move an instance gracefully to another node
     Move(MoveArgs),

@@ -29,6 +29,7 @@ mod exec;
 mod fence;
 mod history;
 mod hook;
+pub(crate) mod job;
 pub(crate) mod logs;
 mod man;
 mod node;
@@ -134,6 +135,7 @@ pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
         Verb::Drain(args) => node::drain(run, args).await,
         Verb::Undrain(args) => node::undrain(run, &args.args.nodes).await,
         Verb::Service { verb } => service::service(run, verb).await,
+        Verb::Job { verb } => job::job(run, verb).await,
         Verb::Move(args) => placement::move_to(run, args).await,
         Verb::Failover(args) => placement::failover(run, args).await,
         Verb::Simulate(args) => placement::simulate(run, args).await,

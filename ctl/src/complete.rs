@@ -29,6 +29,11 @@ pub fn services() -> Vec<CompletionCandidate> {
     names(|status| status.services.iter().map(|service| service.name.clone()).collect())
 }
 
+/// Jobs.
+pub fn jobs() -> Vec<CompletionCandidate> {
+    names(|status| status.services.iter().filter(|it| it.job.is_some()).map(|it| it.name.clone()).collect())
+}
+
 /// Services and their instances.
 pub fn instances() -> Vec<CompletionCandidate> {
     names(|status| {

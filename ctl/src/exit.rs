@@ -33,7 +33,7 @@ pub enum Exit {
     TimedOut,
     /// Ctrl-C: the waiting ended, the act goes on.
     Interrupted,
-    /// That of the command that was run beside a task.
+    /// That of the command that was run beside a task, or of the run of a job.
     OfCommand(u8),
 }
 

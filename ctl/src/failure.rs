@@ -231,6 +231,7 @@ impl Failure {
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
             Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
+            Self::NoSuch { what: "run", .. } => Some("list the runs with 'musterctl job history JOB'".to_owned()),
             Self::NoSuch { what: "port", .. } => {
                 Some("list the named ports with 'musterctl service endpoints --all'".to_owned())
             }

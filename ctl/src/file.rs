@@ -230,7 +230,8 @@ fn declared(
                 let (file, line) = place.unwrap_or_else(|| (file, line(&error)));
                 return Err(FileError::Spec { file, line, service, error });
             }
-            let objection = delegate::check(&spec).and_then(|()| lint::errors(&spec)).err();
+            let objection = delegate::check(&spec).and_then(|()| lint::errors(&spec));
+            let objection = objection.and_then(|()| muster_cron::check(&spec)).err();
             let objection = objection.map(|error| (line(&error), error));
             Ok(Declared { file, line: node.line, spec, objection })
         }

@@ -14,6 +14,7 @@ pub mod event;
 mod fence;
 mod files;
 mod hook;
+mod job;
 mod node;
 mod outcome;
 pub mod plan;

@@ -91,6 +91,9 @@ fn in_json(kind: &str) -> String {
     if let Some(kind) = inside("Option<") {
         return format!("{} or null", in_json(kind));
     }
+    if let Some(kind) = inside("Box<") {
+        return in_json(kind);
+    }
     if let Some(kind) = inside("Vec<") {
         return format!("list of {}", in_json(kind));
     }

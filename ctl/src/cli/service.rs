@@ -57,7 +57,7 @@ Examples:
     #[command(after_help = "Example:\n  musterctl service init exec > orders.toml")]
     Init {
         /// Driver: exec (a process), unit (a systemd unit), ocf (a resource agent), container, postgres (a
-        /// replicated PostgreSQL database), or vip (a process with a virtual IP)
+        /// replicated PostgreSQL database), vip (a process with a virtual IP), or job (a scheduled command)
         #[arg(value_name = "DRIVER")]
         driver: String,
         /// Service name

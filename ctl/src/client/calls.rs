@@ -50,6 +50,8 @@ reads! {
     get_restore(GetRestoreRequest) -> RestoreView;
     /// Returns records of failovers.
     list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
+    /// Returns the status and the history of a job.
+    get_job(GetJobRequest) -> GetJobReply;
     /// Returns the fence devices, held slots and fences.
     get_fencing(GetFencingRequest) -> FencingView;
     /// Returns the API tokens and logins.
@@ -67,6 +69,8 @@ reads! {
 writes! {
     /// Starts, stops, scales and so on.
     act_on_service(ActOnServiceRequest) -> ActReply;
+    /// Requests or cancels a run of a job, or sets its schedule back.
+    act_on_job(ActOnJobRequest) -> ActReply;
     /// Sets or removes a note on a service.
     annotate(AnnotateRequest) -> ActReply;
     /// Wants an instance elsewhere.

@@ -111,7 +111,10 @@ impl LogStream {
 
     async fn resume(&mut self, client: &mut Client) -> Result<(), Failure> {
         self.request.after = self.told.to_proto();
-        self.request.tail = self.request.tail.max(TAIL_LINES);
+        // For the run of a job, 0 selects all lines.
+        if self.request.run == 0 || self.request.tail > 0 {
+            self.request.tail = self.request.tail.max(TAIL_LINES);
+        }
         client.turn_to_the_next().await;
         self.stream = client.open_logs(&self.request).await?;
         Ok(())

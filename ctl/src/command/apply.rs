@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use muster_core::id::ServiceName;
 use muster_core::spec::{Mode, ServiceSpec};
+use muster_core::state::job::Cursor;
+use muster_core::time::Timestamp;
+use muster_cron::Schedule;
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Applied, AppliedService};
 use muster_view::plan::{Item, Plan};
@@ -21,12 +24,14 @@ use crate::failure::Failure;
 use crate::file::Declared;
 use crate::wait::Verdict;
 use crate::wait::service::{Running, gone};
-use crate::{editor, file, host_check, wait};
+use crate::{clock, editor, file, host_check, wait};
 
 /// What agents answer to a declaration that can't be.
 const INVALID_SERVICE: &str = "MU1031";
 /// Long enough for a pending signal to be seen.
 const AFTER_EDITOR: Duration = Duration::from_millis(10);
+/// The number of ticks that are printed for a scheduled job.
+const SHOWN_TICKS: usize = 3;
 
 /// How services are declared.
 pub struct ApplyOptions {
@@ -198,6 +203,7 @@ async fn declare(
         if structured {
             run.out.show(&applied)?;
         }
+        note_jobs(run, services, &applied);
         return Ok(Exit::Done);
     }
     let min_healthy = services.iter().map(|declared| declared.spec.update.min_healthy).max();
@@ -227,6 +233,7 @@ async fn declare(
     {
         run.out.warn(&problem.message);
     }
+    note_jobs(run, services, &applied);
     note_next_steps(run, &applied);
     Ok(Exit::Done)
 }
@@ -243,6 +250,27 @@ async fn until_files_are_current(
     let specs = services.iter().map(|declared| &declared.spec);
     let specs: Vec<&ServiceSpec> = specs.filter(|spec| existing.contains(spec.name.as_str())).collect();
     wait::files::until_current(run, specs.into_iter(), applied.revision).await
+}
+
+/// Says when each job will run. Those that are stopped get a note of their own.
+fn note_jobs(run: &Run, services: &[Declared], applied: &Applied) {
+    let statuses = applied.services.iter().filter_map(|service| service.status.as_ref());
+    let stopped: BTreeSet<&str> =
+        statuses.filter(|it| it.state == "stopped").map(|it| it.name.as_str()).collect();
+    let now = Cursor::Since(Timestamp(clock::wall_ms()));
+    for Declared { spec, .. } in services.iter().filter(|it| !stopped.contains(it.spec.name.as_str())) {
+        let (Some(job), name) = (&spec.job, &spec.name) else { continue };
+        let Some(times) = &job.schedule else {
+            run.out.note(&format!("job {name} has no schedule; start a run with 'musterctl job run {name}'"));
+            continue;
+        };
+        // The cluster may know a time zone that this host does not.
+        if let Ok(schedule) = Schedule::new(times) {
+            let ticks = schedule.ticks_after(now).take(SHOWN_TICKS);
+            let lines: String = ticks.map(|tick| format!("\n  {}", schedule.local_time(tick.at))).collect();
+            run.out.note(&format!("job {name} runs next at:{lines}"));
+        }
+    }
 }
 
 fn note_next_steps(run: &Run, applied: &Applied) {

@@ -1,5 +1,6 @@
 //! `check`: what needs attention, before it hurts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::problem::kind;
@@ -152,7 +153,13 @@ fn of_services(status: &Status) -> Vec<Item> {
         .map(|service| {
             let counts = || format!("{} of {} instances are running", service.running, service.wanted);
             let reason = service.reason.clone().unwrap_or_else(counts);
-            let item = attention(format!("the service is {}: {reason}", service.state));
+            let item = attention(match service.job.as_ref().and_then(|job| job.current.as_ref()) {
+                Some(run) if service.state == "unplaced" => format!(
+                    "run {} cannot be placed: {reason}; see 'musterctl service explain {1}', or use 'musterctl job cancel {1}'",
+                    run.id, service.name
+                ),
+                _ => format!("the service is {}: {reason}", service.state),
+            });
             Item { service: Some(service.name.clone()), ..item }
         })
         .collect()
@@ -175,7 +182,11 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
     let known = [kind::NO_PRIMARY, kind::COMMITS_BLOCKED, kind::CANNOT_FAIL_OVER, kind::FAILOVER_PAUSED];
     let is_promotable =
         |name: &str| status.services.iter().any(|s| s.name == name && s.replication.is_some());
+    // The result must not depend on whether a job happens to be running.
+    let jobs: BTreeSet<&str> =
+        status.services.iter().filter(|service| service.job.is_some()).map(|job| job.name.as_str()).collect();
     homeless
+        .filter(|item| !jobs.contains(item.service.as_str()))
         .filter(|item| !is_reported(status, &item.service, &known))
         .map(Item::from)
         .map(|item| {

@@ -145,7 +145,7 @@ impl Merged {
 }
 
 /// Whether one of the services has this task. What was written by one that is not declared any more is shown all the same.
-async fn check_task(run: &mut Run, instances: &[String], task: &str) -> Result<(), Failure> {
+pub(super) async fn check_task(run: &mut Run, instances: &[String], task: &str) -> Result<(), Failure> {
     let names = instances.iter().map(|text| Instance::parse(text).map(|instance| instance.service));
     let names = each_once(&names.collect::<Result<Vec<_>, _>>()?);
     let (views, _) = specs::fetch_all(run, &names).await?;
@@ -159,7 +159,10 @@ async fn check_task(run: &mut Run, instances: &[String], task: &str) -> Result<(
 }
 
 /// The next line of the past, which does not take for ever.
-async fn next(stream: &mut LogStream, client: &mut Client) -> Result<Option<pb::LogLine>, Failure> {
+pub(super) async fn next(
+    stream: &mut LogStream,
+    client: &mut Client,
+) -> Result<Option<pb::LogLine>, Failure> {
     let (limit, deadline) = (client.limit(), client.deadline());
     let late = |_| Failure::TimedOut { limit, waiting_for: vec!["the output".to_owned()], goes_on: false };
     tokio::time::timeout_at(deadline, stream.next(client)).await.map_err(late)?

@@ -54,7 +54,8 @@ async fn finish(run: &mut Run, confirm_off: &[String], detach: bool) -> Result<(
     let names: Vec<String> = awaited.map(|service| service.name.clone()).collect();
     let mut running = Running::new(names.clone()).or_stopped();
     let status = until(run, |status, now| running.evaluate(status, now)).await?;
-    let started = status.services.iter().filter(|service| service.state != "stopped");
+    let started =
+        status.services.iter().filter(|service| service.state != "stopped" && service.job.is_none());
     let count = started.clone().filter(|service| names.contains(&service.name)).count();
     for service in started.filter(|service| !names.contains(&service.name)) {
         let warning = format!(

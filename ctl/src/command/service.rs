@@ -10,7 +10,7 @@ use muster_view::service::ServiceList;
 use muster_view::status::Status;
 use pb::act_on_service_request::Act;
 
-use super::template::{DRIVERS, template};
+use super::template::{self, template};
 use super::{Run, apply, assignments, calls, each_once, exec, history, logs, rollout};
 use crate::cli::Verb;
 use crate::cli::service::ServiceVerb;
@@ -43,9 +43,12 @@ pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure
 fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
     ServiceName::new(name).map_err(|error| Failure::Usage(error.to_string()))?;
     let text = template(driver, name).ok_or_else(|| {
-        let near = nearest_name(driver, DRIVERS.iter().copied());
+        let near = nearest_name(driver, template::names().into_iter());
         let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
-        Failure::Usage(format!("there is no driver '{driver}'{near}; available: {}", DRIVERS.join(", ")))
+        Failure::Usage(format!(
+            "there is no driver '{driver}'{near}; available: {}",
+            template::names().join(", ")
+        ))
     })?;
     out.put(&text)?;
     Ok(Exit::Done)

@@ -1,7 +1,9 @@
 //! The service files that `service init` prints.
 
-/// The drivers that there is a template for.
-pub const DRIVERS: &[&str] = muster_core::spec::Driver::NAMES;
+/// The names of the templates: one for each driver, and one for a job.
+pub fn names() -> Vec<&'static str> {
+    [muster_core::spec::Driver::NAMES, &["job"]].concat()
+}
 
 /// The template of a driver; `NAME` stands for the service's name.
 pub fn template(driver: &str, name: &str) -> Option<String> {
@@ -12,6 +14,7 @@ pub fn template(driver: &str, name: &str) -> Option<String> {
         "container" => CONTAINER,
         "postgres" => POSTGRES,
         "vip" => VIP,
+        "job" => JOB,
         _ => return None,
     };
     Some(text.replace("NAME", name))
@@ -64,6 +67,28 @@ interval = "1s"
 timeout = "1s"
 failures = 3
 # start_timeout = "5m"          # time limit for startup
+"#;
+
+const JOB: &str = r#"# A Muster job: a command that runs to completion, never twice at once.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+# Run now:  musterctl job run NAME --wait
+[[service]]
+name = "NAME"
+mode = "job"
+schedule = "30 2 * * *"         # minute, hour, day, month, weekday; without it, the job runs only on request
+# zone = "Europe/Berlin"        # time zone of the schedule; default: UTC
+timeout = "1h"                  # time limit for each attempt
+# attempts = 3                  # repeats a run that failed or timed out
+# overlap = "skip"              # while a run is in progress; or: queue, replace
+# missed = "last"               # the ticks that run after an outage; or: skip, all
+# on_lost = "give-up"           # if the host dies during a run; or: retry
+
+[[service.task]]
+name = "main"
+[service.task.exec]
+command = ["/bin/sh", "-c", "echo run $MUSTER_RUN"]
+# user = "backup"
 "#;
 
 const OCF: &str = r#"# A Muster service that runs an OCF resource agent, as Pacemaker would. Validate it on a host that has the agent.
@@ -189,7 +214,7 @@ mod tests {
 
     #[test]
     fn every_template_is_a_valid_service_file() {
-        for driver in DRIVERS {
+        for driver in names() {
             let text = template(driver, "orders").unwrap();
             let services = crate::file::parse("template.toml", &text).unwrap();
             assert_eq!(services[0].spec.name.as_str(), "orders");

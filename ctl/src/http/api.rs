@@ -117,6 +117,7 @@ async fn run(
     let arguments = line.arguments();
     match (follows, route.command) {
         (true, "events") => Ok(streams::events(session.clone(), arguments, headers).await),
+        (true, "job logs") => Ok(streams::job_logs(session.clone(), arguments).await),
         (true, _) => Ok(streams::logs(session.clone(), arguments).await),
         (false, _) => {
             let output_limit = (Class::of(route) == Class::List).then_some(MAX_LIST_BYTES);

@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use axum::routing::get;
 use serde::Serialize;
 
-pub use self::follow::{events, logs};
+pub use self::follow::{events, job_logs, logs};
 use super::feed::Feed;
 
 /// Returns the router for `GET /v1/watch`.

@@ -25,11 +25,11 @@ impl Paint {
     /// The colour of a state's name.
     pub fn of_state(state: &str) -> Self {
         match state {
-            "alive" | "running" | "up" | "created" => Self::Good,
+            "alive" | "running" | "up" | "created" | "idle" | "succeeded" => Self::Good,
             "suspect" | "degraded" | "starting" | "stopping" | "placed" | "joining" | "changed"
-            | "unhealthy" | "draining" => Self::Warn,
-            "lost" | "failed" | "unplaced" | "down" | "removed" => Self::Bad,
-            "ended" | "stopped" | "left" | "unchanged" => Self::Dim,
+            | "unhealthy" | "draining" | "queued" | "cancelling" => Self::Warn,
+            "lost" | "failed" | "unplaced" | "down" | "removed" | "timed_out" => Self::Bad,
+            "ended" | "stopped" | "left" | "unchanged" | "cancelled" => Self::Dim,
             _ => Self::Plain,
         }
     }

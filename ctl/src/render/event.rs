@@ -16,8 +16,8 @@ pub fn short(event: &Event, screen: &Screen) -> String {
 fn paint(event: &Event) -> Paint {
     match event.kind.as_str() {
         "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PlanRefused" => Paint::Bad,
-        EVENTS_MISSING | "BackupFailed" => Paint::Bad,
-        "NodeAlive" | "AgentBack" | "InstanceRunning" | "InstanceRecovered" => Paint::Good,
+        EVENTS_MISSING | "BackupFailed" | "JobFailed" => Paint::Bad,
+        "NodeAlive" | "AgentBack" | "InstanceRunning" | "InstanceRecovered" | "JobSucceeded" => Paint::Good,
         _ => Paint::Plain,
     }
 }

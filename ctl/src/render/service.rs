@@ -6,7 +6,7 @@ use muster_core::spec::file::ServiceFile;
 use muster_view::service::{Instance, Rollout, Service, ServiceDetail, ServiceList};
 use serde::Serialize;
 
-use super::{endpoint, replication};
+use super::{endpoint, job, replication};
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 use crate::time_format;
@@ -29,6 +29,9 @@ fn place(service: &Service, screen: &Screen) -> String {
     let primary = service.replication.as_ref().and_then(|replication| replication.primary.as_deref());
     let nodes = match nodes.as_slice() {
         all if primary.is_some() => roles(primary.unwrap_or_default(), all),
+        [] if service.state == "idle" => {
+            service.job.as_ref().map(|status| job::outlook(status, screen)).unwrap_or_default()
+        }
         [] => String::new(),
         [first, second, _, _, rest @ ..] if !rest.is_empty() => {
             format!("on {first}, {second} and {} more", rest.len() + 2)
@@ -70,7 +73,8 @@ fn since(service: &Service, now_ms: u64) -> String {
 
 fn count(service: &Service) -> Cell {
     let text = format!("{}/{}", service.running, service.wanted);
-    let paint = if service.running < service.wanted { Paint::Bad } else { Paint::Plain };
+    let paint =
+        if service.running < service.wanted && service.state != "queued" { Paint::Bad } else { Paint::Plain };
     Cell::painted(text, paint)
 }
 
@@ -203,7 +207,10 @@ impl View for ServiceDetail {
         }
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
-        head.row(["instances".into(), counts.into()]);
+        match &service.job {
+            Some(status) => job::add_summary(&mut head, status, screen),
+            None => head.row(["instances".into(), counts.into()]),
+        }
         add_autoscaling(&mut head, service, screen);
         for port in &service.ports {
             head.row(["port".into(), endpoint::port_text(port).into()]);

@@ -38,13 +38,33 @@ pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
 }
 
 fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) -> Vec<String> {
-    let instances = status.services.iter().flat_map(|service| &service.instances);
+    let instances =
+        status.services.iter().flat_map(|service| service.instances.iter().map(move |it| (service, it)));
     let mut left: Vec<String> = Vec::new();
-    for instance in instances.filter(|instance| instance.node == node && !is_over(&instance.state)) {
+    for (service, instance) in
+        instances.filter(|(_, instance)| instance.node == node && !is_over(&instance.state))
+    {
         let blocked = drain.blocked.iter().find(|blocked| blocked.instance == instance.id);
-        left.push(match blocked {
-            Some(blocked) => format!("{}, which is blocked: {}", instance.id, blocked.reason),
-            None => format!("{} ({})", instance.id, super::service::state_of(instance)),
+        let run = service
+            .job
+            .as_ref()
+            .and_then(|job| job.current.as_ref())
+            .filter(|_| instance.state != "stopping");
+        left.push(match (blocked, run) {
+            (Some(blocked), _) => format!("{}, which is blocked: {}", instance.id, blocked.reason),
+            (None, Some(run)) if drain.deadline_ms.is_some() => {
+                format!(
+                    "run {} of job {} to finish, at most until the drain's deadline",
+                    run.id, service.name
+                )
+            }
+            (None, Some(run)) => {
+                format!(
+                    "run {} of job {1} to finish (stop it with 'musterctl job cancel {1}')",
+                    run.id, service.name
+                )
+            }
+            (None, None) => format!("{} ({})", instance.id, super::service::state_of(instance)),
         });
     }
     if left.is_empty() {

@@ -93,6 +93,10 @@ impl Running {
                 Ok(service) => service,
                 Err(failure) => return Verdict::Over(failure),
             };
+            if service.job.is_some() {
+                missing.extend(self.missing_of_job(service));
+                continue;
+            }
             if let Some(failure) = rollout::ended(service, self.declared).filter(|_| !self.patient) {
                 return Verdict::Over(failure);
             }
@@ -120,6 +124,13 @@ impl Running {
                 service.name
             )),
         })
+    }
+
+    /// A job needs no instance. Only `wait` expects anything of it: that it is started and can run.
+    fn missing_of_job(&self, job: &pb::ServiceStatus) -> Option<String> {
+        let is_ready = matches!(job.state.as_str(), "idle" | "queued" | "running");
+        (self.patient && !is_ready)
+            .then(|| format!("job {} ({}{})", job.name, job.state, after_colon(&job.reason)))
     }
 
     fn missing_of(&self, service: &pb::ServiceStatus) -> Vec<String> {

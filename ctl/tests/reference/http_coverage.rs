@@ -38,7 +38,7 @@ pub const FLAGS_WITHOUT_PARAMETER: &[(&str, &str, &str)] = &[
 /// The flags that the body of a request replaces. None of them may be a parameter.
 const FILE_FLAGS: [&str; 3] = ["file", "from-file", "ca-file"];
 /// The flags that `wait`, `dry_run` and `if_revision` replace.
-const CONTROL_FLAGS: [&str; 3] = ["detach", "dry-run", "if-revision"];
+const CONTROL_FLAGS: [&str; 4] = ["detach", "wait", "dry-run", "if-revision"];
 
 /// The gRPC methods without a route, and why.
 const RPCS_WITHOUT_ROUTE: &[(&str, &str)] = &[

@@ -23,6 +23,7 @@ mod follow;
 pub(crate) mod forward;
 mod heartbeat_load;
 pub mod hooks;
+mod jobs;
 pub mod joining;
 mod leases;
 mod link;

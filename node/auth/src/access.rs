@@ -78,6 +78,8 @@ pub const METHODS: &[(&str, Needs)] = &[
     ("/muster.v1.Cluster/FinishRestore", Admin),
     ("/muster.v1.Cluster/ListRecoveries", Viewer),
     ("/muster.v1.Cluster/Drill", Operator),
+    ("/muster.v1.Cluster/GetJob", Viewer),
+    ("/muster.v1.Cluster/ActOnJob", Operator),
     ("/muster.v1.Cluster/GetFencing", Operator),
     ("/muster.v1.Cluster/PutFenceDevice", Admin),
     ("/muster.v1.Cluster/RemoveFenceDevice", Admin),
@@ -162,6 +164,7 @@ pub fn verb_of(path: &str) -> &str {
     match method {
         "Apply" => "service apply",
         "ActOnService" => "service",
+        "ActOnJob" => "job",
         "Annotate" => "service annotate",
         "Signal" => "service signal",
         "Reload" => "service reload",

@@ -129,7 +129,9 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
         worst.items.iter().filter(|item| worst.keeps_quorum && item.action == ItemAction::Unplaced);
     // A node without a session has already failed.
     let is_up = |name: &str| state.node_named(name).is_some_and(|node| node.session.is_some());
+    // A run is on its node only briefly, and each change of a problem is a log entry.
     let services: BTreeMap<_, _> = unplaced
+        .filter(|item| state.job(&item.service).is_none())
         .filter_map(|item| Some((&item.service, item.node.as_ref().filter(|node| is_up(node.as_str()))?)))
         .collect();
     let problem = |(service, node)| {

@@ -90,7 +90,10 @@ fn inspect(state: &State, me: NodeId, name: &NodeName, instances: &[LocalInstanc
         |spec: &ServiceSpec| Vec::from_iter(claimed_units(name, spec).map(|found| found.of(&spec.name)));
     let mut problems: Vec<Problem> = eligible(state, me).into_iter().flat_map(units).collect();
     for instance in instances {
-        let Some(service) = state.services.get(&instance.slot.service) else { continue };
+        // The next run of a job starts the new program.
+        let Some(service) = state.services.get(&instance.slot.service).filter(|it| it.job.is_none()) else {
+            continue;
+        };
         // The paths of a container's programs are not paths of the host.
         let is_container =
             |task| service.spec.tasks.iter().any(|t| t.name == task && t.driver.as_container().is_some());

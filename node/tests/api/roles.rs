@@ -28,6 +28,8 @@ const WHO_MAY: &[(&str, &str)] = &[
     ("Cluster/ListFiles", "viewer operator admin worker member voter local"),
     ("Cluster/ListCertificates", "viewer operator admin worker member voter local"),
     ("Cluster/RenewCertificate", "viewer operator admin worker member voter local"),
+    ("Cluster/GetJob", "viewer operator admin worker member voter local"),
+    ("Cluster/ActOnJob", "operator admin member voter local"),
     ("Cluster/Apply", "operator admin member voter local"),
     ("Cluster/ActOnService", "operator admin member voter local"),
     ("Cluster/Annotate", "operator admin member voter local"),

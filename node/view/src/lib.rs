@@ -23,6 +23,7 @@ pub mod event;
 pub mod fence;
 pub mod files;
 pub mod hook;
+pub mod job;
 pub mod node;
 pub mod outcome;
 pub mod plan;

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::autoscaling::Autoscaling;
 use crate::endpoint::Port;
+use crate::job::JobStatus;
 use crate::replication::Replication;
 use crate::{some, time};
 
@@ -17,7 +18,7 @@ use crate::{some, time};
 pub struct Service {
     /// Service name.
     pub name: String,
-    /// exclusive, replicated, everywhere or promotable.
+    /// exclusive, replicated, everywhere, promotable or job.
     pub mode: String,
     /// Desired number of instances.
     pub wanted: u32,
@@ -25,7 +26,7 @@ pub struct Service {
     pub running: u32,
     /// Number of running and healthy instances.
     pub healthy: u32,
-    /// running, ended (all tasks exited normally), degraded, starting, down, stopped or unplaced.
+    /// running, ended (all tasks exited normally), degraded, starting, down, stopped or unplaced; for a job also idle or queued.
     pub state: String,
     /// The reason why the service is not in its desired state.
     pub reason: Option<String>,
@@ -48,6 +49,9 @@ pub struct Service {
     /// The settings and the latest sample; present only for autoscaled services.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
+    /// The schedule and the latest runs; present only for jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<Box<JobStatus>>,
 }
 
 /// The progress of a rolling update or restart.
@@ -121,6 +125,7 @@ impl From<pb::ServiceStatus> for Service {
             instances: wire.instances.into_iter().map(Instance::from).collect(),
             replication: wire.replication.map(Replication::from),
             autoscaling: wire.autoscaling.map(Autoscaling::from),
+            job: wire.job.map(|job| Box::new(JobStatus::from(*job))),
         }
     }
 }
@@ -154,14 +159,15 @@ impl From<pb::InstanceStatus> for Instance {
 impl Service {
     /// Returns whether the service is in its desired state; only an operator stops a service.
     pub fn is_in_desired_state(&self) -> bool {
-        matches!(self.state.as_str(), "running" | "ended" | "stopped") && self.paused().is_none()
+        matches!(self.state.as_str(), "running" | "ended" | "stopped" | "idle" | "queued")
+            && self.paused().is_none()
     }
 
     /// Returns whether all tasks exited normally and will not be restarted.
     pub fn has_ended(&self) -> bool {
         let current = || self.instances.iter().filter(|instance| !instance.superseded);
         let ended = |instance: &Instance| instance.state == "stopped" && instance.node.is_some();
-        self.wanted > 0 && current().next().is_some() && current().all(ended)
+        self.job.is_none() && self.wanted > 0 && current().next().is_some() && current().all(ended)
     }
 
     /// Returns whether canary instances wait for an operator's approval.

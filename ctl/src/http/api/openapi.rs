@@ -232,7 +232,11 @@ fn content(route: &Route, generator: &mut SchemaGenerator) -> Value {
     let mut content = json!({ "application/json": { "schema": schema } });
     if let (Output::Lines(_, item), true) = (route.output, route.flags.contains(&"follow")) {
         let names: &[&str] = if route.command == "events" { &["event", "missing"] } else { &["line"] };
-        let events: Vec<_> = names.iter().map(|name| (*name, item(generator).to_value())).collect();
+        let mut events: Vec<_> = names.iter().map(|name| (*name, item(generator).to_value())).collect();
+        if route.command == "job logs" {
+            let run = json!({ "type": "integer", "description": "The run whose output is complete." });
+            events.push(("finished", json!({ "type": "object", "properties": { "run": run } })));
+        }
         content["text/event-stream"] = event_stream(&events);
     }
     content

@@ -260,6 +260,9 @@ impl Route {
         let wait = match self.waiting {
             Waiting::Never => "Time limit for the request",
             Waiting::Always => "Time limit for the result, for which this route always waits",
+            Waiting::WithFlag => {
+                "Wait up to this long until the run has finished [default: return once it is queued]"
+            }
             Waiting::OnRequest | Waiting::OnRequestIf(..) => {
                 "Wait up to this long until the change has taken effect [default: return once it is committed]"
             }

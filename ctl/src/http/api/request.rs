@@ -261,11 +261,14 @@ fn add_controls(line: &mut CommandLine, route: &Route, values: &Values) -> Resul
     let can_detach = match route.waiting {
         Waiting::OnRequest => true,
         Waiting::OnRequestIf(name, value) => values.is_true(name) == value,
-        Waiting::Never | Waiting::Always => false,
+        Waiting::Never | Waiting::Always | Waiting::WithFlag => false,
     };
     match values.one("wait") {
         Some(wait) if parse_duration(wait).is_ok_and(|limit| !limit.is_zero() && limit <= MAX_WAIT) => {
             line.option("--timeout", wait.to_owned());
+            if route.waiting == Waiting::WithFlag {
+                line.switch("--wait");
+            }
         }
         Some(_) => return Err(ApiFailure::bad_request("parameter 'wait' must be from 1ms to 1h")),
         None if can_detach && !is_dry_run => line.switch("--detach"),

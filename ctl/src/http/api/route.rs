@@ -97,6 +97,8 @@ pub(super) enum Waiting {
     OnRequest,
     /// As `OnRequest`, but only if this Boolean parameter has this value.
     OnRequestIf(&'static str, bool),
+    /// The command gets `--wait` if `wait` is set.
+    WithFlag,
     /// The result of the command is known only at the end.
     Always,
 }

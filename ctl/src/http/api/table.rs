@@ -4,17 +4,19 @@
 
 mod access;
 mod cluster;
+mod jobs;
 mod nodes;
 mod services;
 
 use super::route::Route;
 
 /// The routes under the headings of the reference page.
-pub(super) const GROUPS: [(&str, &[Route]); 9] = [
+pub(super) const GROUPS: [(&str, &[Route]); 10] = [
     ("Cluster", cluster::CLUSTER),
     ("History", cluster::HISTORY),
     ("Nodes", nodes::NODES),
     ("Services", services::SERVICES),
+    ("Jobs", jobs::JOBS),
     ("Secrets", access::SECRETS),
     ("Fencing", nodes::FENCING),
     ("Backups", cluster::BACKUPS),

@@ -11,10 +11,12 @@ use muster_view::event::{EVENTS_MISSING, Event, LogLine};
 use super::channel::{COMMENT, Sink, serve};
 use super::{frame, frame_with_id};
 use crate::cli::Verb;
+use crate::cli::job::JobVerb;
 use crate::cli::monitor::{EventsArgs, parse_cursor};
 use crate::cli::service::ServiceVerb;
 use crate::client::{Client, LogStream};
 use crate::command::events::Selection;
+use crate::command::job;
 use crate::command::logs::Wanted;
 use crate::failure::Failure;
 use crate::http::Session;
@@ -64,6 +66,25 @@ pub async fn logs(session: Session, arguments: Vec<String>) -> Response {
         }
         sink.send(COMMENT).await?;
         try_join_all(followers).await.map(drop)
+    })
+    .await
+}
+
+/// Streams the lines that the command line `job logs --follow ...` selects, and the event `finished` after the last one.
+pub async fn job_logs(session: Session, arguments: Vec<String>) -> Response {
+    let args = match parse(arguments).map(|cli| cli.verb) {
+        Ok(Verb::Job { verb: JobVerb::Logs(args) }) => args,
+        other => return ApiFailure::from(other.err().unwrap_or_else(not_a_stream)).into_response(),
+    };
+    let connection = session.connection.clone();
+    serve(&session, move |sink| async move {
+        let mut client = Client::with_connection(&connection, OPEN_LIMIT);
+        let request = job::logs_request(&mut client, &args, false).await?;
+        let finished = serde_json::json!({ "run": request.run });
+        let stream = client.logs(request).await?;
+        sink.send(COMMENT).await?;
+        follow_log(stream, client, &sink).await?;
+        sink.send(frame("finished", &finished)).await
     })
     .await
 }

@@ -132,6 +132,14 @@ impl Cluster for Service {
         Err(Status::unimplemented(""))
     }
 
+    async fn get_job(&self, _: Request<pb::GetJobRequest>) -> Reply<pb::GetJobReply> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn act_on_job(&self, _: Request<pb::ActOnJobRequest>) -> Reply<pb::ActReply> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn list_endpoints(&self, _: Request<pb::ListEndpointsRequest>) -> Reply<pb::ListEndpointsReply> {
         Err(Status::unimplemented(""))
     }

@@ -129,6 +129,14 @@ impl Cluster for Adapter {
         respond(self.0.drill(&context_of(&request), request.into_inner()).await)
     }
 
+    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> GrpcResult<v1::GetJobReply> {
+        respond(self.0.get_job(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn act_on_job(&self, request: Request<v1::ActOnJobRequest>) -> GrpcResult<v1::ActReply> {
+        respond(self.0.act_on_job(&context_of(&request), request.into_inner()).await)
+    }
+
     async fn get_fencing(&self, request: Request<v1::GetFencingRequest>) -> GrpcResult<v1::FencingView> {
         respond(self.0.get_fencing(&context_of(&request), request.into_inner()).await)
     }

@@ -11,6 +11,7 @@ mod endpoints;
 mod family;
 mod fence;
 mod hooks;
+mod jobs;
 mod leases;
 mod recoveries;
 mod replication;
@@ -38,6 +39,7 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
         backup::record(&state);
         fence::record(&state);
         hooks::record(&state);
+        jobs::record(&status, &state);
         autoscaling::record(&handles, &state);
         balancer::record(&handles, &state);
         dns::record(&handles, &state);

@@ -6,6 +6,7 @@ use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::RequestId;
+use muster_core::refusal::Refusal;
 use muster_core::state::failover::drill::{self, Affected, DrillPlan, Liveness, Subject};
 use muster_core::state::{State, features};
 use muster_proto::v1;
@@ -13,7 +14,7 @@ use muster_proto::v1;
 use super::call_summary::Summarize;
 use super::forward::CallKind;
 use super::recoveries::millis;
-use super::{CallContext, OpResult, Operations, convert};
+use super::{CallContext, OpResult, Operations, convert, jobs};
 
 impl Summarize for v1::DrillRequest {
     fn summary(&self) -> Option<CallSummary> {
@@ -74,9 +75,20 @@ impl Operations {
         state.require_features(features::LEVEL_9_FAILOVER_RECORDS)?;
         let subject = match (request.service.as_str(), request.node.as_str()) {
             (service, "") if !service.is_empty() => {
+                jobs::check_is_no_job(&state, &convert::service_name(service)?, "drilled")?;
                 Subject::Instance(convert::slot_or_primary(&state, service, request.index)?)
             }
-            ("", node) if !node.is_empty() => Subject::Node(convert::node(&state, node)?.id),
+            ("", node) if !node.is_empty() => {
+                let id = convert::node(&state, node)?.id;
+                if let Some((slot, run)) = jobs::runs_on(&state, id).next() {
+                    let why = format!(
+                        "run {} of job {} on {node} would be lost; wait until it ends",
+                        run.id, slot.service
+                    );
+                    return Err(Refusal::Drill(why).into());
+                }
+                Subject::Node(id)
+            }
             _ => return Err(ApiError::Invalid("a drill needs either a service or a node".to_owned())),
         };
         let liveness = self.liveness();

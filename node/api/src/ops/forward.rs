@@ -92,6 +92,8 @@ forwardable! {
     cluster.finish_restore(FinishRestoreRequest) -> ActReply;
     cluster.list_recoveries(ListRecoveriesRequest) -> ListRecoveriesReply;
     cluster.drill(DrillRequest) -> DrillReply;
+    cluster.get_job(GetJobRequest) -> GetJobReply;
+    cluster.act_on_job(ActOnJobRequest) -> ActReply;
     cluster.get_fencing(GetFencingRequest) -> FencingView;
     cluster.put_fence_device(PutFenceDeviceRequest) -> ActReply;
     cluster.remove_fence_device(RemoveFenceDeviceRequest) -> ActReply;

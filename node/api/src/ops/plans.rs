@@ -18,7 +18,7 @@ use muster_proto::v1::declared_service::What;
 
 use super::forward::CallKind;
 use super::planner::{reply, tally};
-use super::{CallContext, OpResult, Operations, convert, services};
+use super::{CallContext, OpResult, Operations, convert, jobs, services};
 use muster_auth::api_error::ApiError;
 
 /// The label whose values are lost together by `simulate --lose-zone`.
@@ -84,16 +84,24 @@ pub(super) fn drain(
     budget: &Budget<'_>,
 ) -> Result<v1::PlanReply, ApiError> {
     let node = convert::node(state, node)?;
-    let items = scheduler::drain_preview(state, node.id, now, budget)?;
+    let mut items = scheduler::drain_preview(state, node.id, now, budget)?;
     let stuck = items.iter().filter(|item| item.action == ItemAction::Keep).count();
     let mut summary = format!("draining {}: {}", node.name, tally(&items, "nothing to move", budget));
     if stuck > 0 {
         summary
             .push_str(&format!("; {stuck} cannot be moved and would stay until the deadline, if one is set"));
     }
+    let runs: Vec<Item> = jobs::awaited_by_drain(state, node.id).collect();
+    let awaited = runs.len();
+    if awaited > 0 {
+        summary.push_str(&format!(
+            "; runs of jobs that it waits for until the deadline, if one is set: {awaited}"
+        ));
+    }
+    items.extend(runs);
     let mut answer = reply(state, &items, summary, budget);
     // What can't be moved is no change, but a drain with it is not done either.
-    answer.changes |= stuck > 0;
+    answer.changes |= stuck + awaited > 0;
     Ok(answer)
 }
 
@@ -106,6 +114,11 @@ fn explain(
 ) -> Result<v1::PlanReply, ApiError> {
     let name = convert::service_name(&request.service)?;
     let slot = request.index.map(|index| SlotId { service: name.clone(), index });
+    if let Some(trial) = jobs::with_next_run(state, &name, now).filter(|_| request.index.unwrap_or(0) == 0) {
+        let items = scheduler::explain_service(&trial, &name, None, now, budget)?;
+        let summary = format!("job {name} is idle; this is where a run would be placed now");
+        return Ok(v1::PlanReply { changes: false, ..reply(state, &items, summary, budget) });
+    }
     let items = scheduler::explain_service(state, &name, slot.as_ref(), now, budget)?;
     if let Some(slot) = slot.filter(|_| items.is_empty() && !budget.has_ended()) {
         return Err(Refusal::NoSuchInstance(slot).into());
@@ -135,8 +148,9 @@ fn simulate(
                 "specify the nodes or zones to lose, or a number of nodes".to_owned(),
             ));
         }
-        let items = scheduler::simulate(state, &lost, now, budget);
+        let mut items = scheduler::simulate(state, &lost, now, budget);
         let names: Vec<String> = lost.iter().map(|node| state.name_of(*node)).collect();
+        jobs::explain_lost_runs(state, &names, &mut items);
         let keeps_quorum = scheduler::keeps_quorum(state, &lost);
         let answer = reply(state, &items, losing(&names, &items, keeps_quorum, budget), budget);
         return Ok(v1::PlanReply { quorum_lost: !keeps_quorum, ..answer });
@@ -153,7 +167,8 @@ fn simulate(
             "cannot simulate the loss of {count} nodes: only {alive} are alive"
         )));
     }
-    let worst = scheduler::survive(state, count, now, budget);
+    let mut worst = scheduler::survive(state, count, now, budget);
+    jobs::explain_lost_runs(state, &worst.lost, &mut worst.items);
     let summary = match (worst.tried, worst.complete) {
         (0, _) => "no case could be simulated".to_owned(),
         (tried, complete) => {

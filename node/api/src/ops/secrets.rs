@@ -88,7 +88,12 @@ impl Operations {
         let reply = self.submit(context, id, Command::PutSecret(put)).await?;
         drop(turn);
         let state = self.state_at(context, reply.revision).await?;
-        Ok(v1::PutSecretReply { revision: reply.revision.0, used_by: used_by(&state, &name) })
+        // A job reads the value at each attempt, and cannot be restarted.
+        let services = state.users_of_secret(&name).filter(|service| state.job(service).is_none());
+        Ok(v1::PutSecretReply {
+            revision: reply.revision.0,
+            used_by: services.map(ToString::to_string).collect(),
+        })
     }
 
     /// Removes a secret.

@@ -18,7 +18,7 @@ use muster_proto::v1::act_on_service_request::Act;
 use super::forward::CallKind;
 use super::promotion::PromotionRequest;
 use super::submit::act_reply;
-use super::{CallContext, OpResult, Operations, convert, planner, plans};
+use super::{CallContext, OpResult, Operations, convert, jobs, planner, plans};
 use muster_auth::api_error::ApiError;
 
 impl Operations {
@@ -206,6 +206,7 @@ impl Operations {
         request: v1::MoveRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = convert::service_name(&request.service)?;
+        jobs::check_is_no_job(state, &name, if request.failover { "failed over" } else { "moved" })?;
         let set = state.replica_sets.get(&name);
         if request.failover && set.is_some_and(|set| request.index.is_none_or(|index| set.is_primary(index)))
         {
@@ -288,6 +289,7 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
         }
         if is_new {
             lint::errors(&spec).map_err(invalid)?;
+            muster_cron::check(&spec).map_err(invalid)?;
         }
         check_features(state, &spec)?;
         check_addresses(state, &spec)?;

@@ -101,7 +101,7 @@ impl Operations {
     }
 
     /// What this node sees besides the replicated state.
-    async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
+    pub(super) async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
         let raft = self.handles.raft.status();
         let leader = raft.leader.map(NodeId);
         let mut warnings = self.handles.warnings.to_vec();

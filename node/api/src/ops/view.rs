@@ -2,6 +2,7 @@
 //! tested, and makes one pass over nodes, services and slots, so that it stays fast.
 
 mod endpoints;
+mod job;
 mod leases;
 mod list;
 mod node;

@@ -51,7 +51,8 @@ fn services(status: &ClusterStatus) {
     let wanted = Gauge::new("muster_service_wanted", "Desired number of instances of a service.");
     let running = Gauge::new("muster_service_running", "Running instances of a service.");
     let healthy = Gauge::new("muster_service_healthy", "Running and healthy instances of a service.");
-    for service in &status.services {
+    // A job needs no instance, and has metrics of its own.
+    for service in status.services.iter().filter(|service| service.job.is_none()) {
         let labels = [("service", service.name.as_str())];
         wanted.set_for(&labels, service.wanted);
         running.set_for(&labels, service.running);

@@ -59,7 +59,7 @@ impl View<'_> {
 
     /// Fills in why instances have no place. The scheduler is asked once for all, and only when something lacks a
     /// place; when that is so for many services, the cause is not to be found in each of them.
-    fn explain_missing(&self, mut services: Vec<&mut v1::ServiceStatus>) {
+    pub(super) fn explain_missing(&self, mut services: Vec<&mut v1::ServiceStatus>) {
         let lacks =
             |s: &v1::ServiceStatus| s.state == "unplaced" || (s.state == "degraded" && s.reason.is_empty());
         match services.iter().filter(|s| lacks(s)).count() {

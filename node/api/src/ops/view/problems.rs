@@ -56,6 +56,7 @@ impl View<'_> {
             .chain(self.voting_problems())
             .chain(derived)
             .chain(self.replication_problems())
+            .chain(self.job_problems())
             .take(MAX_LISTED)
             .collect()
     }

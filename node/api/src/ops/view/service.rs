@@ -56,7 +56,11 @@ impl View<'_> {
             replication: self.replication(service),
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
+            job: None,
         };
+        if let Some(job) = &service.job {
+            self.consider_job(service, job, &mut status);
+        }
         if service.wanted && !service.removing && left {
             self.consider_primary(name, &mut status);
         }

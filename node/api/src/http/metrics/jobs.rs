@@ -1,0 +1,54 @@
+//! Metrics of jobs. They come from the replicated state, so every agent reports the same values.
+
+use muster_core::state::State;
+use muster_core::state::job::{RunOutcome, SkipReason};
+use muster_proto::v1::ClusterStatus;
+
+use super::family::{Counter, Gauge};
+use super::{flag, float};
+
+pub(super) fn record(status: &ClusterStatus, state: &State) {
+    totals(state);
+    let running = Gauge::new("muster_job_running", "1 if a run of the job is in progress.");
+    let queued = Gauge::new("muster_job_queued", "Runs that wait for a node or for an earlier run.");
+    let unplaced = Gauge::new("muster_job_unplaced", "1 if no node can take the next run.");
+    let failed = Gauge::new(
+        "muster_job_failed",
+        "1 if the latest run of a started job failed, timed out or was lost.",
+    );
+    let success = Gauge::new("muster_job_last_success_timestamp_seconds", "When a run last succeeded.");
+    let duration = Gauge::new("muster_job_last_duration_seconds", "Duration of the latest finished run.");
+    let next =
+        Gauge::new("muster_job_next_tick_timestamp_seconds", "The next tick of a started job's schedule.");
+    for service in &status.services {
+        let Some(job) = &service.job else { continue };
+        let labels = [("service", service.name.as_str())];
+        running.set_for(&labels, flag(job.current.as_ref().is_some_and(|run| run.state != "queued")));
+        queued.set_for(&labels, job.queued);
+        unplaced.set_for(&labels, flag(service.state == "unplaced"));
+        let has_failed = job.last.as_ref().is_some_and(|run| run.state != RunOutcome::Succeeded.as_str());
+        failed.set_for(&labels, flag(has_failed && service.state != "stopped"));
+        let took = job.last.as_ref().and_then(|run| Some(run.ended_ms?.saturating_sub(run.started_ms?)));
+        for (gauge, ms) in [(&success, job.last_success_ms), (&duration, took), (&next, job.next_tick_ms)] {
+            if let Some(ms) = ms {
+                gauge.set_for(&labels, float(ms) / 1000.0);
+            }
+        }
+    }
+}
+
+fn totals(state: &State) {
+    let runs = Counter::new("muster_job_runs_total", "Finished runs of a job, by outcome.");
+    let skipped =
+        Counter::new("muster_job_skipped_ticks_total", "Ticks of a job that got no run, by reason.");
+    for (name, service) in &state.services {
+        let Some(job) = &service.job else { continue };
+        let label = ("service", name.as_str());
+        for (outcome, count) in RunOutcome::ALL.into_iter().zip(job.totals.runs) {
+            runs.set_for(&[label, ("outcome", outcome.as_str())], count);
+        }
+        for (reason, count) in SkipReason::ALL.into_iter().zip(job.totals.skipped) {
+            skipped.set_for(&[label, ("reason", reason.as_str())], count);
+        }
+    }
+}

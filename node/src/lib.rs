@@ -11,6 +11,7 @@ mod fencer;
 mod guard_session;
 mod hooks;
 pub mod http_api;
+mod jobs;
 mod leadership;
 pub mod monitor;
 pub mod node;

@@ -20,6 +20,7 @@ pub mod http;
 mod ops;
 pub mod subprocess;
 pub mod trace_status;
+pub mod voter_clocks;
 
 pub use self::grpc::{Api, InProcess, serve};
 use self::ops::local_status;

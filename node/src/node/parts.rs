@@ -184,6 +184,7 @@ impl Parts {
         tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
         tasks.spawn(crate::hooks::run(handles.clone(), running.clone()));
         tasks.spawn(crate::autoscaler::run(handles.clone(), running.clone()));
+        tasks.spawn(crate::jobs::run(handles.clone(), running.clone()));
         tasks.spawn(crate::balancer::run(self.options.config.clone(), handles.clone(), running.clone()));
         tasks.spawn(crate::dns::run(self.options.config.clone(), handles.clone(), running.clone()));
         let notifying = notices::notify_old_hosts(

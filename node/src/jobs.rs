@@ -1,0 +1,194 @@
+//! Fires the ticks of scheduled jobs on the leader (LEASES.md R24).
+//!
+//! The cursors are in the replicated state, and `apply` refuses ticks that are already settled. This task therefore keeps
+//! nothing that a new leader needs, and may repeat a proposal.
+
+mod agenda;
+mod reading;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_api::handles::Handles;
+use muster_base::catch_up::state_at;
+use muster_base::clock;
+use muster_base::submit::Submit;
+use muster_cluster::proposer::SUBMIT_TIMEOUT;
+use muster_core::command::Command;
+use muster_core::id::ServiceName;
+use muster_core::problem::{Problem, kind};
+use muster_core::state::State;
+use muster_core::state::job::{Firing, JobCommand};
+use muster_core::time::Timestamp;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::agenda::Agenda;
+use self::reading::Reading;
+use crate::leadership::while_leading;
+
+/// The maximum number of proposals in progress. They share writes to the log, and leave room in its queue for others.
+const MAX_PROPOSALS: usize = 128;
+/// The pause after a proposal has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The longest sleep while any job has a schedule. Clock steps are noticed within this time.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Schedules are interpreted again at this interval, so that an update of the host's time zone database takes effect.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(600);
+/// A tick must have been held up by an unknown majority time for this long before that is reported.
+const REPORT_DELAY: Duration = Duration::from_secs(5);
+/// The maximum number of jobs that get a problem of their own. A host's report has room for few problems.
+const MAX_NAMED_PROBLEMS: usize = 8;
+const COMPONENT: &str = "jobs";
+
+/// Runs until `stop`.
+pub(crate) async fn run(handles: Handles, stop: CancellationToken) {
+    stop.run_until_cancelled(while_leading(&handles, || Timer::new(handles.clone()).lead())).await;
+}
+
+/// The timer of one term.
+struct Timer {
+    handles: Handles,
+    agenda: Agenda,
+    loaded: Instant,
+    reading: Option<Reading>,
+    /// Since when a tick has seemed due without a majority time that confirms it.
+    blocked_since: Option<Instant>,
+    /// The jobs that have a task in `proposals`.
+    proposing: BTreeSet<ServiceName>,
+    proposals: JoinSet<ServiceName>,
+}
+
+impl Timer {
+    fn new(handles: Handles) -> Self {
+        Self {
+            handles,
+            agenda: Agenda::default(),
+            loaded: clock::monotonic(),
+            reading: None,
+            blocked_since: None,
+            proposing: BTreeSet::new(),
+            proposals: JoinSet::new(),
+        }
+    }
+
+    /// Returns only when the agent stops.
+    async fn lead(mut self) {
+        let mut changes = self.handles.published.structural_changes.clone();
+        loop {
+            let state = changes.borrow_and_update().clone();
+            self.follow(&state);
+            let is_active = !self.agenda.is_empty() && !state.is_held();
+            if is_active {
+                self.fire_due(&state).await;
+            } else {
+                self.reading = None;
+            }
+            self.report_problems();
+            let pause = self.until_next_reading().min(CLOCK_CHECK_INTERVAL);
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                Some(finished) = self.proposals.join_next() => {
+                    let others = std::iter::from_fn(|| self.proposals.try_join_next());
+                    for finished in std::iter::once(finished).chain(others) {
+                        match finished {
+                            Ok(name) => {
+                                self.proposing.remove(&name);
+                            }
+                            // Its job is unknown, and a second proposal for the others is harmless.
+                            Err(_) => self.proposing.clear(),
+                        }
+                    }
+                }
+                () = async { sleep(pause).await }, if is_active => {}
+            }
+        }
+    }
+
+    fn follow(&mut self, state: &State) {
+        if clock::monotonic() - self.loaded > RELOAD_INTERVAL {
+            (self.agenda, self.loaded) = (Agenda::default(), clock::monotonic());
+        }
+        if self.agenda.follow(state) {
+            // A cursor that was rewound must not be advanced by a reading from before the clocks were corrected.
+            self.reading = None;
+        }
+    }
+
+    /// The earliest tick that could be proposed.
+    fn next_tick(&self) -> Option<Timestamp> {
+        let first = self.agenda.upcoming().find(|(_, name)| !self.proposing.contains(name));
+        first.map(|(at, _)| *at).filter(|_| self.proposing.len() < MAX_PROPOSALS)
+    }
+
+    fn until_next_reading(&self) -> Duration {
+        self.reading
+            .as_ref()
+            .map_or(Duration::ZERO, |reading| reading.remaining(&self.handles, self.next_tick()))
+    }
+
+    async fn fire_due(&mut self, state: &State) {
+        if self.until_next_reading().is_zero() {
+            self.reading = Some(Reading::take(&self.handles).await);
+        }
+        let Some(now) = self.reading.as_ref().and_then(Reading::passed) else { return };
+        let due = self.agenda.upcoming().take_while(|(at, _)| *at <= now);
+        let firings: Vec<_> = due
+            .filter(|(_, name)| !self.proposing.contains(name))
+            .filter_map(|(_, name)| Some((name.clone(), self.agenda.firing(state, name, now)?)))
+            .take(MAX_PROPOSALS.saturating_sub(self.proposing.len()))
+            .collect();
+        for (name, firing) in firings {
+            self.propose(name, firing);
+        }
+    }
+
+    /// The task ends when the state includes the entry, so that the next one is computed from the new cursor.
+    fn propose(&mut self, service: ServiceName, firing: Firing) {
+        let (proposer, mut states) =
+            (self.handles.proposer.clone(), self.handles.published.structural_changes.clone());
+        self.proposing.insert(service.clone());
+        self.proposals.spawn(async move {
+            match proposer.submit(Command::Job { service: service.clone(), command: JobCommand::Fire(firing) }).await {
+                Ok(reply) => {
+                    // If the state is late, the same ticks are proposed again and refused.
+                    let _late = state_at(&mut states, SUBMIT_TIMEOUT, reply.revision).await;
+                }
+                Err(error) => {
+                    tracing::info!(%service, %error, "the ticks of a job were not fired; computing them again");
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+            service
+        });
+    }
+
+    fn report_problems(&mut self) {
+        let now = clock::monotonic();
+        let waiting = self.reading.as_ref().zip(self.agenda.upcoming().next());
+        let obstacle = waiting.and_then(|(reading, (at, _))| reading.obstacle(&self.handles, *at));
+        self.blocked_since = obstacle.map(|_| self.blocked_since.unwrap_or(now));
+        let is_lasting = self.blocked_since.is_some_and(|since| now - since >= REPORT_DELAY);
+        let blocked =
+            obstacle.filter(|_| is_lasting).map(|cause| format!("scheduled jobs are not started: {cause}"));
+        let mut problems: Vec<_> =
+            blocked.into_iter().map(|message| Problem::new(kind::JOB_SCHEDULE, message)).collect();
+
+        let mut of_jobs = self.agenda.problems(self.reading.as_ref().and_then(Reading::at_most));
+        problems.extend(of_jobs.by_ref().take(MAX_NAMED_PROBLEMS));
+        if of_jobs.next().is_some() {
+            let message =
+                "further jobs are not started by their schedules; they are listed when these are resolved";
+            problems.push(Problem::new(kind::JOB_SCHEDULE, message.to_owned()));
+        }
+        self.handles.problems.set(COMPONENT, problems);
+    }
+}
+
+impl Drop for Timer {
+    /// The problems of a former leader are out of date.
+    fn drop(&mut self) {
+        self.handles.problems.set(COMPONENT, Vec::new());
+    }
+}

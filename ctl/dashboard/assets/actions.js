@@ -72,7 +72,7 @@ function readForm(url) {
   const editor = form.querySelector("textarea");
   if (editor) return { url, body: editor.value, type: "application/octet-stream", revision };
   const fields = [...new FormData(form)].filter(([, value]) => value !== "");
-  const values = fields.map(([name, value]) => [name, name === "count" ? Number(value) : value]);
+  const values = fields.map(([name, value]) => [name, name === "count" || name === "run" ? Number(value) : value]);
   return { url, body: JSON.stringify(Object.fromEntries(values)), type: "application/json", revision };
 }
 
@@ -102,8 +102,12 @@ function offer(call, result) {
 
 async function preview() {
   const own = reset();
-  const { url, noPlan } = settings();
+  const { url, noPlan, command } = settings();
   if (!url) return;
+  if (command) {
+    setText(byId("command"), command);
+    byId("command-box").hidden = false;
+  }
   if (noPlan !== undefined) return offer(readForm(url));
   const isComplete = form.checkValidity();
   byId("plan").append(element("p", "dim", isComplete ? "Computing the plan…" : "Complete the form to see the plan."));

@@ -1,4 +1,4 @@
-// Streams a service's log into the element with `data-log`.
+// Streams the log of a service, or of one run of a job, into the element with `data-log`.
 
 import { ApiError, events, request, sleep } from "./api.js";
 import { element } from "./dom.js";
@@ -30,7 +30,7 @@ export function follow(pane) {
 async function run(pane, signal) {
   while (!signal.aborted) {
     const reason = await read(pane, signal).catch((error) => ApiError.from(error).message);
-    if (signal.aborted) return;
+    if (signal.aborted || reason === undefined) return;
     pane.querySelector("[data-notice]")?.remove();
     const line = element("div", "warn", `The log is not being updated: ${reason}. Retrying.`);
     line.dataset.notice = "error";
@@ -40,10 +40,10 @@ async function run(pane, signal) {
 }
 
 /**
- * Reads one stream, and returns the reason why it ended.
+ * Reads one stream, and returns the reason why it ended, or nothing if the log is complete.
  * @param {Element} pane
  * @param {AbortSignal} signal
- * @returns {Promise<string>}
+ * @returns {Promise<string | undefined>}
  */
 async function read(pane, signal) {
   let isFirst = true;
@@ -55,6 +55,10 @@ async function read(pane, signal) {
     if (isFirst && lines.length > 0) pane.replaceChildren();
     isFirst &&= lines.length === 0;
     append(pane, lines.map((event) => render(event.data)));
+    if (batch.some((event) => event.name === "finished")) {
+      if (isFirst) pane.replaceChildren(element("span", "dim", "This run has no output."));
+      return undefined;
+    }
     const end = batch.find((event) => event.name === "end");
     if (end) return end.data.error?.message ?? "the stream has ended";
   }

@@ -10,6 +10,8 @@ mod autoscaling;
 mod endpoints;
 pub mod events;
 mod failover;
+mod job;
+pub mod jobs;
 pub mod node;
 pub mod nodes;
 pub mod overview;

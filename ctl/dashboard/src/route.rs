@@ -15,6 +15,8 @@ pub enum Page {
     Services,
     /// One tab of a service.
     Service(String, Tab),
+    /// The list of jobs. Each job has the page of a service.
+    Jobs,
     /// The list of nodes.
     Nodes,
     /// One node.
@@ -73,6 +75,10 @@ pub enum Action {
     Restart,
     /// `service apply`.
     Apply,
+    /// `job run`.
+    Run,
+    /// `job cancel`, for the run in the parameter `run`.
+    Cancel,
     /// Kills a node of `muster dev`.
     Crash,
     /// Starts a node of `muster dev` again.
@@ -81,7 +87,7 @@ pub enum Action {
 
 impl Action {
     /// All actions.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Drain,
         Self::Undrain,
         Self::Move,
@@ -90,6 +96,8 @@ impl Action {
         Self::Autoscale,
         Self::Restart,
         Self::Apply,
+        Self::Run,
+        Self::Cancel,
         Self::Crash,
         Self::RestartNode,
     ];
@@ -105,6 +113,8 @@ impl Action {
             Self::Autoscale => "autoscale",
             Self::Restart => "restart",
             Self::Apply => "apply",
+            Self::Run => "run",
+            Self::Cancel => "cancel",
             Self::Crash => "crash",
             Self::RestartNode => "restart-node",
         }
@@ -133,7 +143,8 @@ impl Route {
         let page = match segments[..] {
             [] | ["overview"] => Page::Overview,
             ["services"] => Page::Services,
-            ["services", name] => Page::Service(name.to_owned(), Tab::Summary),
+            ["jobs"] => Page::Jobs,
+            ["services" | "jobs", name] => Page::Service(name.to_owned(), Tab::Summary),
             ["services", name, "logs"] => Page::Service(name.to_owned(), Tab::Logs),
             ["services", name, "events"] => Page::Service(name.to_owned(), Tab::Events),
             ["services", name, "spec"] => Page::Service(name.to_owned(), Tab::Spec),
@@ -217,6 +228,7 @@ impl Page {
             Self::Service(name, Tab::Logs) => format!("/services/{}/logs", encode(name)),
             Self::Service(name, Tab::Events) => format!("/services/{}/events", encode(name)),
             Self::Service(name, Tab::Spec) => format!("/services/{}/spec", encode(name)),
+            Self::Jobs => "/jobs".to_owned(),
             Self::Nodes => "/nodes".to_owned(),
             Self::Node(name) => format!("/nodes/{}", encode(name)),
             Self::Recoveries => "/recoveries".to_owned(),

@@ -38,6 +38,36 @@ impl Tone {
 }
 
 pub fn service(service: &Service) -> (Tone, &str) {
+    match (&service.job, service.state.as_str()) {
+        (Some(status), "idle" | "queued" | "running") if status.has_failed() => {
+            (Tone::Warn, "last run failed")
+        }
+        (Some(_), _) => job(service),
+        (None, _) => long_running(service),
+    }
+}
+
+/// The state of a job, whatever its last result.
+pub fn job(service: &Service) -> (Tone, &str) {
+    match service.state.as_str() {
+        "idle" => (Tone::Ok, "idle"),
+        state @ ("queued" | "running") => (Tone::Info, state),
+        _ => long_running(service),
+    }
+}
+
+/// The state of a run or an attempt.
+pub fn run(state: &str) -> (Tone, &str) {
+    match state {
+        "succeeded" => (Tone::Ok, state),
+        "queued" | "running" | "cancelling" => (Tone::Info, state),
+        "cancelled" => (Tone::Plain, state),
+        "timed_out" => (Tone::Bad, "timed out"),
+        _ => (Tone::Bad, state),
+    }
+}
+
+fn long_running(service: &Service) -> (Tone, &str) {
     match service.state.as_str() {
         state @ ("down" | "unplaced") => (Tone::Bad, state),
         "starting" => (Tone::Info, "starting"),
@@ -94,10 +124,11 @@ pub fn recovery(recovery: &Recovery) -> (Tone, &'static str) {
 pub fn event(event: &Event) -> Tone {
     match event.kind.as_str() {
         "NodeLost" | "AgentGone" | "InstanceLost" | "InstanceFailed" | "PrimaryLost" => Tone::Bad,
-        EVENTS_MISSING | "BackupFailed" | "PlanRefused" => Tone::Bad,
+        EVENTS_MISSING | "BackupFailed" | "PlanRefused" | "JobFailed" => Tone::Bad,
+        "JobSkipped" | "JobRetried" => Tone::Warn,
         "ProblemFound" | "RolloutPaused" | "SwitchoverAbandoned" | "FenceAwaited" => Tone::Warn,
         "NodeAlive" | "AgentBack" | "InstanceRunning" | "InstanceRecovered" => Tone::Ok,
-        "PrimaryReady" | "ProblemResolved" => Tone::Ok,
+        "PrimaryReady" | "ProblemResolved" | "JobSucceeded" => Tone::Ok,
         "InstancePlaced" | "InstanceRevoked" | "PrimaryPromoted" | "DrainStarted" => Tone::Info,
         _ => Tone::Plain,
     }

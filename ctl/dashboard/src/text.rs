@@ -74,11 +74,22 @@ pub(crate) fn duration(ms: u64) -> String {
 
 /// Formats the time since `then_ms` in its largest unit.
 pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
-    match now_ms.saturating_sub(then_ms) / 1000 {
-        seconds @ 0..60 => format!("{seconds} s ago"),
-        seconds @ 60..3600 => format!("{} min ago", seconds / 60),
-        seconds @ 3600..172_800 => format!("{} h ago", seconds / 3600),
-        seconds => format!("{} days ago", seconds / 86_400),
+    format!("{} ago", largest_unit(now_ms.saturating_sub(then_ms)))
+}
+
+/// Formats the time until `then_ms` in its largest unit, or the time since then if it has passed.
+pub(crate) fn due(then_ms: u64, now_ms: u64) -> String {
+    then_ms
+        .checked_sub(now_ms)
+        .map_or_else(|| ago(then_ms, now_ms), |left| format!("in {}", largest_unit(left)))
+}
+
+fn largest_unit(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ 0..60 => format!("{seconds} s"),
+        seconds @ 60..3600 => format!("{} min", seconds / 60),
+        seconds @ 3600..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
     }
 }
 

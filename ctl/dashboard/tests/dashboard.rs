@@ -11,6 +11,7 @@ use muster_dashboard::{Context, assets};
 use muster_proto::v1 as pb;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
+use muster_view::job::JobHistory;
 use muster_view::recoveries::RecoveryList;
 use muster_view::status::Status;
 use proptest::prelude::*;
@@ -24,6 +25,7 @@ struct Cluster {
     events: Vec<Event>,
     recoveries: RecoveryList,
     endpoints: Vec<Endpoint>,
+    history: JobHistory,
     now_ms: u64,
 }
 
@@ -51,6 +53,7 @@ fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
             message: text.to_owned(),
             ..Default::default()
         }],
+        job: (index % 10 == 1).then(|| Box::new(job(text))),
         ..autoscaled(text)
     };
     let recovery = pb::Recovery {
@@ -83,8 +86,40 @@ fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
         events: vec![pb::Event { message: text.to_owned(), ..Default::default() }.into()],
         recoveries: pb::ListRecoveriesReply { recoveries: vec![recovery], ..Default::default() }.into(),
         endpoints: (0..nodes).map(|index| endpoint(index, index + 1 < nodes, text)).collect(),
+        history: history(text),
         now_ms: FAILED_AT_MS + 2000,
     }
+}
+
+fn run(id: u64, state: &str, text: &str) -> pb::RunStatus {
+    let attempt = pb::AttemptStatus { number: 1, message: text.to_owned(), ..Default::default() };
+    pb::RunStatus {
+        id,
+        state: state.to_owned(),
+        message: text.to_owned(),
+        attempts: vec![attempt],
+        ..Default::default()
+    }
+}
+
+fn job(text: &str) -> pb::JobStatus {
+    pb::JobStatus {
+        schedule: Some(pb::JobSchedule { cron: text.to_owned(), zone: text.to_owned(), missed: 0 }),
+        schedule_error: text.to_owned(),
+        current: Some(run(100, "running", text)),
+        last: Some(run(99, "succeeded", text)),
+        ..Default::default()
+    }
+}
+
+/// A full history, with a skipped tick and an unknown period as its newest entries.
+fn history(text: &str) -> JobHistory {
+    use pb::job_history_entry::{Entry, Skipped, Unknown};
+    let runs = (1..=100).map(|id| Entry::Run(run(id, if id < 100 { "succeeded" } else { "running" }, text)));
+    let skipped = Entry::Skipped(Skipped { count: 2, message: text.to_owned(), ..Default::default() });
+    let entries = runs.chain([skipped, Entry::Unknown(Unknown::default())]);
+    let history = entries.map(|entry| pb::JobHistoryEntry { entry: Some(entry) }).collect();
+    JobHistory::new("s0001", pb::GetJobReply { status: Some(job(text)), history, ..Default::default() })
 }
 
 fn endpoint(index: usize, ready: bool, text: &str) -> Endpoint {
@@ -105,13 +140,16 @@ fn autoscaled(text: &str) -> pb::ServiceStatus {
     pb::ServiceStatus { ports: vec![port], autoscaling: Some(autoscaling), ..Default::default() }
 }
 
-const PAGES: [&str; 14] = [
+const PAGES: [&str; 17] = [
     "/",
     "/services",
     "/services/s0000",
     "/services/s0000/logs",
     "/services/s0000/events",
     "/services/s0000/spec",
+    "/jobs",
+    "/jobs/s0001",
+    "/services/s0001/logs",
     "/nodes",
     "/nodes/n0000",
     "/recoveries",
@@ -125,7 +163,7 @@ const PAGES: [&str; 14] = [
 fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let route = Route::parse(path, query).expect("a known page");
-    let Cluster { status, events, recoveries, endpoints, now_ms } = cluster;
+    let Cluster { status, events, recoveries, endpoints, history, now_ms } = cluster;
     let headroom = |_: &str| vec![Some(900), Some(-5), None, Some(800)];
     let context =
         &Context { route: &route, status, headroom: &headroom, now_ms: *now_ms, is_operator, is_demo: true };
@@ -133,6 +171,12 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
     finish(match &route.page {
         Page::Overview => page::overview::render(context, History { events, recoveries, is_current: true }),
         Page::Services => page::services::render(context, recoveries),
+        Page::Jobs => page::jobs::render(context),
+        Page::Service(name, tab) if *name == history.job.name => {
+            let content =
+                if *tab == Tab::Logs { Content::Run(Ok(history)) } else { Content::Runs(Ok(history)) };
+            page::service::render(context, name, content)
+        }
         Page::Service(name, Tab::Summary) => {
             page::service::render(context, name, Content::Summary(Ok(recoveries), Ok(endpoints)))
         }
@@ -190,6 +234,20 @@ fn the_service_page_shows_endpoints_with_problems_first_and_offers_to_resume_aut
     for text in ["999 of 1,000 ready", "[fd00::1]:8080", "its node is lost", "data-action=\"autoscale\""] {
         assert!(html.contains(text), "{text}: {html}");
     }
+}
+
+#[test]
+fn the_page_of_a_job_shows_every_kind_of_entry_and_the_selected_run() {
+    let cluster = cluster(4, 3, "a");
+    let html = render(&cluster, "/jobs/s0001", true);
+    for text in
+        ["2 ticks until", "lost in a disaster recovery", "cancel?name=s0001&amp;run=100", "1–50 of 102"]
+    {
+        assert!(html.contains(text), "{text}: {html}");
+    }
+    let log = |query: &str| render(&cluster, &format!("/services/s0001/logs{query}"), true);
+    assert!(log("").contains("/v1/jobs/s0001/logs?run=100&") && log("?run=7").contains("logs?run=7&"));
+    assert!(log("?run=101").contains("No such run"));
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>
             message: format!("There is no service {name}"),
             hint: Some("It may have been removed. The Services page lists all services.".to_owned()),
         }),
+        (Action::Run | Action::Cancel, _) => job(action, name, context.route.get("run")),
         (Action::Restart, _) => {
             frame("Restart", &service, "Restarts the instances according to the update policy.", html! {})
         }
@@ -57,6 +58,28 @@ pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>
         (Action::Switchover, Some(found)) => {
             let description = "Makes a standby the primary. Open connections to the primary are closed.";
             frame("Switch over", &service, description, standbys(found))
+        }
+    }
+}
+
+/// The form that starts or cancels a run. These have no plan.
+fn job(action: Action, name: &str, run: Option<&str>) -> Markup {
+    let run = run.and_then(|id| id.parse::<u64>().ok()).filter(|_| action == Action::Cancel);
+    let (label, title, description) = match (action, run) {
+        (Action::Run, _) => ("Run", format!("Run {name}"), "Starts a run now. The schedule is not affected."),
+        (_, Some(id)) => {
+            ("Cancel run", format!("Cancel run {id} of {name}"), "Stops this run. The schedule continues.")
+        }
+        (_, None) => {
+            ("Cancel runs", format!("Cancel {name}"), "Stops all unfinished runs. The schedule continues.")
+        }
+    };
+    let operand = run.map(|id| format!(" {id}")).unwrap_or_default();
+    html! {
+        div data-url={ "/v1/jobs/" (encode(name)) "/" (action.name()) } data-title=(title) data-label=(label) data-no-plan
+            data-command={ "musterctl job " (action.name()) " " (name) (operand) } {
+            p { (description) }
+            @if let Some(id) = run { input type="hidden" name="run" value=(id); }
         }
     }
 }

@@ -16,6 +16,7 @@ pub fn fragment(context: &Context<'_>) -> Markup {
     let pages = [
         ("Overview", Page::Overview),
         ("Services", Page::Services),
+        ("Jobs", Page::Jobs),
         ("Nodes", Page::Nodes),
         ("Recoveries", Page::Recoveries),
         ("What if", Page::WhatIf),

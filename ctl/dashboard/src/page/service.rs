@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
+use muster_view::job::JobHistory;
 use muster_view::recoveries::{Recovery, RecoveryList};
 use muster_view::service::{Instance, Service};
 
-use super::{autoscaling, endpoints, events, failover, placement, recoveries, replication, services};
+use super::{autoscaling, endpoints, events, failover, job, placement, recoveries, replication, services};
 use crate::route::{Action, Page, Tab, encode};
 use crate::state::{self, Tone};
 use crate::text::{self, duration, number};
@@ -38,6 +39,10 @@ pub enum Content<'a> {
     Summary(Loaded<'a, RecoveryList>, Loaded<'a, [Endpoint]>),
     /// Live logs, which the browser streams.
     Logs,
+    /// The summary of a job.
+    Runs(Loaded<'a, JobHistory>),
+    /// The attempts and the output of one run of a job.
+    Run(Loaded<'a, JobHistory>),
     /// The service's events, oldest first.
     Events(Loaded<'a, [Event]>),
     /// The service spec.
@@ -53,6 +58,11 @@ pub fn render(context: &Context<'_>, name: &str, content: Content<'_>) -> Markup
     let (selected, body) = match content {
         Content::Summary(recoveries, found) => (Tab::Summary, summary(context, service, recoveries, found)),
         Content::Logs => (Tab::Logs, logs(context, service)),
+        Content::Runs(history) => {
+            let summary = service.job.as_ref().map(|status| job::summary(context, name, status, history));
+            (Tab::Summary, summary.unwrap_or_default())
+        }
+        Content::Run(history) => (Tab::Logs, job::run(context, name, history)),
         Content::Events(all) => (Tab::Events, events::card(context, all, &format!(" --service {name}"))),
         Content::Spec(loaded) => (Tab::Spec, spec(context, service, loaded)),
     };
@@ -76,10 +86,13 @@ pub fn render(context: &Context<'_>, name: &str, content: Content<'_>) -> Markup
         }
         (body)
     };
-    widget::page(context, "service", name, &content)
+    widget::page(context, if service.job.is_some() { "job" } else { "service" }, name, &content)
 }
 
 fn actions(context: &Context<'_>, service: &Service) -> Markup {
+    if let Some(status) = &service.job {
+        return job::actions(context, service, status, "");
+    }
     let (name, mode) = (&service.name, service.mode.as_str());
     let is_promotable = mode == "promotable";
     html! {

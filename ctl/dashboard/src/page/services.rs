@@ -64,7 +64,10 @@ pub(super) fn table(services: &[&Service], recoveries: &RecoveryList) -> Markup 
             tr data-key=(service.name) data-service=(service.name) data-state=(service.state) {
                 td { b { (widget::service_link(&service.name)) } }
                 td title=[service.reason.as_deref()] { (widget::pill(state::service(service))) }
-                td { (number(service.healthy)) "/" (number(service.wanted)) (instance_cells(service)) }
+                td {
+                    @if service.job.is_some() { span.dim { "–" } }
+                    @else { (number(service.healthy)) "/" (number(service.wanted)) (instance_cells(service)) }
+                }
                 td.dim.wide { (service.mode) }
                 td.wide { (node_links(service)) }
                 td.r.wide {

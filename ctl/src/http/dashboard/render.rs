@@ -89,6 +89,7 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
         }
         Page::Services => page::services::render(context, &snapshot.recoveries),
         Page::Service(name, tab) => return service(context, source, name, *tab).await,
+        Page::Jobs => page::jobs::render(context),
         Page::Nodes => page::nodes::render(context),
         Page::Node(name) => {
             page::node::render(context, name, slice(&source.events(None, Some(name.as_str())).await))
@@ -122,7 +123,10 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
 
 async fn service(context: &Context<'_>, source: &Source<'_>, name: &str, tab: Tab) -> String {
     let render = |content: Content<'_>| finish(page::service::render(context, name, content));
+    let is_job = context.service(name).is_some_and(|service| service.job.is_some());
     match tab {
+        Tab::Summary if is_job => render(Content::Runs(loaded(&source.job(name).await))),
+        Tab::Logs if is_job => render(Content::Run(loaded(&source.job(name).await))),
         Tab::Summary if context.service(name).is_some_and(|service| !service.ports.is_empty()) => {
             let (recoveries, endpoints) = tokio::join!(source.recoveries(), source.endpoints(name));
             render(Content::Summary(loaded(&recoveries), slice(&endpoints)))

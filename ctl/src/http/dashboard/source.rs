@@ -14,11 +14,13 @@ use muster_proto::v1 as pb;
 use muster_view::audit::Record;
 use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
+use muster_view::job::JobHistory;
 use muster_view::plan::Plan;
 use muster_view::recoveries::{IN_PROGRESS, RecoveryList};
 
 use super::cache::{Cache, Shared, Validity};
 use crate::client::Client;
+use crate::command::job;
 use crate::failure::Failure;
 use crate::http::Session;
 use crate::http::feed::Snapshot;
@@ -48,6 +50,7 @@ pub(super) struct Caches {
     audit: Cache<Vec<Record>>,
     specs: Cache<Spec>,
     endpoints: Cache<Vec<Endpoint>>,
+    jobs: Cache<JobHistory>,
     placements: Cache<Plan>,
     simulations: Cache<Simulation>,
     risks: Cache<(Cases, Vec<Simulation>)>,
@@ -166,6 +169,13 @@ impl Source<'_> {
             Ok(reply.services.into_iter().flat_map(|service| service.endpoints).map(Endpoint::from).collect())
         };
         self.caches.endpoints.get(name.to_owned(), self.read_validity(), read).await
+    }
+
+    /// The history of a job.
+    pub async fn job(&self, name: &str) -> Shared<JobHistory> {
+        let read =
+            async { Ok(job::history(&mut self.client(READ_LIMIT), name, None, self.is_stale()).await?) };
+        self.caches.jobs.get(name.to_owned(), self.read_validity(), read).await
     }
 
     /// The scheduler's verdicts for one instance.

@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: "systemd runs a second copy of {{ $labels.service }} on {{ $labels.node }}"
       - alert: MusterHostProblem
-        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|hook_failing"}) > 0
+        expr: max by (cluster, node, kind, service) (muster_problem{kind!~"disk_hung|disk_failed|log_stalled|second_copy|paused|backup_stale|rto_missed|fence_pending|fence_device|no_primary|commits_blocked|confirmations_reduced|cannot_fail_over|failover_paused|replica_fault|replica_stale|pending_restart|hook_failing|job_failed"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -259,3 +259,27 @@ groups:
         annotations:
           summary: "{{ $labels.service }} on {{ $labels.node }} needs a restart to apply a parameter"
           description: "Run 'musterctl service restart {{ $labels.service }}'."
+  - name: muster-jobs
+    rules:
+      - alert: MusterJobFailed
+        expr: max by (cluster, service) (muster_job_failed and on (cluster, instance) muster_raft_is_leader == 1) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The latest run of {{ $labels.service }} failed, timed out or was lost"
+          description: "'musterctl job logs {{ $labels.service }}' shows its output. The alert ends with the next successful run."
+      - alert: MusterJobOverdue
+        # A tick has not been fired, or a run has no node.
+        expr: >-
+          time() - max by (cluster, service) (muster_job_next_tick_timestamp_seconds and on (cluster, instance) muster_raft_is_leader == 1) > 60
+          or max by (cluster, service) (muster_job_unplaced and on (cluster, instance) muster_raft_is_leader == 1) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A run of {{ $labels.service }} is due, but has not started"
+          description: "'musterctl check' shows the cause."
+      - alert: MusterJobSkipped
+        expr: max by (cluster, service, reason) (increase(muster_job_skipped_ticks_total{reason!="stopped"}[1h])) > 0
+        labels: { severity: info }
+        annotations:
+          summary: "Ticks of {{ $labels.service }} got no run ({{ $labels.reason }})"
+          description: "'musterctl job history {{ $labels.service }}' lists them. Set a timeout if a run hangs."

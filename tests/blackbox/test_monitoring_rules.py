@@ -16,6 +16,7 @@ DAY = 86400
 # promtool's clock starts at 0, so old times are negative.
 LONG_AGO = -30 * DAY
 DB = '{service="db"}'
+JOB = '{service="dump"}'
 REPLICA = '{service="db",node="n2"}'
 HEALTHY = {
     "up": 1,
@@ -44,6 +45,9 @@ HEALTHY = {
     **{f"muster_replication_{name}{DB}": 1 for name in ("has_primary", "can_fail_over")},
     **{f"muster_replication_{name}{DB}": 1 for name in ("confirmed_by", "declared_confirmed_by")},
     **{f"muster_replica_{name}{REPLICA}": 0 for name in ("problem", "stale", "lag_bytes", "pending_restart")},
+    **{f"muster_job_{name}{JOB}": 0 for name in ("failed", "unplaced", "running", "queued")},
+    f"muster_job_next_tick_timestamp_seconds{JOB}": 30 * DAY,
+    'muster_job_skipped_ticks_total{service="dump",reason="overlap"}': 4,
 }
 GROWING = "0+1000"
 
@@ -125,6 +129,17 @@ CASES = [
     replica("MusterReplicaStale", "stale", 1),
     replica("MusterReplicaLagging", "lag_bytes", 300 << 20),
     replica("MusterRestartPending", "pending_restart", 1),
+    problem(None, "job_failed"),
+    Case("MusterJobFailed", {f"muster_job_failed{JOB}": 1}, {"service": "dump"}),
+    Case("MusterJobOverdue", {f"muster_job_next_tick_timestamp_seconds{JOB}": LONG_AGO}, {"service": "dump"}),
+    Case("MusterJobOverdue", {f"muster_job_unplaced{JOB}": 1}, {"service": "dump"}),
+    Case(
+        "MusterJobSkipped",
+        {'muster_job_skipped_ticks_total{service="dump",reason="overlap"}': GROWING},
+        {"service": "dump", "reason": "overlap"},
+        "one",
+    ),
+    Case(None, {'muster_job_skipped_ticks_total{service="dump",reason="stopped"}': GROWING}, seen_by="one"),
 ]
 
 # Each test covers this many evaluations, of which the `for` period of its alert takes the first five.

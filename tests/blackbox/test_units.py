@@ -94,6 +94,20 @@ def test_groups_of_system_calls_need_systemd_analyze(calls: str, works: bool, me
     assert message in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("case", "status"),
+    [
+        (Case("Type=oneshot\nRemainAfterExit=yes", "echo ran", "ran"), 0),
+        (Case("Type=oneshot\nExecStopPost=/bin/sh -c 'echo $SERVICE_RESULT'", "exit 3", "exit-code"), 3),
+        (Case("", "kill $$", ""), 143),
+        (Case("", "echo up; exec sleep 1000", "up", stays=True), 143),
+    ],
+)
+def test_the_unit_of_a_job_ends_with_the_status_of_its_program(case: Case, status: int) -> None:
+    done = under_muster("job", case, "MUSTER_RUN=1")
+    assert done.stdout.split() == [str(status), *case.output.split()], done.stderr
+
+
 @pytest.fixture(scope="module")
 def systemd_version() -> Iterator[int]:
     with systemd_host.booted():

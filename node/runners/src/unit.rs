@@ -28,6 +28,8 @@ use muster_base::notify;
 
 /// If this variable is set, the sandbox settings of the unit are ignored.
 pub const WITHOUT_SANDBOX: &str = "MUSTER_UNIT_WITHOUT_SANDBOX";
+/// This variable is set in a run of a job, which must end with its program and report that program's status.
+const JOB_RUN: &str = "MUSTER_RUN";
 /// How often it is looked for the file in which a program in the background says its process id.
 const PID_FILE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -40,7 +42,9 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     let unread = |source| ForegroundError::NoUnit { unit: name.to_owned(), source };
     let found = load::find(name).map_err(unread)?;
     let unfit = |source| ForegroundError::Unfit { unit: name.to_owned(), source };
-    let work = RunPlan::read_with(&found, values::of_this_host(), is_sandboxed).map_err(unfit)?;
+    let mut work = RunPlan::read_with(&found, values::of_this_host(), is_sandboxed).map_err(unfit)?;
+    let is_job = std::env::var_os(JOB_RUN).is_some();
+    work.remain_after_exit &= !is_job;
     if let Some((call, to)) = work.commands().find_map(|command| delegate::handed_work(&command)) {
         return Err(ForegroundError::HandsOver { unit: name.to_owned(), call, to });
     }
@@ -58,6 +62,7 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
         reloads,
         environment,
         said,
+        is_job,
         main: None,
         end: None,
         stops: false,
@@ -65,6 +70,9 @@ pub fn run(name: &str, said: fn(&str)) -> Result<(), ForegroundError> {
     };
     let outcome = life.live().map_err(failed("monitor child processes"))?;
     match outcome {
+        Outcome::Stopped if is_job => {
+            Err(ForegroundError::Ended(status_of(ExitHow::Signal(nix::libc::SIGTERM))))
+        }
         Outcome::Stopped => Ok(()),
         Outcome::Skipped(why) => {
             said(&format!("{why}; the unit is skipped"));
@@ -97,6 +105,8 @@ enum Halt {
     Failed(String),
     /// An `ExecCondition` is not met.
     Skip(String),
+    /// The `ExecStart` of a job's oneshot unit failed.
+    Exited(ExitHow),
     System(io::Error),
 }
 
@@ -112,6 +122,7 @@ struct Life {
     reloads: Reloads,
     environment: ProcessEnvironment,
     said: fn(&str),
+    is_job: bool,
     main: Option<Pid>,
     /// How the main process ended.
     end: Option<ExitHow>,
@@ -130,6 +141,12 @@ impl Life {
         }
         let outcome = match started.and_then(|()| self.stay()) {
             Ok(how) => Outcome::Ended(how),
+            Err(Halt::Exited(how)) => {
+                // The program ran, so this is its result and not a failed start.
+                notify::ready();
+                self.end = Some(how);
+                Outcome::Ended(how)
+            }
             Err(Halt::Stop) => Outcome::Stopped,
             Err(Halt::Failed(why)) => Outcome::NotUp(why),
             Err(Halt::Skip(why)) => Outcome::Skipped(why),
@@ -229,14 +246,12 @@ impl Life {
         started: Result<Pid, Halt>,
         time: Option<Duration>,
     ) -> Result<(), Halt> {
+        let is_main = line.key == "ExecStart" && self.work.kind == Kind::Oneshot;
         let why = match started {
             Ok(pid) => match self.until_ended(pid, after(time))? {
                 Some(ExitHow::Code(0)) => return Ok(()),
-                Some(how)
-                    if line.key == "ExecStart" && self.work.kind == Kind::Oneshot && self.is_listed(how) =>
-                {
-                    return Ok(());
-                }
+                Some(how) if is_main && self.is_listed(how) => return Ok(()),
+                Some(how) if is_main && self.is_job && !line.may_fail => return Err(Halt::Exited(how)),
                 Some(how @ ExitHow::Code(1..=254)) if line.key == "ExecCondition" && !line.may_fail => {
                     return Err(Halt::Skip(format!("{}: {} {}", line.key, line.program, told(how))));
                 }
@@ -285,7 +300,7 @@ impl Life {
             News::Said(text) => {
                 let named =
                     text.lines().filter_map(|line| line.strip_prefix("MAINPID=")?.parse().ok()).next_back();
-                self.main = named.map(Pid::from_raw).filter(|pid| kill(*pid, None).is_ok()).or(self.main);
+                self.main = named.and_then(process).or(self.main);
                 self.more_time = more_time(&text).or(self.more_time);
             }
             News::Ended(..) | News::Asked(_) | News::Readable | News::Nothing => {}
@@ -362,7 +377,11 @@ impl Life {
 
 /// The process that the first line of a PID file names, if it exists. `PostgreSQL` writes further lines.
 fn named_in(path: &str) -> Option<Pid> {
-    let pid = fs::read_to_string(path).ok()?.lines().next()?.trim().parse().ok()?;
+    process(fs::read_to_string(path).ok()?.lines().next()?.trim().parse().ok()?)
+}
+
+/// The process that a unit names, if it exists. To `kill`, a number below 1 means many processes.
+fn process(pid: i32) -> Option<Pid> {
     Some(Pid::from_raw(pid)).filter(|pid| pid.as_raw() > 1 && kill(*pid, None).is_ok())
 }
 

@@ -29,7 +29,7 @@ impl Life {
             match self.complete(&line, time) {
                 Err(Halt::Failed(why)) => (self.said)(&why),
                 Err(Halt::System(error)) => return Err(error),
-                Ok(()) | Err(Halt::Stop | Halt::Skip(_)) => {}
+                Ok(()) | Err(Halt::Stop | Halt::Skip(_) | Halt::Exited(_)) => {}
             }
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Life {
             }
             match self.take(news) {
                 Err(Halt::System(error)) => return Err(error),
-                Ok(()) | Err(Halt::Stop | Halt::Failed(_) | Halt::Skip(_)) => {}
+                Ok(()) | Err(Halt::Stop | Halt::Failed(_) | Halt::Skip(_) | Halt::Exited(_)) => {}
             }
         }
         Ok(())
@@ -108,7 +108,9 @@ impl Life {
         let may_fail = self.work.kind != Kind::Forking && self.work.start.iter().all(|line| line.may_fail);
         let is_usual = match how {
             ExitHow::Code(status) => status == 0,
-            ExitHow::Signal(signal) => CLEAN_SIGNALS.iter().any(|clean| *clean as i32 == signal),
+            ExitHow::Signal(signal) => {
+                !self.is_job && CLEAN_SIGNALS.iter().any(|clean| *clean as i32 == signal)
+            }
         };
         is_usual || may_fail || self.is_listed(how)
     }

@@ -12,6 +12,8 @@ const TICK: Duration = Duration::from_millis(10);
 const ROUNDING: Duration = Duration::from_secs(2);
 /// Where a program is looked for if its command line has no path.
 const DIRECTORIES: [&str; 4] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
+/// The link to a replaced executable that was a mount point in a sandbox (`ExecPaths`). It has lost its path.
+const DETACHED: &str = "/ (deleted)";
 
 /// Returns a replaced executable of this process or of a descendant. Muster's own is excluded: it wraps some tasks, and
 /// its upgrade needs no restart.
@@ -34,9 +36,9 @@ pub(super) fn replaced(pid: i32) -> Option<PathBuf> {
 
 fn replaced_program(process: &Path) -> Option<PathBuf> {
     match fs::read_link(process.join("exe")) {
-        Ok(link) => without_deleted(&link).filter(|path| path.exists()),
+        Ok(link) if link != Path::new(DETACHED) => without_deleted(&link).filter(|path| path.exists()),
         // Reading the link needs a capability that the packaged agent does not have.
-        Err(_) => newer_than_process(process),
+        Ok(_) | Err(_) => newer_than_process(process),
     }
 }
 

@@ -73,6 +73,15 @@ fn an_upgrade_restarts_the_agent_and_reloads_the_guard() {
 }
 
 #[test]
+fn an_upgrade_restarts_nothing_if_the_policy_forbids_it() {
+    let host = Host::where_run(&["muster", "muster-guard"]);
+    program(&host.0.path().join("policy-rc.d"), "#!/bin/sh\nexit 101\n");
+    let (done, calls) = host.runs("installed");
+    assert_eq!((done.status, calls), (0, vec!["daemon-reload".to_owned()]), "{}", done.stderr);
+    assert!(done.stderr.contains("systemctl restart muster; systemctl reload muster-guard"), "{}", done.stderr);
+}
+
+#[test]
 fn an_upgrade_includes_the_running_witnesses() {
     let host = Host::where_run(&["muster@shop", "muster-guard@shop"]).with_witnesses(&["shop", "stopped"]);
     let (done, calls) = host.runs("installed");

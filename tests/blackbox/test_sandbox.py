@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -71,6 +72,8 @@ env_file = "{tmp_path}/env"
     assert "has CapEff: 0000000000000400 NoNewPrivs: 1 Seccomp: 2" in log
     cluster.run("service", "reload", "boxed")
     assert cluster.run("service", "exec", "boxed", "--", "sh", "-c", "id -un; ls /tmp").stdout == "nobody\nready\n"
+    in_terminal = shlex.join(cluster.command("service", "exec", "-t", "boxed", "--", "printenv", "TERM"))
+    assert "vt220" in run("env", "TERM=vt220", "script", "-qec", in_terminal, "/dev/null").stdout
     cluster.run("service", "signal", "boxed", "USR1")
     wait_for_log(cluster, "boxed", "got USR1")
     cluster.ctl("service", "restart", "boxed")

@@ -16,7 +16,7 @@ class Case:
     # The unit does not end by itself, and is stopped when it has written "up".
     stays: bool = False
     drop_ins: dict[str, str] = field(default_factory=dict)
-    # The first version of systemd that behaves as its manual says, and the output of earlier ones.
+    # The first version of systemd that gives this output, and the output of earlier ones.
     fixed_in: tuple[int, str] = (0, "")
 
 
@@ -159,7 +159,13 @@ SANDBOX = {
         "can setpriv --nnp true",
         "no",
     ),
-    "filter-unknown-call": Case("SystemCallFilter=@system-service", "call 'syscall(1000) >= 0'", "38"),
+    # https://github.com/systemd/systemd/pull/30291
+    "filter-unknown-call": Case(
+        "SystemCallFilter=@system-service\nSystemCallErrorNumber=EPERM",
+        "call 'syscall(1000) >= 0'",
+        "38",
+        fixed_in=(255, "1"),
+    ),
     "write-execute": Case(
         "MemoryDenyWriteExecute=yes",
         'for p in 3 7; do can /usr/bin/python3 -Sc "import mmap; mmap.mmap(-1, 4096, prot=$p)"; done',

@@ -1,0 +1,173 @@
+"""Runs the commands of docs/how-to/debian-packages.md on a Debian host with systemd and the shipped units."""
+
+import re
+import shlex
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from cluster import run
+from support import REPOSITORY, binary, wait_for
+from systemd_host import ROOT, booted, shell
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("servers")]
+
+PAGE = (REPOSITORY / "docs/how-to/debian-packages.md").read_text()
+MASK, SERVICES, LOGROTATE, RESTART = re.findall(r"```(?:sh|toml)\n(.*?)```", PAGE, re.DOTALL)
+INSTALL = "apt-get install -y -qq --no-install-recommends nginx haproxy mariadb-server redis-server logrotate"
+FRONTEND = "frontend test\n  bind :8404\n  http-request return status 200 content-type text/plain string balanced\n"
+PROGRAMS = ["nginx", "haproxy", "mariadbd", "redis-server"]
+MOUNT_FLAGS = """import os
+for path in "/ /usr /usr/lib /etc /tmp /sys/fs/cgroup /var/lib/redis /var/lib/mysql /var/lib/haproxy/dev/log".split():
+    flags = os.statvfs("root" + path).f_flag
+    flags & os.ST_RDONLY and print(path, "ro")
+    flags & os.ST_NOEXEC and print(path, "noexec")"""
+# systemd 252 exempts ExecPaths from ProtectSystem, and writable paths from NoExecPaths.
+STRICTER = {"redis-server": {"/usr/lib ro", "/tmp noexec", "/var/lib/redis noexec"}}
+UPGRADE = "cd /var/cache/apt/archives; DEBIAN_FRONTEND=noninteractive dpkg -i nginx* haproxy* mariadb-server* redis-*"
+
+
+def assert_serving() -> None:
+    assert "Welcome to nginx" in shell("curl -sS http://127.0.0.1/")
+    assert shell("curl -sS http://127.0.0.1:8404/") == "balanced"
+    assert shell("mariadb -Ne 'select 6 * 7'") == "42\n"
+    assert shell("redis-cli ping") == "PONG\n"
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[dict[str, set[str]]]:
+    """Follows the recipes. Yields the restrictions that each program had under systemd."""
+    with booted():
+        # The host's own network has no route to a mirror.
+        shutil.copy("/etc/resolv.conf", ROOT / "etc/resolv.conf")
+        run("chroot", ROOT, "sh", "-ec", f"apt-get update -qq; {INSTALL} --download-only")
+        shell(f"DEBIAN_FRONTEND=noninteractive {INSTALL}")
+        shell(f"printf %s {shlex.quote(FRONTEND)} >> /etc/haproxy/haproxy.cfg")
+        for program in ("muster", "musterctl"):
+            shutil.copy(binary(program), ROOT / "usr/bin")
+        for unit in ("muster.service", "muster-guard.service", "muster-handoff.service"):
+            shutil.copy(REPOSITORY / "deploy/systemd" / unit, ROOT / "usr/lib/systemd/system")
+        handoff = ROOT / "usr/lib/muster/handoff"
+        handoff.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(REPOSITORY / "deploy/systemd/handoff", handoff)
+        shell("systemctl daemon-reload; muster init --now")
+        under_systemd = {program: restrictions(program) for program in PROGRAMS}
+        shell(MASK)
+        shell(f"printf %s {shlex.quote(SERVICES)} | musterctl service apply -f -")
+        yield under_systemd
+
+
+def restrictions(program: str) -> set[str]:
+    """Returns the privileges of a running server, and the paths that it cannot write or execute."""
+    printed = shell(f"""cd /proc/$(pgrep -xo {program})
+        grep -E '^(Uid|Gid|Groups|CapInh|CapAmb|NoNewPrivs):' status; cat uid_map
+        # Root's capabilities are limited by the guard's.
+        grep -qE '^Uid:.0' status || grep CapEff status
+        # The host is a container, which has filters of its own.
+        [ "$(grep Seccomp_filters status)" = "$(grep Seccomp_filters /proc/1/status)" ] || echo filtered
+        [ "$(stat -c %d root/dev)" = "$(stat -c %d /dev)" ] || echo private /dev
+        [ "$(stat -c %d:%i root/tmp)" = "$(stat -c %d:%i /tmp)" ] || echo private /tmp
+        stat -c '/home %a' root/home
+        python3 -c {shlex.quote(MOUNT_FLAGS)}""")
+    return set(printed.splitlines())
+
+
+def test_the_servers_answer_and_reload() -> None:
+    assert_serving()
+    wait_for(lambda: "GET / HTTP" in shell("journalctl -t haproxy"), "HAProxy's request log in the journal")
+    shell("sed -i s/balanced/changed/ /etc/haproxy/haproxy.cfg; musterctl service reload haproxy")
+    wait_for(lambda: shell("curl -sS http://127.0.0.1:8404/") == "changed", "HAProxy's new configuration")
+    shell("sed -i s/changed/balanced/ /etc/haproxy/haproxy.cfg; musterctl service reload haproxy")
+    wait_for(lambda: shell("curl -sS http://127.0.0.1:8404/") == "balanced", "HAProxy's first configuration")
+    shell("echo 'server { listen 81; return 200 reloaded; }' > /etc/nginx/conf.d/test.conf")
+    shell("musterctl service reload nginx")
+    wait_for(lambda: shell("curl -s http://127.0.0.1:81/ || true") == "reloaded", "nginx's new configuration")
+    assert shell("redis-cli save") == "OK\n"
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_server_has_the_restrictions_that_it_had_under_systemd(program: str, servers: dict[str, set[str]]) -> None:
+    assert restrictions(program) == servers[program] | STRICTER.get(program, set())
+
+
+def test_redis_is_confined() -> None:
+    assert "CapBnd:\t0000000000000000" in shell("cat /proc/$(pgrep -xo redis-server)/status")
+    assert {"NoNewPrivs:\t1", "filtered", "/ ro", "/ noexec", "private /tmp"} <= restrictions("redis-server")
+
+
+def test_only_these_settings_are_ignored() -> None:
+    printed = shell(f"printf %s {shlex.quote(SERVICES)} | musterctl service validate -f - 2>&1")
+    assert dict(re.findall(r"(\S+) runs without these settings: (.*)", printed)) == {
+        "mariadb.service": "TasksMax",
+        "redis-server.service": "RemoveIPC",
+    }
+
+
+def test_the_mask_keeps_systemd_from_starting_a_copy_and_its_status_names_muster() -> None:
+    assert "is masked" in shell("! systemctl start nginx 2>&1")
+    notice = "Muster started nginx.service as nginx/"
+    wait_for(lambda: notice in shell("systemctl status --full nginx || true"), "the notice in the unit's status")
+    assert notice in shell("journalctl -u nginx")
+
+
+def test_logs_are_rotated() -> None:
+    # Debian runs logrotate in a sandbox, from which musterctl has to work.
+    drop_in = "[Service]\nExecStart=\nExecStart=/usr/sbin/logrotate --force /etc/logrotate.conf\n"
+    shell("mkdir /etc/systemd/system/logrotate.service.d")
+    shell(f"printf %s {shlex.quote(drop_in)} > /etc/systemd/system/logrotate.service.d/test.conf")
+    shell(f"{LOGROTATE}systemctl daemon-reload; install -d -o mysql /var/log/mysql")
+    shell("""mariadb -e "set global general_log_file = '/var/log/mysql/all.log', general_log = 1" """)
+    shell("curl -sS http://127.0.0.1/; systemctl start logrotate")
+    shell("test -s /var/log/nginx/access.log.1; test -s /var/log/mysql/all.log.1")
+    wait_for(lambda: shell("curl -so /dev/null http://127.0.0.1/; cat /var/log/nginx/access.log"), "nginx's new log")
+    shell("mariadb -e 'select 1234'; grep 1234 /var/log/mysql/all.log")
+    shell("redis-cli save; grep 'DB saved' /var/log/redis/redis-server.log")
+    # As on a host that does not run MariaDB at the moment.
+    shell("musterctl --yes service stop mariadb; systemctl start logrotate; musterctl service start mariadb")
+
+
+def test_a_package_upgrade_is_reported_and_takes_effect_at_the_restart() -> None:
+    def programs() -> list[str]:
+        return [shell(f"readlink /proc/$(pgrep -xo {name})/exe").strip() for name in PROGRAMS]
+
+    def reported() -> set[str]:
+        return set(re.findall(r"old version of /usr/s?bin/([\w-]+)", shell("musterctl check -o json || true")))
+
+    shell(UPGRADE)
+    assert shell("systemctl is-enabled nginx haproxy mariadb redis-server || true").split() == ["masked"] * 4
+    assert all(program.endswith(" (deleted)") for program in programs())
+    assert_serving()
+    wait_for(lambda: reported() == set(PROGRAMS), "check to report the old programs")
+    shell(RESTART)
+    assert not any(program.endswith(" (deleted)") for program in programs())
+    assert_serving()
+    wait_for(lambda: not reported(), "check to report nothing")
+
+
+def test_a_package_upgrade_starts_nothing_on_a_host_that_does_not_run_the_servers() -> None:
+    shell("for name in nginx haproxy mariadb redis; do musterctl --yes service stop $name; done")
+    shell(UPGRADE)
+    assert shell(f"pgrep -lx '{'|'.join(PROGRAMS)}' || true") == ""
+    shell("for name in nginx haproxy mariadb redis; do musterctl service start $name; done")
+    assert_serving()
+
+
+def test_a_drop_in_of_the_guard_lets_an_init_script_find_its_daemon() -> None:
+    match = "--pidfile /run/legacy.pid --exec /usr/bin/sleep"
+    unit = f"""[Service]
+Type=forking
+ExecStart=/sbin/start-stop-daemon --start --background --make-pidfile --chuid nobody {match} -- 1000
+ExecReload=/sbin/start-stop-daemon --status {match}
+"""
+    service = '[[service]]\nname = "legacy"\n[[service.task]]\nname = "main"\nunit.name = "legacy"\n'
+    shell(f"printf %s {shlex.quote(unit)} > /etc/systemd/system/legacy.service")
+    shell(f"printf %s {shlex.quote(service)} | musterctl service apply -f -")
+    assert "start-stop-daemon exited with status" in shell("! musterctl service reload legacy -o json")
+    # mount.cifs needs this one.
+    assert "dac_read_search" in shell("musterctl service exec legacy -- setpriv --dump | grep bounding")
+    shell("mkdir /etc/systemd/system/muster-guard.service.d")
+    drop_in = "[Service]\nCapabilityBoundingSet=CAP_SYS_PTRACE\n"
+    shell(f"printf %s {shlex.quote(drop_in)} > /etc/systemd/system/muster-guard.service.d/override.conf")
+    shell("systemctl daemon-reload; systemctl restart muster-guard")
+    wait_for(lambda: "found" in shell("musterctl -q service reload legacy && echo found || true"), "the reload")

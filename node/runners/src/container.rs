@@ -238,13 +238,18 @@ fn place(order: &Order, image: &Value, namespace: &Namespace) -> Result<(Place, 
         }
         PidNamespace::Task => of_task(Place::Task),
         PidNamespace::Auto if !init_system::is_started_by(&order.container, image) => of_task(Place::Task),
-        PidNamespace::Auto | PidNamespace::Nested => {
-            match namespace.nested().map_err(failed("create a PID namespace"))? {
-                Some(path) => Ok((Place::Nested, Some(path))),
-                // Some init programs also work as another process.
-                None if order.pid_namespace == PidNamespace::Auto => of_task(Place::TaskOnOldKernel),
-                None => Err(HoldError::NoNestedNamespace),
+        PidNamespace::Auto => match namespace.nested() {
+            Ok(Some(path)) => Ok((Place::Nested, Some(path))),
+            // Some init programs also work when they are not PID 1.
+            Ok(None) => of_task(Place::TaskOnOldKernel),
+            Err(error) => {
+                eprintln!("muster: cannot create a PID namespace, so the container is not PID 1: {error}");
+                of_task(Place::Task)
             }
+        },
+        PidNamespace::Nested => {
+            let path = namespace.nested().map_err(failed("create a PID namespace"))?;
+            Ok((Place::Nested, Some(path.ok_or(HoldError::NoNestedNamespace)?)))
         }
     }
 }

@@ -135,7 +135,10 @@ async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
         let (containers, networks) = objects(engine, &format!("{GROUP_LABEL}={instance}")).await?;
         let mut refusal = None;
         let mut note = |outcome| match outcome {
-            Err(error @ EngineError::Refused { .. }) => Ok(drop(refusal.replace(error))),
+            Err(error @ EngineError::Refused { .. }) => {
+                refusal = Some(error);
+                Ok(())
+            }
             other => other,
         };
         for id in containers.iter().filter_map(|container| container["Id"].as_str()) {

@@ -43,7 +43,7 @@ pub struct Order {
     /// The PID namespace that it runs in.
     #[serde(default)]
     pub pid_namespace: PidNamespace,
-    /// The networks that it needs, unless it is the engine's or another task's job to provide them.
+    /// The networks that the runner must provide.
     #[serde(default)]
     pub group: Option<Group>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use muster_base::notify;
 use muster_core::spec::driver::container::{NO_ENGINE, NOT_PREPARED};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, raise};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -24,6 +24,8 @@ const STATUS_TIME: Duration = Duration::from_secs(5);
 const FOR_EVER: Duration = Duration::from_secs(1 << 32);
 /// The status of a task whose own is not known.
 const UNKNOWN: i32 = 1;
+/// Set in the environment of a job's tasks.
+const RUN_VARIABLE: &str = "MUSTER_RUN";
 /// The condition of a wait for a container that has been started.
 const NOT_RUNNING: &str = "not-running";
 
@@ -59,24 +61,40 @@ pub(super) async fn remove_ended(engine: &Engine, id: &str) {
 impl Begun {
     /// Returns its exit status. `holder` is the container whose network it uses.
     pub async fn until_its_end(self, signals: &mut Signals, holder: Option<&str>) -> Result<i32, HoldError> {
+        // A job's run reports its exit status unchanged. The agent tells it from a failure to start by the readiness.
+        let is_job = std::env::var_os(RUN_VARIABLE).is_some();
+        if is_job {
+            notify::ready();
+        }
         let has_lost_network = self.watch(signals, holder).await?;
         let Self { engine, id, told, output, status, place } = self;
         let last_lines = output.finish(STATUS_TIME).await;
         // It ended all the same.
         let Ok(Ok(Some(status))) = tokio::time::timeout(STATUS_TIME, status).await else {
+            if is_job {
+                eprintln!("muster: {} did not report the container's exit status", engine.kind.name());
+                // The agent records the attempt of a killed runner as lost.
+                raise(Signal::SIGKILL).map_err(failed("report the lost exit status"))?;
+            }
             return Ok(UNKNOWN);
         };
         if told["HostConfig"]["AutoRemove"] == json!(false) {
             remove_ended(&engine, &id).await;
         }
-        match place {
-            _ if has_lost_network => return Err(HoldError::NetworkLost),
-            _ if status == 0 || !init_system::complains(&last_lines) => {}
-            Place::Task => return Err(HoldError::NotPid1),
-            Place::TaskOnOldKernel => return Err(HoldError::NoNestedNamespace),
-            Place::Nested | Place::Engine(_) => {}
+        if has_lost_network {
+            return Err(HoldError::NetworkLost);
         }
-        if (NO_ENGINE..=NOT_PREPARED).contains(&status) {
+        let advice = match place {
+            Place::Task => Some(HoldError::NotPid1),
+            Place::TaskOnOldKernel => Some(HoldError::NoNestedNamespace),
+            Place::Nested | Place::Engine(_) => None,
+        };
+        match advice.filter(|_| status != 0 && init_system::complains(&last_lines)) {
+            Some(advice) if is_job => eprintln!("muster: {advice}"),
+            Some(advice) => return Err(advice),
+            None => {}
+        }
+        if !is_job && (NO_ENGINE..=NOT_PREPARED).contains(&status) {
             // The agent would take it for a failure to start, and the container's output for the reason.
             eprintln!("muster: the container exited with status {status}, which is reported as {UNKNOWN}");
             return Ok(UNKNOWN);

@@ -100,6 +100,22 @@ fn the_containers_of_an_instance_share_the_network_of_the_first_that_stays() {
 }
 
 #[test]
+fn a_shared_network_has_a_holder_if_its_first_container_may_be_absent() {
+    let all = [container("db"), ContainerSpec { ports: vec!["80:80".parse().unwrap()], ..container("web") }];
+    let holder = |change: fn(&mut [TaskSpec])| {
+        let mut order = order(&all, 0, &[]);
+        change(&mut Arc::make_mut(&mut order.service).tasks);
+        told(&order, &SecretValues::new()).group.and_then(|group| group.holder)
+    };
+    assert!(holder(|_| ()).is_none());
+    assert!(holder(|tasks| tasks[1].restart = Restart::Never).is_none());
+    assert!(holder(|tasks| tasks[0].restart = Restart::OnFailure).is_some());
+    let holder = holder(|tasks| tasks[1].after = Some([].into())).unwrap();
+    assert_eq!(holder.name, "muster-shop-2.network");
+    assert!(holder.network["HostConfig"]["PortBindings"]["80/tcp"].is_array());
+}
+
+#[test]
 fn what_is_left_of_others_stays() {
     let apart = ContainerSpec { network: Some("host".to_owned()), ..container("probe") };
     let all = [apart, container("db"), container("web")];

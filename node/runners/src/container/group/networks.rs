@@ -166,7 +166,7 @@ async fn create_as(
             let subnets = Vec::from_iter(subnet.map(|subnet| json!({ "subnet": subnet })));
             let body = json!({
                 "name": name, "driver": "bridge", "dns_enabled": false, "internal": internal, "labels": labels,
-                "subnets": subnets, "options": { "isolate": "true" },
+                "subnets": subnets,
             });
             (engine.with_version(PODMAN_API), "/libpod/networks/create", body)
         }

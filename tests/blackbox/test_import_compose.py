@@ -79,6 +79,12 @@ PROJECTS = {
         "services: {app: {<<: [*b, *c]}}"
     },
     "profiles": {"compose.yaml": APP + "  debug: {image: d, profiles: [debug]}\n  worker: {image: w, scale: 0}"},
+    "networks": {
+        "compose.yaml": APP + "    networks: {front: , back: {ipv4_address: 172.20.0.9, aliases: [www]}}\n"
+        "    hostname: shop\n    dns: 192.0.2.53\n    extra_hosts: ['b:192.0.2.2', 'a=[fd00::1]']\n"
+        "    depends_on: [db]\n  db: {image: d, networks: [back], extra_hosts: {c: host-gateway}}\n  x: {image: o}\n"
+        "networks: {front: , back: {internal: true, ipam: {config: [{subnet: 172.20.0.0/24, gateway: 172.20.0.1}]}}}"
+    },
     "options": {
         "compose.yaml": APP
         + "    command: serve --colour #fff --title 'two words'\n    mem_limit: 1.5g\n    cpus: '.5'\n"
@@ -136,8 +142,9 @@ def expected_fields(service, volumes):
 
     limits = service.get("deploy", {}).get("resources", {}).get("limits", {})
     cpus = service.get("cpus") or limits.get("cpus")
-    same = ["command", "entrypoint", "user", "sysctls", "tmpfs", "read_only", "labels"]
+    same = ["command", "entrypoint", "user", "sysctls", "tmpfs", "read_only", "labels", "hostname", "dns"]
     return {key: service.get(key) for key in same} | {
+        "extra_hosts": sorted(entry.replace("=", ":") for entry in service.get("extra_hosts", [])),
         "directory": service.get("working_dir"),
         "env": {name: value for name, value in service.get("environment", {}).items() if value is not None},
         "volumes": [volume(entry) for entry in service.get("volumes", []) if "source" in entry],
@@ -151,6 +158,16 @@ def expected_fields(service, volumes):
         "shm_size": int(service.get("shm_size", 0)),
         "secrets": {Path(s.get("target", s["source"])).name: s["source"] for s in service.get("secrets", [])},
     }
+
+
+def compare_networks(service, networks, actual):
+    expected = {}
+    for name, own in service.get("networks", {}).items():
+        pools = networks[name].get("ipam", {}).get("config", [{}])
+        address, internal = (own or {}).get("ipv4_address"), networks[name].get("internal")
+        settings = {"address": address, "subnet": pools[0].get("subnet"), "internal": internal}
+        expected[name] = {key: value for key, value in settings.items() if value}
+    assert actual == (expected if any(expected.values()) else sorted(expected))
 
 
 def compare(directory, source, scratch):
@@ -169,10 +186,17 @@ def compare(directory, source, scratch):
         assert actual["image"] == service.get("image", f"localhost/{model['name']}-{name}")
         for key, value in expected_fields(service, model.get("volumes", {})).items():
             assert (actual.get(key) or None) == (value or None), f"{name}: {key}"
+        if len(started) > 1 and not service.get("deploy", {}).get("replicas"):
+            compare_networks(service, model.get("networks", {}), actual.get("networks", []))
+            assert set(tasks[name.lower()].get("after", [])) == {
+                other.lower() for other in service.get("depends_on", {})
+            }
     # This covers the remaining fields: Compose's merged model gives the same tasks as the project's own files.
     (scratch / "merged.yaml").write_text(done.stdout)
     merged = imported(scratch, "merged.yaml")[1]
     for task in [*merged.values(), *tasks.values()]:
+        # The first task has no `after`, and the merged model lists the services in another order.
+        task.setdefault("after", [])
         task["container"]["devices"] = [device.split(":")[0] for device in task["container"].get("devices", [])]
     assert merged == tasks
 
@@ -208,11 +232,20 @@ def test_further_projects(tmp_path, subtests):
         (APP + "    secrets: [DB]\nsecrets: {DB: {file: /p}}", "musterctl secret create db --from-file /p"),
         (APP + "    configs: [{source: c, target: /c, mode: 0440}]\nconfigs: {c: {content: x}}", 'mode = "0440"'),
         (APP + "    volumes: [/var/run/docker.sock:/var/run/docker.sock]", "'apply' will reject"),
-        (APP + "    ports: ['1:80']\n  admin: {image: a, expose: [80]}", "app and admin both listen on port 80/tcp"),
-        (APP + "    networks: [a]\n  db: {image: d}", "not converted: the isolation between networks"),
+        (APP + "    networks: [a]\nnetworks: {a: {driver: macvlan}}", "not converted: network a: driver=macvlan"),
+        (APP + "networks: {default: {ipam: {config: [{subnet: 'fd00::/64'}]}}}", "ipam.config[0].subnet=fd00::/64"),
+        (APP + "networks: {default: {ipam: {config: [{subnet: 10.1.0.0/16, gateway: 10.1.0.9}]}}}", "gateway=10.1.0.9"),
+        (
+            APP + "    scale: 2\nnetworks: {default: {ipam: {config: [subnet: 10.1.0.0/16]}}}",
+            "the addresses of network",
+        ),
+        (APP + "networks: {default: {external: true, name: proxy}}", "the Docker network proxy must exist"),
         (APP + "    depends_on: {db: {condition: service_healthy}}\n  db: {image: d}", "add [service.task.health]"),
         (APP + "    depends_on: [setup]\n  setup: {image: s, restart: 'no', command: x}", "once = true"),
-        (APP + "    healthcheck: {test: 'wget http://db:81'}\n  db: {image: d}", "db, app run on one host"),
+        (
+            APP + "    healthcheck: {test: 'wget http://db:81'}\n  db: {image: d, depends_on: [app]}",
+            "together with app",
+        ),
         (APP + "    user: $FROM_SHELL", "variables taken from the environment of musterctl: FROM_SHELL"),
         (APP, "all settings were converted"),
     ],

@@ -145,6 +145,13 @@ fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> 
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         notes.tell(format!("{} run on one host, and fail over together", names.join(", ")));
     }
+    if members.iter().any(|member| member.task.after.as_ref().is_some_and(|after| !after.is_empty())) {
+        notes.tell("a task starts when those in its 'after' are healthy, and restarts when one of them does");
+    }
+    let containers = members.iter().flat_map(|member| &member.task.container);
+    if containers.flat_map(|container| container.networks.0.keys()).collect::<BTreeSet<_>>().len() > 1 {
+        notes.tell("Docker blocks traffic between networks; Podman only hides their host names");
+    }
     for mut member in members {
         for (other, _) in member.depends_on.iter().filter(|(other, _)| separate.contains(other)) {
             member.notes.lose(

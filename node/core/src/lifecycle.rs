@@ -1,5 +1,5 @@
-//! The life of one instance on its node: tasks are started in order, stopped in reverse order, restarted at once
-//! and then with growing pauses, and given up after too many failures.
+//! The life of one instance on its node: tasks are started in the [`Order`] of their dependencies, stopped in reverse
+//! order, restarted at once and then with growing pauses, and given up after too many failures.
 //!
 //! ```text
 //!   what happened ─▶ Instance::on ─▶ what is known ─┐
@@ -9,15 +9,16 @@
 //! The agent calls [`Instance::step`] until it answers [`Action::WaitUntil`] or [`Action::Idle`], carries out each
 //! action, and tells the instance what happened. Times are readings of one monotonic clock.
 
+mod order;
 mod step;
 mod task;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::spec::{OnTaskFailure, Restart, ServiceSpec};
 use crate::state::slot::InstanceState;
+pub use order::{Order, is_holder};
 pub use task::{Exit, TaskState};
 
 /// What should be.
@@ -96,14 +97,14 @@ pub enum Happened {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     tasks: Vec<TaskState>,
-    /// The failure that is being dealt with; it ends with the start of its task.
-    failure: Option<TaskFailure>,
-    /// When it was restarted, oldest first; those that no window can hold any more are dropped.
-    restarts: Vec<Duration>,
+    /// The failures that are being dealt with, none of which covers another. Each ends with the start of its task.
+    failures: Vec<TaskFailure>,
+    /// When it was restarted and from which task on, oldest first; those that no window can hold any more are dropped.
+    restarts: Vec<(Duration, usize)>,
     /// How often it was restarted.
     restart_count: u32,
-    /// Since when tasks are being stopped.
-    stopping_since: Option<Duration>,
+    /// When each task was first asked to stop, until a related task is started.
+    stops: BTreeMap<usize, Duration>,
     /// What the cluster was told last.
     reported: Option<Report>,
     /// When each task was started last.
@@ -114,13 +115,30 @@ pub struct Instance {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TaskFailure {
-    /// From this one on they are started anew.
+    /// This task is started anew, and then those that depend on it.
     task: usize,
+    /// All other tasks are started anew, too.
+    is_total: bool,
     at: Duration,
     unhealthy: bool,
     /// The instance is given up here at once.
     leaves: bool,
     message: String,
+}
+
+impl TaskFailure {
+    /// Whether a task is started anew because of it.
+    fn restarts(&self, task: usize, order: &Order) -> bool {
+        self.is_total || task == self.task || order.depends(task, self.task)
+    }
+
+    /// Whether dealing with it also deals with `other`.
+    fn covers(&self, other: &Self, order: &Order, tasks: usize) -> bool {
+        if self.leaves != other.leaves {
+            return self.leaves;
+        }
+        (0..tasks).all(|task| self.restarts(task, order) || !other.restarts(task, order))
+    }
 }
 
 /// How many restarts are remembered; more attempts than that cannot be declared usefully.
@@ -140,10 +158,10 @@ impl Instance {
     pub fn adopted(tasks: Vec<TaskState>, restart_count: u32) -> Self {
         Self {
             tasks,
-            failure: None,
+            failures: Vec::new(),
             restarts: Vec::new(),
             restart_count,
-            stopping_since: None,
+            stops: BTreeMap::new(),
             reported: None,
             begun: BTreeMap::new(),
             notes: BTreeMap::new(),
@@ -165,7 +183,7 @@ impl Instance {
     /// The failure for which this task is to be started anew, in words.
     #[must_use]
     pub fn failure_of(&self, task: usize) -> Option<&str> {
-        self.failure.as_ref().filter(|failure| failure.task == task).map(|failure| failure.message.as_str())
+        self.failures.iter().find(|failure| failure.task == task).map(|failure| failure.message.as_str())
     }
 
     /// Whether nothing of it runs.
@@ -177,7 +195,7 @@ impl Instance {
     /// Takes note of what happened at `now`. `spec` is the declaration under which it was placed.
     pub fn on(&mut self, happened: Happened, spec: &ServiceSpec, now: Duration) {
         match happened {
-            Happened::Starting(task) => self.starting(task, now),
+            Happened::Starting(task) => self.starting(task, &Order::of(spec), now),
             Happened::Started(task) => {
                 self.change(task, |old| match old {
                     TaskState::Starting => TaskState::Running { healthy: None },
@@ -195,7 +213,8 @@ impl Instance {
                 }
             }
             Happened::StopAsked(task) => {
-                let since = *self.stopping_since.get_or_insert(now);
+                self.stops.entry(task).or_insert(now);
+                let since = self.stopping_since(task, &Order::of(spec)).unwrap_or(now);
                 let kill_at = now.max(since.saturating_add(spec.stop_timeout));
                 self.change(task, |old| match old {
                     TaskState::Starting | TaskState::Running { .. } => {
@@ -224,25 +243,33 @@ impl Instance {
         }
     }
 
-    fn starting(&mut self, task: usize, now: Duration) {
-        let begins_anew = self.failure.as_ref().is_some_and(|failure| failure.task == task);
+    /// The start of the stop that a task is part of. Tasks that are stopped one after the other share one `stop_timeout`.
+    fn stopping_since(&self, task: usize, order: &Order) -> Option<Duration> {
+        self.stops.iter().filter(|(other, _)| order.are_related(task, **other)).map(|(_, at)| *at).min()
+    }
+
+    fn starting(&mut self, task: usize, order: &Order, now: Duration) {
+        let failure = self.failures.iter().position(|failure| failure.task == task);
         match self.tasks.get(task) {
             Some(TaskState::Stopped) => {}
-            Some(TaskState::Over { .. }) if begins_anew => {}
+            Some(TaskState::Over { .. }) if failure.is_some() => {}
             _ => return,
         }
+        let failure = failure.map(|index| self.failures.remove(index));
+        let is_total = failure.as_ref().is_some_and(|failure| failure.is_total);
         self.change(task, |_| TaskState::Starting);
         self.begun.insert(task, now);
-        // What ran after it has to run after it again.
-        self.notes.retain(|known, _| *known < task);
-        for later in self.tasks.iter_mut().skip(task + 1) {
-            if matches!(later, TaskState::Over { .. }) {
-                *later = TaskState::Stopped;
+        // The tasks that ran after it have to run after it again.
+        let runs_again = |other: usize| is_total || other == task || order.depends(other, task);
+        self.notes.retain(|other, _| !runs_again(*other));
+        for (other, state) in self.tasks.iter_mut().enumerate() {
+            if runs_again(other) && matches!(state, TaskState::Over { .. }) {
+                *state = TaskState::Stopped;
             }
         }
-        self.stopping_since = None;
-        if self.failure.take_if(|f| f.task == task).is_some() {
-            self.restarts.push(now);
+        self.stops.retain(|other, _| !is_total && !order.are_related(task, *other));
+        if failure.is_some() {
+            self.restarts.push((now, task));
             self.restart_count = self.restart_count.saturating_add(1);
             if self.restarts.len() > KEPT_RESTARTS {
                 self.restarts.remove(0);
@@ -290,17 +317,18 @@ impl Instance {
         self.failed(task, false, format!("{message}{hint}"), spec, now);
     }
 
-    /// The failure counts that reaches furthest: one for which the instance leaves, or else the first task in order from which
-    /// on everything is started anew.
+    /// Of overlapping failures, the one counts that reaches furthest: one for which the instance leaves, or else the one that
+    /// restarts more tasks. Failures of independent tasks are dealt with side by side.
     fn failed(&mut self, task: usize, unhealthy: bool, message: String, spec: &ServiceSpec, now: Duration) {
         let leads_to = spec.tasks.get(task).map(|task| task.on_failure).unwrap_or_default();
-        let from = if leads_to == OnTaskFailure::RestartAll { 0 } else { task };
-        let leaves = leads_to == OnTaskFailure::Move;
-        let reach = |leaves: bool, task: usize| (leaves, Reverse(task));
-        if self.failure.as_ref().is_some_and(|old| reach(leaves, from) <= reach(old.leaves, old.task)) {
-            return;
+        let (is_total, leaves) = (leads_to == OnTaskFailure::RestartAll, leads_to == OnTaskFailure::Move);
+        let task = if is_total { 0 } else { task };
+        let new = TaskFailure { task, is_total, at: now, unhealthy, leaves, message };
+        let (order, tasks) = (Order::of(spec), self.tasks.len());
+        if !self.failures.iter().any(|old| old.covers(&new, &order, tasks)) {
+            self.failures.retain(|old| !new.covers(old, &order, tasks));
+            self.failures.push(new);
         }
-        self.failure = Some(TaskFailure { task: from, at: now, unhealthy, leaves, message });
     }
 }
 

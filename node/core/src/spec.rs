@@ -314,13 +314,15 @@ impl ServiceSpec {
         self.tasks.iter().map(TaskSpec::enforcement).min().unwrap_or(Enforcement::Kernel)
     }
 
-    /// What a host must have to be chosen: what the first task needs, the drivers of all, and all images. What the others name
-    /// themselves may be made by those before them.
+    /// What a host must have to be chosen: what the tasks without dependencies need, the drivers of all, and all images. What the
+    /// others name themselves may be made by the tasks that they wait for.
     pub fn needs(&self) -> impl Iterator<Item = Cow<'_, HostPath>> {
-        let of_first = self.tasks.first().into_iter().flat_map(|task| &task.needs);
+        let independent = |task: &&TaskSpec| task.after.as_ref().is_some_and(BTreeSet::is_empty);
+        let first = self.tasks.iter().take(1).chain(self.tasks.iter().skip(1).filter(independent));
+        let of_first = first.clone().flat_map(|task| &task.needs);
         let of_drivers = self.tasks.iter().flat_map(|task| task.driver.needs());
-        let folders = self.tasks.first().into_iter().flat_map(|task| task.folders());
-        let devices = self.tasks.first().into_iter().flat_map(TaskSpec::devices);
+        let folders = first.clone().flat_map(|task| task.folders());
+        let devices = first.flat_map(TaskSpec::devices);
         let images = self.containers().map(|container| HostPath::Image(container.image.clone()));
         of_first
             .chain(devices)

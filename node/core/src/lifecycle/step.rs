@@ -3,127 +3,207 @@
 
 use std::time::Duration;
 
-use super::{Action, Desired, Instance, Report, TaskFailure, TaskState};
-use crate::spec::{Restart, RestartPolicy};
+use super::{Action, Desired, Instance, Order, Report, TaskFailure, TaskState, is_holder};
+use crate::spec::{Restart, RestartPolicy, ServiceSpec};
 use crate::state::slot::InstanceState;
 
 /// A killed task that has not ended after so long is killed again.
 pub const KILL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// The next move of one task or failure. Independent tasks each have their own.
+enum Need {
+    Act(Action),
+    Wait { state: InstanceState, message: Option<String>, until: Option<Duration> },
+}
+
+/// The inputs of one step.
+struct Step<'a> {
+    instance: &'a Instance,
+    spec: &'a ServiceSpec,
+    order: Order,
+    run: bool,
+    now: Duration,
+}
+
 impl Instance {
     /// The next thing to do at `now`: a forward step, one at a time.
     #[must_use]
     pub fn step(&self, desired: Desired<'_>, now: Duration) -> Action {
-        if !desired.run {
-            return self.stop_from(0, desired, now).unwrap_or(Action::Revoke);
-        }
-        match &self.failure {
-            Some(failure) => self.recover(failure, desired, now),
-            None => self.start(desired, now),
+        let Desired { spec, run } = desired;
+        let step = Step { instance: self, spec, order: Order::of(spec), run, now };
+        let end = if run { step.give_up() } else { Some(Action::Revoke) };
+        match end {
+            Some(end) => self.choose(step.stop(|_| true)).unwrap_or(end),
+            None => self.choose(step.run()).unwrap_or_else(|| self.rest()),
         }
     }
 
-    fn start(&self, desired: Desired<'_>, now: Duration) -> Action {
-        self.bring_up(self.tasks.len(), desired, now).unwrap_or_else(|| {
-            let runs = self.tasks.iter().any(|task| !task.is_stopped());
-            let state = if runs { InstanceState::Running } else { InstanceState::Stopped };
-            let notes: Vec<&str> = self.notes.values().map(String::as_str).collect();
-            self.report_or(state, Some(notes.join("; ")).filter(|notes| !notes.is_empty()), Action::Idle)
+    /// All tasks are up or over.
+    fn rest(&self) -> Action {
+        let state = if self.is_stopped() { InstanceState::Stopped } else { InstanceState::Running };
+        let notes: Vec<&str> = self.notes.values().map(String::as_str).collect();
+        self.report_or(state, Some(notes.join("; ")).filter(|notes| !notes.is_empty()), Action::Idle)
+    }
+
+    /// Stops go before starts, and starts before waits. `None` if there are no needs.
+    fn choose(&self, needs: Vec<Need>) -> Option<Action> {
+        let rank = |need: &Need| match need {
+            // A start that is refused again and again must not keep the other tasks from their turn.
+            Need::Act(Action::StartTask(task)) => (1, self.begun.get(task).copied()),
+            Need::Act(_) => (0, None),
+            Need::Wait { state: InstanceState::Failed | InstanceState::Unhealthy, .. } => (2, None),
+            Need::Wait { .. } => (3, None),
+        };
+        let until = |need: &Need| if let Need::Wait { until, .. } = need { *until } else { None };
+        let wait = needs.iter().filter_map(until).min().map_or(Action::Idle, Action::WaitUntil);
+        Some(match needs.into_iter().min_by_key(rank)? {
+            Need::Act(action) => action,
+            Need::Wait { state, message, .. } => self.report_or(state, message, wait),
         })
-    }
-
-    /// What the first of these tasks that is not up needs; none once they all run and are healthy, or are over.
-    fn bring_up(&self, tasks: usize, desired: Desired<'_>, now: Duration) -> Option<Action> {
-        for (index, (task, spec)) in self.tasks.iter().zip(&desired.spec.tasks).take(tasks).enumerate() {
-            let told = |state, otherwise: Option<&str>| {
-                let otherwise = otherwise.map(|what| format!("task {} {what}", spec.name));
-                Some(self.report_or(state, self.notes.get(&index).cloned().or(otherwise), Action::Idle))
-            };
-            match task {
-                // Tasks after a missing one depend on it: they end first.
-                TaskState::Stopped => {
-                    return self.stop_from(index + 1, desired, now).or(Some(Action::StartTask(index)));
-                }
-                TaskState::Running { .. } if spec.restart == Restart::Once => {
-                    return told(InstanceState::Starting, Some("must finish before the other tasks start"));
-                }
-                TaskState::Running { healthy: Some(true) } | TaskState::Over { well: true } => {}
-                TaskState::Running { healthy: None } if spec.check().is_none() => {}
-                // These two are not started again. What came after them goes on, but nothing new begins.
-                TaskState::Running { healthy: Some(false) } if spec.restart == Restart::Never => {
-                    return told(InstanceState::Unhealthy, Some("is unhealthy"));
-                }
-                TaskState::Over { well: false } => return told(InstanceState::Failed, Some("has failed")),
-                TaskState::Starting | TaskState::Running { .. } => {
-                    return told(InstanceState::Starting, None);
-                }
-                // It was to be stopped, and is wanted again: its end comes first.
-                TaskState::Stopping { .. } => {
-                    let ends = self.stop_from(index, desired, now);
-                    return ends.or_else(|| told(InstanceState::Starting, None));
-                }
-            }
-        }
-        None
-    }
-
-    /// After a failure: the failed task and all after it are stopped in reverse order and started anew, at once
-    /// the first time, then after growing pauses; after too many, everything is stopped and given up.
-    fn recover(&self, failure: &TaskFailure, desired: Desired<'_>, now: Duration) -> Action {
-        let policy = &desired.spec.restart;
-        let recent = self.restarts_within(policy, failure.at);
-        let message = failure.message.clone();
-        if failure.leaves || recent >= policy.attempts {
-            return self.stop_from(0, desired, now).unwrap_or(Action::GiveUp {
-                message: match recent {
-                    0 => message,
-                    1 => format!("{message}, after 1 restart on this node"),
-                    n => format!("{message}, after {n} restarts on this node"),
-                },
-            });
-        }
-        if let Some(action) = self.stop_from(failure.task, desired, now) {
-            return action;
-        }
-        let at = failure.at.saturating_add(pause(policy, recent));
-        if now < at {
-            return self.report_or(InstanceState::Failed, Some(message), Action::WaitUntil(at));
-        }
-        // What comes before it may have been stopped meanwhile.
-        self.bring_up(failure.task, desired, now).unwrap_or(Action::StartTask(failure.task))
-    }
-
-    fn restarts_within(&self, policy: &RestartPolicy, now: Duration) -> u32 {
-        let recent = self.restarts.iter().filter(|at| now.saturating_sub(**at) < policy.window).count();
-        u32::try_from(recent).unwrap_or(u32::MAX)
-    }
-
-    /// Stops the tasks from `first` on, the last one first; none once they are all stopped.
-    fn stop_from(&self, first: usize, desired: Desired<'_>, now: Duration) -> Option<Action> {
-        let index = (first..self.tasks.len()).rev().find(|i| !self.tasks[*i].is_stopped())?;
-        let TaskState::Stopping { kill_at, killed } = self.tasks[index] else {
-            let since = self.stopping_since.unwrap_or(now);
-            let spent = now.saturating_sub(since);
-            return Some(Action::StopTask {
-                task: index,
-                grace: desired.spec.stop_timeout.saturating_sub(spent),
-            });
-        };
-        let next_kill = killed.map_or(kill_at, |at| at.saturating_add(KILL_AGAIN_AFTER));
-        if now >= next_kill {
-            return Some(Action::KillTask(index));
-        }
-        let (state, message) = match &self.failure {
-            Some(f) if desired.run && f.unhealthy => (InstanceState::Unhealthy, Some(f.message.clone())),
-            Some(f) if desired.run => (InstanceState::Failed, Some(f.message.clone())),
-            Some(_) | None => (InstanceState::Stopping, None),
-        };
-        Some(self.report_or(state, message, Action::WaitUntil(next_kill)))
     }
 
     fn report_or(&self, state: InstanceState, message: Option<String>, otherwise: Action) -> Action {
         let report = Report { state, restarts: self.restart_count, message };
         if self.reported.as_ref() == Some(&report) { otherwise } else { Action::Report(report) }
+    }
+}
+
+impl Step<'_> {
+    /// The end of an instance that has failed too often, or has to leave its node.
+    fn give_up(&self) -> Option<Action> {
+        let is_final = |failure: &&TaskFailure| {
+            failure.leaves || self.recent_restarts(failure) >= self.spec.restart.attempts
+        };
+        let failure = self.instance.failures.iter().find(is_final)?;
+        let message = &failure.message;
+        Some(Action::GiveUp {
+            message: match self.recent_restarts(failure) {
+                0 => message.clone(),
+                1 => format!("{message}, after 1 restart on this node"),
+                n => format!("{message}, after {n} restarts on this node"),
+            },
+        })
+    }
+
+    /// The needs of an instance that is to run; none once all tasks are up or over.
+    fn run(&self) -> Vec<Need> {
+        let mut needs = Vec::new();
+        let mut is_held = vec![false; self.instance.tasks.len()];
+        for failure in &self.instance.failures {
+            let recovery = self.recover(failure);
+            let is_due = recovery.is_empty();
+            needs.extend(recovery);
+            if is_due && self.may_start(failure.task) {
+                needs.push(Need::Act(Action::StartTask(failure.task)));
+            }
+            // Its dependencies may have been stopped meanwhile. They are started when its pause is over.
+            for (task, is_held) in is_held.iter_mut().enumerate() {
+                *is_held |= failure.restarts(task, &self.order)
+                    || (!is_due && self.order.depends(failure.task, task));
+            }
+        }
+        let free = (0..is_held.len()).filter(|task| !is_held[*task] && !self.is_up(*task));
+        needs.extend(free.filter(|task| self.may_start(*task)).flat_map(|task| self.bring_up(task)));
+        needs
+    }
+
+    fn may_start(&self, task: usize) -> bool {
+        self.order.dependencies(task).all(|other| self.is_up(other))
+    }
+
+    /// Whether the tasks that depend on it may be started.
+    fn is_up(&self, task: usize) -> bool {
+        let Some(spec) = self.spec.tasks.get(task) else { return true };
+        match self.instance.tasks[task] {
+            TaskState::Running { .. } if spec.restart == Restart::Once => false,
+            TaskState::Running { healthy } => healthy.unwrap_or(spec.check().is_none()),
+            TaskState::Over { well } => well,
+            TaskState::Stopped | TaskState::Starting | TaskState::Stopping { .. } => false,
+        }
+    }
+
+    /// The needs of a task that is not up, although its dependencies are.
+    fn bring_up(&self, task: usize) -> Vec<Need> {
+        let spec = &self.spec.tasks[task];
+        let (state, otherwise) = match self.instance.tasks[task] {
+            // The tasks that depend on it end first, and so does the task itself if it was being stopped.
+            TaskState::Stopped | TaskState::Stopping { .. } => {
+                let ends = self.stop(|other| other == task || self.order.depends(other, task));
+                return if ends.is_empty() { vec![Need::Act(Action::StartTask(task))] } else { ends };
+            }
+            TaskState::Running { .. } if spec.restart == Restart::Once => {
+                (InstanceState::Starting, Some("must finish before the other tasks start"))
+            }
+            // These two are not started again. The tasks that depend on them go on, but none of those is started.
+            TaskState::Running { healthy: Some(false) } if spec.restart == Restart::Never => {
+                (InstanceState::Unhealthy, Some("is unhealthy"))
+            }
+            TaskState::Over { .. } => (InstanceState::Failed, Some("has failed")),
+            TaskState::Starting | TaskState::Running { .. } => (InstanceState::Starting, None),
+        };
+        let otherwise = otherwise.map(|what| format!("task {} {what}", spec.name));
+        vec![Need::Wait {
+            state,
+            message: self.instance.notes.get(&task).cloned().or(otherwise),
+            until: None,
+        }]
+    }
+
+    /// After a failure, the failed task and those that depend on it are stopped. They are restarted at once the first time,
+    /// then after growing pauses. Returns nothing when the restart is due.
+    fn recover(&self, failure: &TaskFailure) -> Vec<Need> {
+        let ends = self.stop(|task| failure.restarts(task, &self.order));
+        let at = failure.at.saturating_add(pause(&self.spec.restart, self.recent_restarts(failure)));
+        if !ends.is_empty() || self.now >= at {
+            return ends;
+        }
+        let message = Some(failure.message.clone());
+        vec![Need::Wait { state: InstanceState::Failed, message, until: Some(at) }]
+    }
+
+    /// The restarts that count against a failure. Those of independent tasks do not.
+    fn recent_restarts(&self, failure: &TaskFailure) -> u32 {
+        let recent = self.instance.restarts.iter().filter(|(at, task)| {
+            (failure.is_total || self.order.are_related(*task, failure.task))
+                && failure.at.saturating_sub(*at) < self.spec.restart.window
+        });
+        u32::try_from(recent.count()).unwrap_or(u32::MAX)
+    }
+
+    /// Stops the selected tasks, each when those that depend on it have ended. Returns nothing once they are all stopped.
+    fn stop(&self, is_selected: impl Fn(usize) -> bool) -> Vec<Need> {
+        let tasks = &self.instance.tasks;
+        let left: Vec<usize> =
+            (0..tasks.len()).rev().filter(|task| is_selected(*task) && !tasks[*task].is_stopped()).collect();
+        let is_next = |task: &usize| !left.iter().any(|other| self.outlasts(*task, *other));
+        left.iter().copied().filter(is_next).map(|task| self.stop_one(task)).collect()
+    }
+
+    /// Whether `task` is stopped only after `other` has ended.
+    fn outlasts(&self, task: usize, other: usize) -> bool {
+        // The end of a holder kills all users of mounts that were started after it, whichever mounts they use.
+        let may_kill_it = self.spec.tasks.get(task).is_some_and(is_holder)
+            && self.spec.tasks.get(other).is_some_and(|other| !other.mounts.is_empty());
+        self.order.depends(other, task) || (may_kill_it && !self.order.are_related(task, other))
+    }
+
+    fn stop_one(&self, task: usize) -> Need {
+        let TaskState::Stopping { kill_at, killed } = self.instance.tasks[task] else {
+            let since = self.instance.stopping_since(task, &self.order).unwrap_or(self.now);
+            let grace = self.spec.stop_timeout.saturating_sub(self.now.saturating_sub(since));
+            return Need::Act(Action::StopTask { task, grace });
+        };
+        let next_kill = killed.map_or(kill_at, |at| at.saturating_add(KILL_AGAIN_AFTER));
+        if self.now >= next_kill {
+            return Need::Act(Action::KillTask(task));
+        }
+        let failure = self.instance.failures.first().filter(|_| self.run);
+        let state = match failure {
+            Some(failure) if failure.unhealthy => InstanceState::Unhealthy,
+            Some(_) => InstanceState::Failed,
+            None => InstanceState::Stopping,
+        };
+        Need::Wait { state, message: failure.map(|failure| failure.message.clone()), until: Some(next_kill) }
     }
 }
 

@@ -23,7 +23,7 @@ pub enum TaskState {
         /// When it was killed last.
         killed: Option<Duration>,
     },
-    /// It has ended and is not started again, unless a task before it is.
+    /// It has ended and is not started again, unless a task that it depends on is.
     Over {
         /// Whether it did what it should.
         well: bool,

@@ -1,6 +1,9 @@
 //! The life of an instance under a fake host: whatever happens, it converges, keeps the order of its tasks, and
 //! restarts and gives up as declared.
 
+#[path = "lifecycle/dependencies.rs"]
+mod dependencies;
+
 use std::time::Duration;
 
 use muster_core::id::TaskName;
@@ -47,6 +50,26 @@ fn ending(restarts: &[Restart]) -> ServiceSpec {
     spec
 }
 
+/// Whether `task` waits for `other`, directly or indirectly.
+fn depends(spec: &ServiceSpec, task: usize, other: usize) -> bool {
+    let names = spec.tasks[task].after.as_ref();
+    let is_direct = |earlier: &usize| names.is_none_or(|names| names.contains(&spec.tasks[*earlier].name));
+    (0..task).filter(is_direct).any(|earlier| earlier == other || depends(spec, earlier, other))
+}
+
+/// Sets `after` of each task to the earlier tasks whose bits are set.
+fn set_dependencies(spec: &mut ServiceSpec, masks: &[Option<u8>]) {
+    let names: Vec<TaskName> = spec.tasks.iter().map(|task| task.name.clone()).collect();
+    for (index, (task, mask)) in spec.tasks.iter_mut().zip(masks).enumerate() {
+        let selected = |mask: u8| (0..index).filter(move |i| mask >> i & 1 == 1).map(|i| names[i].clone());
+        task.after = mask.map(|mask| selected(mask).collect());
+    }
+}
+
+fn masks() -> impl Strategy<Value = Vec<Option<u8>>> {
+    prop_oneof![Just(Vec::new()), proptest::collection::vec(proptest::option::weighted(0.8, 0..16_u8), 5)]
+}
+
 fn is_down(task: &TaskState) -> bool {
     matches!(task, TaskState::Stopped | TaskState::Over { .. })
 }
@@ -82,6 +105,10 @@ impl Host {
         self.instance.on(happened, &self.spec, self.now);
     }
 
+    fn dependents_are_down(&self, task: usize) -> bool {
+        self.instance.tasks().iter().enumerate().all(|(i, t)| is_down(t) || !depends(&self.spec, i, task))
+    }
+
     /// Carries out one action; false when there is nothing to do before something happens.
     fn turn(&mut self) -> bool {
         let action = self.instance.step(Desired { spec: &self.spec, run: self.run }, self.now);
@@ -92,9 +119,10 @@ impl Host {
                     let checked = self.spec.tasks[i].health.is_some();
                     matches!(t, TaskState::Running { healthy } if !checked || *healthy == Some(true))
                         || *t == TaskState::Over { well: true }
+                        || !depends(&self.spec, task, i)
                 });
                 assert!(all_before, "task {task} was started before those that it needs");
-                assert!(self.instance.tasks()[task..].iter().all(is_down));
+                assert!(is_down(&self.instance.tasks()[task]) && self.dependents_are_down(task));
                 self.kills[task] = 0;
                 self.tell(Happened::Starting(task));
                 self.tell(Happened::Started(task));
@@ -105,8 +133,7 @@ impl Host {
                 }
             }
             Action::StopTask { task, grace } => {
-                let later = &self.instance.tasks()[task + 1..];
-                assert!(later.iter().all(is_down), "tasks are stopped in reverse order");
+                assert!(self.dependents_are_down(task), "tasks are stopped in reverse order");
                 assert!(grace <= self.spec.stop_timeout);
                 self.tell(Happened::StopAsked(task));
                 if self.patience == 0 {
@@ -252,12 +279,14 @@ proptest! {
         tasks in 1..5_usize,
         checked in 0..16_usize,
         restarts in proptest::collection::vec((restart(), on_failure()), 5),
+        masks in masks(),
         script in proptest::collection::vec(events(), 0..40)
     ) {
         let mut spec = service(tasks, checked);
         for (task, (restart, on_failure)) in spec.tasks.iter_mut().zip(restarts) {
             (task.restart, task.on_failure) = (restart, on_failure);
         }
+        set_dependencies(&mut spec, &masks);
         let mut host = Host::new(spec);
         for event in &script {
             happen(&mut host, event);

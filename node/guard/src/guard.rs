@@ -7,6 +7,7 @@
 //! ```
 //! The whole value is what travels in memory when the guard executes a new binary over itself (`handover`).
 
+mod attempts;
 mod calls;
 mod cgroup;
 mod children;
@@ -361,6 +362,7 @@ impl Guard {
             let at_ns = task.kill_at_ns.into_iter().chain(task.kill_init_at_ns).min();
             sooner(at_ns.map(|at_ns| clock::until(now, at_ns)));
         }
+        sooner(self.tasks.next_timeout_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.next_removal().map(|(due_ns, _)| clock::until(now, due_ns)));
         sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
         sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));

@@ -6,6 +6,7 @@
 //! Unknown fields are ignored, so fields may be added in either direction; an unknown request is answered
 //! with [`Refusal::UnknownRequest`]. A change that breaks this raises [`PROTOCOL_HIGHEST`].
 
+mod attempt;
 mod calls;
 pub mod codec;
 mod env;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::datagram::Rejections;
 
+pub use attempt::{AttemptOrder, AttemptRecord, Verdict};
 pub use calls::{Call, RunOrder, RunOutcome, TaskCall};
 pub use env::EnvText;
 pub use links::LinkStatus;
@@ -96,6 +98,9 @@ pub enum Request {
     },
     /// Starts one task. [`Reply::Started`] once the command was executed, or why it could not be.
     StartTask(Box<StartTask>),
+    /// R23: opens the record of an attempt of a job, or reads it. [`Reply::Attempt`]. Older guards do not know this request,
+    /// and must not be given the tasks of a job.
+    Attempt(AttemptOrder),
     /// Sends the task its stop signal, and SIGKILL to all of it after the grace. [`Reply::Ok`] once the
     /// signal is sent; the end comes as [`Event::TaskExited`]. For a task that is being stopped already it can only bring
     /// the SIGKILL nearer.
@@ -136,7 +141,8 @@ pub enum Request {
         /// What is declared now.
         clean_up: CleanUp,
     },
-    /// Drops the reports of the slot's exited tasks; refused while one runs. Revoked generations are kept.
+    /// Drops the reports of the slot's exited tasks; refused while one runs. The record of a revoked attempt is dropped,
+    /// too. Revoked generations are kept.
     ForgetSlot {
         /// The slot.
         slot: SlotId,
@@ -275,6 +281,8 @@ pub enum Reply {
         /// What the guard could not do and went on without, for example a /proc of the task's own.
         notes: Vec<String>,
     },
+    /// To `Attempt`.
+    Attempt(AttemptRecord),
     /// To `ListTasks`.
     Tasks(Vec<TaskReport>),
     /// To `RunCheck` and `Look`.

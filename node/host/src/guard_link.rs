@@ -128,6 +128,7 @@ impl GuardLink {
             Reply::Welcome(_)
             | Reply::Prepared(_)
             | Reply::Started { .. }
+            | Reply::Attempt(_)
             | Reply::Tasks(_)
             | Reply::Checked { .. }
             | Reply::Ready(_)

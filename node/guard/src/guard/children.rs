@@ -91,6 +91,7 @@ impl Guard {
                     task.how = Some(how);
                     task.log_dropped_bytes = log_dropped_bytes;
                 }
+                self.tasks.record_end(number);
             }
         }
     }
@@ -135,6 +136,7 @@ impl Guard {
         if self.tasks.numbered(number).is_some_and(|task| task.wire.is_some()) {
             self.hear_init(number);
         }
+        self.tasks.record_end(number);
         let now_ns = clock::now().boottime_ns;
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.lets_go(now_ns) {
@@ -252,6 +254,7 @@ impl Guard {
             let has_tasks = under_it.any(|task| task.is_alive() && !task.is_unclean());
             !shim.dead || has_tasks || !shim.is_gone()
         });
+        self.tasks.tend_attempts(now.boottime_ns);
         self.tend_removals(now);
         self.tend_release(now);
         self.tend_reload(now);

@@ -29,7 +29,8 @@ use crate::report::report;
 /// nothing happens. Form 2: inits look at pages with deadlines, which a guard of form 1 would leave as they are, so
 /// that they killed under a valid lease. Form 3: tasks have to be cleaned up after, which a guard of form 2 would not do.
 /// Form 4: the session has an epoch (R15), whose limit a guard of form 3 would not enforce, or a watchdog is armed (R22).
-const FORMS: std::ops::RangeInclusive<u32> = 1..=4;
+/// Form 5: there is a record of a job's attempt, without which its tasks could run twice (R23).
+const FORMS: std::ops::RangeInclusive<u32> = 1..=5;
 /// How long the new binary may take to say that it understands the state, in nanoseconds.
 const TRY_NS: u64 = 10_000_000_000;
 /// Where a tried binary finds the state.
@@ -191,7 +192,9 @@ impl Guard {
     fn form(&self) -> u32 {
         let has_epoch = self.session.as_ref().is_some_and(|session| session.lease.epoch().is_some());
         let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
-        if has_epoch || self.watchdog.config().is_some() || self.shims.await_epoch() {
+        if self.tasks.attempts.iter().any(super::attempts::Attempt::must_be_kept) {
+            5
+        } else if has_epoch || self.watchdog.config().is_some() || self.shims.await_epoch() {
             4
         } else if self.tasks.all.iter().any(has_clean_up) {
             3

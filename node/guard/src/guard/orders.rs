@@ -45,6 +45,7 @@ impl Guard {
             Request::OpenSession(grant) => self.open_session(grant).map(done),
             Request::CloseSession { session } => self.close_session(session).map(done),
             Request::StartTask(order) => self.start_task(*order, asked).map(|()| None),
+            Request::Attempt(order) => self.attempt(order).map(Reply::Attempt).map(Some),
             Request::StopTask { slot, task, grace_ms } => {
                 let now_ns = clock::now().boottime_ns;
                 self.tasks.find(&slot, &task)?.stop(now_ns, grace_ms);
@@ -210,6 +211,7 @@ impl Guard {
         }
         check_spec(&order)?;
         self.tasks.may_start(&order)?;
+        self.tasks.check_is_unspent(&order, clock::now().boottime_ns)?;
         if order.binding == Binding::Exclusive || order.stop_on_quorum_loss {
             self.check_lease(order.session)?;
         }
@@ -234,6 +236,7 @@ impl Guard {
             return Err(Refusal::SlotBusy { running: task.order.generation });
         }
         self.tasks.all.retain(|task| task.order.slot != *slot);
+        self.tasks.forget_attempt(slot);
         self.shims.retire(slot);
         Ok(())
     }

@@ -31,6 +31,7 @@ impl Guard {
         let isolation = if order.spec.release_signal.is_some() { Isolation::Nothing } else { self.isolation };
         let mut task = self.spawn(order, isolation)?;
         task.started_for = Some(asked);
+        self.tasks.spend(&task.order);
         // What an earlier task of this name left is its report, which this one replaces.
         self.tasks.all.retain(|known| !known.is(&task.order.slot, &task.order.task));
         self.tasks.all.push(task);

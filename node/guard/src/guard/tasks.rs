@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use super::attempts::Attempt;
 use super::cgroup::Cgroup;
 use super::clean_up::{Traces, Unclean};
 use crate::handle::Handle;
@@ -301,6 +302,9 @@ pub(crate) struct Tasks {
     /// Tasks of the guard's own, which take away what others left ([`super::clean_up`]).
     #[serde(default)]
     pub(crate) cleaners: Vec<Task>,
+    /// The latest attempt of each job, until the cluster has its result (R23).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) attempts: Vec<Attempt>,
 }
 
 impl Tasks {

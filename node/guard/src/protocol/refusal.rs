@@ -60,6 +60,12 @@ pub enum Refusal {
         /// The last revoked one.
         revoked: Generation,
     },
+    /// R23: the attempt of a job has started this task before, or has ended.
+    #[error("generation {generation} of this job has already run the task, or has ended")]
+    Spent {
+        /// The generation of the attempt.
+        generation: Generation,
+    },
     /// Another generation of the slot still runs, or this task does.
     #[error("generation {running} of this slot is still running")]
     SlotBusy {

@@ -71,6 +71,7 @@ impl Guard {
             | Request::MendCleanUp { .. }
             | Request::IsReady { .. }
             | Request::ArmWatchdog(_)
+            | Request::Attempt(_)
             | Request::Call(_)
             | Request::Reload { .. } => Err(Refusal::UnknownRequest { reason: "not simulated".to_owned() }),
         }

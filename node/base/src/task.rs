@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use muster_core::id::{Generation, NodeName, SecretName, SessionId, SlotId, TaskName};
+use muster_core::id::{Generation, NodeName, Revision, SecretName, SessionId, SlotId, TaskName};
 use muster_core::spec::{ServiceSpec, TaskSpec};
+use muster_core::time::Timestamp;
 use muster_guard::protocol::{Binding, EnvText};
 
 /// Which task of which instance.
@@ -45,6 +46,19 @@ pub struct StartOrder {
     pub spec: TaskSpec,
     /// What it is part of.
     pub service: Arc<ServiceSpec>,
+    /// Set for the task of a job.
+    pub run: Option<RunContext>,
+}
+
+/// The run of a job that a placement is an attempt of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunContext {
+    /// The task sees it as `MUSTER_RUN`.
+    pub id: Revision,
+    /// Counted from 1; the task sees it as `MUSTER_RUN_ATTEMPT`.
+    pub attempt: usize,
+    /// The time of its tick; the task sees it as `MUSTER_RUN_SCHEDULED`.
+    pub scheduled: Option<Timestamp>,
 }
 
 /// The values of secrets by their names; wiped from memory when they are dropped.

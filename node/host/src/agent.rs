@@ -140,6 +140,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         links,
         replica_reports,
         drainer,
+        data_dir: options.data_dir.clone(),
     };
     let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
@@ -278,6 +279,12 @@ impl AgentHandle {
         past: P,
     ) -> impl Stream<Item = std::io::Result<LogLine>> + Send + use<P> {
         task_logs::read_logs(&self.data_dir, query, past)
+    }
+
+    /// Describes the output of a job's attempt that this host no longer has.
+    pub async fn missing_logs(&self, query: LogQuery) -> Vec<String> {
+        let data_dir = self.data_dir.clone();
+        muster_base::blocking::run(move || task_logs::missing(&data_dir, &query)).await.unwrap_or_default()
     }
 
     /// Ends the agent's part. Guard, lease and tasks go on.

@@ -1,6 +1,7 @@
 //! Reads the task logs that each task's init writes: `TASK.log`, and the rotated files `TASK.log.1` …, of which the
-//! highest number is the oldest.
+//! highest number is the oldest. A job has such files for each attempt ([`attempts`]).
 
+pub mod attempts;
 pub mod removed;
 mod tail;
 mod task_log;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::Stream;
-use muster_core::id::{ServiceName, SlotId, TaskName};
+use muster_core::id::{Generation, ServiceName, SlotId, TaskName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,10 @@ use tokio_util::sync::CancellationToken;
 pub use task_log::Position;
 use task_log::TaskLog;
 
+/// A task's log is rotated at this size.
+pub(crate) const LOG_BYTES_MAX: u64 = 16 << 20;
+/// So many rotated files are kept.
+pub(crate) const LOG_FILES_KEPT: u32 = 4;
 /// Lines read ahead of a slow reader.
 const LINES_AHEAD_MAX: usize = 256;
 /// How long a written line may take until a follower sees it.
@@ -69,6 +74,8 @@ pub struct LogQuery {
     pub since_ms: u64,
     /// Whether to go on with what is written from now on, by any instance, until it is said that this was all.
     pub follow: Option<CancellationToken>,
+    /// Only this attempt of a job.
+    pub attempt: Option<Generation>,
 }
 
 /// Of which instances it is told what they have written so far.
@@ -106,6 +113,31 @@ pub fn read_logs<P: FnOnce() -> Past + Send + 'static>(
         }
     });
     ReceiverStream::new(receiver)
+}
+
+/// Describes the output of the queried attempt that has been deleted or rotated away, except before the query's positions.
+pub(crate) fn missing(data_dir: &Path, query: &LogQuery) -> Vec<String> {
+    let Some(generation) = query.attempt else { return Vec::new() };
+    let directory = log_dir(data_dir, &SlotId { service: query.service.clone(), index: 0 });
+    if attempts::is_deleted(&directory, generation) {
+        return vec![format!(
+            "the output of this attempt has been deleted; a host keeps that of a job's latest {} attempts, up to {} MiB",
+            attempts::KEPT_ATTEMPTS,
+            attempts::KEPT_BYTES >> 20
+        )];
+    }
+    let names = names_in(&directory).unwrap_or_default();
+    let is_cut = |name: &String| {
+        let (task, attempt) = attempts::parse(name.strip_suffix(&format!(".{LOG_FILES_KEPT}"))?)?;
+        let is_wanted = query.task.as_ref().is_none_or(|wanted| *wanted == task) && query.tail.is_none();
+        (attempt == query.attempt && is_wanted && !query.after.contains_key(&(0, task.clone())))
+            .then_some(task)
+    };
+    let mib = (LOG_BYTES_MAX * u64::from(LOG_FILES_KEPT)) >> 20;
+    let describe = |task| {
+        format!("task {task} wrote more than {mib} MiB; its earliest lines may have been rotated away")
+    };
+    names.iter().filter_map(is_cut).map(describe).collect()
 }
 
 async fn pump(mut reader: Reader, lines: &mpsc::Sender<io::Result<LogLine>>) {
@@ -160,7 +192,16 @@ impl Reader {
             None => self.open_new(|path| TaskLog::open(path, None))?,
         }
         let (mut lines, mut has_more) = (Vec::new(), false);
-        for ((slot, task), log) in &mut self.tasks {
+        let mut logs: Vec<_> = self.tasks.iter_mut().collect();
+        // The tasks of an attempt are read one after the other, in the order of their first output.
+        let is_in_order = self.query.attempt.is_some();
+        if is_in_order {
+            logs.sort_by_key(|(_, log)| log.began());
+        }
+        for ((slot, task), log) in logs {
+            if has_more && is_in_order && self.query.follow.is_none() {
+                break;
+            }
             has_more |= log.read(to_the_end, |line, end| {
                 let (time_ms, line) = time::split(line);
                 if time_ms.is_none_or(|time_ms| time_ms >= self.query.since_ms) {
@@ -185,6 +226,8 @@ impl Reader {
         for ((slot, task), log) in tasks.iter_mut() {
             let path = log.path().to_owned();
             match query.after.get(&(slot.index, task.clone())) {
+                // The reader has gone on to a later attempt, so it has all of this one.
+                Some(behind) if query.attempt.is_some() && log.is_before(task, *behind)? => log.skip(),
                 Some(behind) => *log = TaskLog::resume(path, *behind)?,
                 None if past.is_told_of(slot.index) => *log = TaskLog::open(path, query.tail)?,
                 None => {}
@@ -198,12 +241,13 @@ impl Reader {
             let slot = SlotId { service: self.query.service.clone(), index };
             let directory = log_dir(&self.data_dir, &slot);
             for name in names_in(&directory)? {
-                let task = name.strip_suffix(".log").and_then(|task| TaskName::new(task).ok());
-                let Some(task) = task else { continue };
-                let is_wanted = self.query.task.as_ref().is_none_or(|wanted| *wanted == task);
+                let Some((task, attempt)) = attempts::parse(&name) else { continue };
+                let is_wanted = self.query.task.as_ref().is_none_or(|wanted| *wanted == task)
+                    && self.query.attempt.is_none_or(|wanted| Some(wanted) == attempt);
                 let key = (slot.clone(), task);
                 if is_wanted && !self.tasks.contains_key(&key) {
-                    self.tasks.insert(key, open(directory.join(name))?);
+                    let path = directory.join(attempts::file_name(&key.1, self.query.attempt));
+                    self.tasks.insert(key, open(path)?);
                 }
             }
         }

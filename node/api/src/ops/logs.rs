@@ -7,12 +7,14 @@
 //! The nodes are looked up in the local state once it has caught up with the leader. Without a leader the local state is
 //! used as it is, so logs can be read as long as their node responds.
 
+mod runs;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use muster_core::id::{NodeId, Revision, ServiceName, SlotId, TaskName};
+use muster_core::id::{Generation, NodeId, Revision, ServiceName, SlotId, TaskName};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::slot::Slot;
@@ -40,6 +42,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long a host may be silent that is to tell what a service wrote last that is forgotten already.
 const LAST_LINES: Duration = Duration::from_secs(2);
+/// How long a host may be silent while it sends the past lines of an attempt.
+const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 /// How long whoever follows may take to hear that the agent stops.
 const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -61,9 +65,12 @@ impl Operations {
         }
         let state = self.state();
         // Another agent that has told a part asks for the rest, also of a service that was removed meanwhile.
-        let goes_on = request.local_only && !request.after.is_empty();
+        let goes_on = request.local_only && (!request.after.is_empty() || request.generation != 0);
         if !state.services.contains_key(&service) && !goes_on {
             return Err(Refusal::NoSuchService(service).into());
+        }
+        if request.run != 0 {
+            runs::check(&state, &service, request.run)?;
         }
         let task = if request.task.is_empty() {
             None
@@ -137,9 +144,17 @@ impl Hosts {
             placed.extend(slot.placements.iter().map(|p| p.node));
             placed.extend(slot.failures.iter().map(|f| f.node).filter(|_| slot.placements.is_empty()));
         }
+        placed.extend(last_run_node(state, service).filter(|_| placed.is_empty()));
         let askable = state.sessions.values().map(|session| session.node).chain([me]).collect();
         Self { placed, askable }
     }
+}
+
+/// The node of a job's latest attempt.
+fn last_run_node(state: &State, service: &ServiceName) -> Option<NodeId> {
+    let attempts = state.job(service)?.runs().filter_map(|run| run.attempts.last());
+    let latest = attempts.max_by_key(|attempt| attempt.generation)?;
+    state.node_named(latest.node.as_str()).map(|node| node.id)
 }
 
 #[derive(Clone)]
@@ -169,6 +184,9 @@ impl Reader {
     }
 
     async fn run(mut self, mut states: watch::Receiver<Arc<State>>) {
+        if self.request.run != 0 {
+            return self.read_run(states).await;
+        }
         // Of a stopped service there is nothing but its past. This is not asked again: who follows is not told amid a
         // failover, when nothing is placed, what was written long ago.
         let begins = self.request.after.is_empty() && !self.request.local_only;
@@ -276,11 +294,14 @@ impl Reader {
 
     /// Whose past is told of this host.
     fn past_here(&self) -> Past {
-        if self.request.all_hosts {
-            return Past::All;
-        }
         let state = self.handles.published.state.borrow().clone();
         let me = self.handles.me;
+        if self.request.all_hosts
+            || self.request.generation != 0
+            || last_run_node(&state, &self.service) == Some(me)
+        {
+            return Past::All;
+        }
         let is_here = |slot: &Slot| {
             let failed = slot.placements.is_empty() && slot.failures.iter().any(|f| f.node == me);
             failed || slot.placements.iter().any(|p| p.node == me)
@@ -296,17 +317,17 @@ impl Reader {
     /// Hands a line on; whether anybody still listens.
     async fn send(&self, line: v1::LogLine) -> bool {
         let Ok(permit) = self.out.reserve().await else { return false };
-        if self.request.follow {
+        if self.request.follow || self.request.generation != 0 {
             self.positions.lock().unwrap_or_else(PoisonError::into_inner).record(&line);
         }
         permit.send(Ok(line));
         true
     }
 
-    /// How many lines of the past are told. Since a time means all since then.
+    /// How many lines of the past are told. Since a time means all since then, and an attempt means all of its lines.
     fn tail(&self) -> Option<u32> {
         match self.request.tail {
-            0 if self.request.since_ms == 0 => Some(TAIL_LINES),
+            0 if self.request.since_ms == 0 && self.request.generation == 0 => Some(TAIL_LINES),
             0 => None,
             tail => Some(tail),
         }
@@ -321,7 +342,13 @@ impl Reader {
             tail: self.tail().and_then(|tail| usize::try_from(tail).ok()),
             since_ms: self.request.since_ms,
             follow: self.request.follow.then(|| self.removed.clone()),
+            attempt: Some(Generation(self.request.generation)).filter(|generation| generation.0 != 0),
         };
+        if query.attempt.is_some() {
+            for text in self.handles.agent.missing_logs(query.clone()).await {
+                self.send_notice(&self.handles.name, &text).await;
+            }
+        }
         let reader = self.clone();
         let mut lines = std::pin::pin!(self.handles.agent.read_logs(query, move || reader.past_here()));
         while let Some(line) = lines.next().await {
@@ -353,14 +380,21 @@ impl Reader {
             Ok(lines) => lines.map_err(|error| unreachable(&error.message()))?,
             Err(_) => return Err(unreachable("no response")),
         };
+        // An attempt is read to its end before the next one, so a host that has stopped responding must not hold it up.
+        let is_limited = self.request.generation != 0 && !self.request.follow;
         let silent = || async {
+            if is_limited {
+                tokio::time::sleep(SILENCE_LIMIT).await;
+                return Err(unreachable("no response"));
+            }
             self.removed.cancelled().await;
             tokio::time::sleep(LAST_LINES).await;
+            Ok(())
         };
         loop {
             let message = tokio::select! {
                 message = lines.try_next() => message,
-                () = silent() => return Ok(()),
+                ended = silent() => return ended,
             };
             match message {
                 Ok(Some(line)) => {

@@ -2,6 +2,7 @@
 //! reads no clock and performs no I/O; the reconcile loop supplies the inputs and executes the steps. The core's life
 //! cycle makes the decisions, and this module combines them with the guard, its lease and the state.
 
+mod attempt;
 mod drain;
 mod life;
 mod role;
@@ -183,6 +184,7 @@ impl Instance {
         let Some(index) = life.index_of(task) else { return };
         // Either comes only once it is cleaned up.
         self.unclean = None;
+        life.attempt.invalidate();
         match event {
             Event::TaskStarted { pid, .. } => life.started(index, Some(*pid), now),
             Event::TaskExited { how, at_boottime_ns, killed, .. } => {
@@ -256,7 +258,8 @@ impl Instance {
     /// Has those of its tasks checked that are to be healthy now.
     pub fn watch_health(&self, checks: &mut HealthChecks) {
         let Some(life) = &self.life else { return };
-        let is_wanted = self.placed_now().is_some_and(|placed| !placed.is_revoked) && life.given_up.is_none();
+        let is_service = |placed: &Placed| !placed.is_revoked && placed.spec.job.is_none();
+        let is_wanted = self.placed_now().is_some_and(is_service) && life.given_up.is_none();
         for ((task, known), state) in life.spec.tasks.iter().zip(&life.tasks).zip(life.cycle.tasks()) {
             let id = TaskId { slot: self.slot.clone(), task: task.name.clone() };
             match (checks.spec_of(task), state) {
@@ -278,7 +281,7 @@ impl Instance {
     pub fn report(&mut self, node: NodeId) -> Option<Report> {
         let life = self.life.as_ref()?;
         let placed = self.placed_now()?.clone();
-        if life.is_revoked {
+        if life.is_revoked || life.attempt.cause.is_some() {
             if self.told_stopped.replace(placed.generation) == Some(placed.generation) {
                 return None;
             }
@@ -294,7 +297,7 @@ impl Instance {
                 session: placed.session,
                 generation: placed.generation,
                 guard_boot: self.guard_boot,
-                why,
+                why: life.attempt.cause.clone().unwrap_or(why),
             }));
         }
         let restarted_for = life.restarted_for.clone();

@@ -12,13 +12,14 @@
 //! Nothing in the loop waits for the guard, the disk or the cluster, so a step starts as soon as its cause is known.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::{Generation, NodeId, NodeName, Revision, SlotId};
 use muster_core::promotion;
 use muster_core::state::State;
-use muster_guard::protocol::{Event, Request, TaskReport, Welcome};
+use muster_guard::protocol::{Event, Reply, Request, TaskReport, Welcome};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -32,7 +33,8 @@ use super::report::{Report, Reporter};
 use super::unclean::Unclean;
 use super::view::GuardView;
 use crate::driver::{Driver, DriverError, TaskId};
-use crate::guard_link::{GuardLink, LinkEvent};
+use crate::guard_link::{GuardError, GuardLink, LinkEvent};
+use crate::task_logs;
 use muster_base::clock;
 
 /// Changes of health that the loop has not looked at; watchers wait when it is full.
@@ -40,6 +42,7 @@ pub(super) const HEALTH_REPORTS_MAX: usize = 256;
 /// The guard answers a revocation only when nothing of the slot runs; a task stuck in the kernel delays that.
 const REVOKE_TIME: Duration = Duration::from_secs(30);
 const FORGET_TIME: Duration = Duration::from_secs(5);
+const RECORD_TIME: Duration = Duration::from_secs(5);
 
 /// What the loop works with.
 pub(super) struct Reconciler {
@@ -64,6 +67,7 @@ pub(super) struct Reconciler {
     pub links: Links,
     pub replica_reports: mpsc::Receiver<(Runner, promotion::Report)>,
     pub drainer: Drainer,
+    pub data_dir: PathBuf,
 }
 
 impl Reconciler {
@@ -242,6 +246,9 @@ impl Reconciler {
 
     fn begin(&mut self, slot: SlotId, generation: Generation, step: Step) {
         let (driver, guard, paths) = (Arc::clone(&self.driver), self.guard.clone(), self.paths.clone());
+        if matches!(step, Step::RevokeAttempt) {
+            prune_logs(&self.data_dir, &slot);
+        }
         self.steps.spawn(async move {
             let result = perform(&slot, generation, step, driver.as_ref(), &guard, &paths).await;
             (slot, generation, result)
@@ -302,7 +309,30 @@ async fn perform(
             }
             StepResult::Revoke(result)
         }
+        Step::Attempt(order) => {
+            StepResult::Attempt(match guard.call(Request::Attempt(order), RECORD_TIME).await {
+                Ok(Reply::Attempt(record)) => Ok(record),
+                Ok(_) => Err(GuardError::Unexpected),
+                Err(error) => Err(error),
+            })
+        }
+        Step::RevokeAttempt => {
+            let request = Request::Revoke { slot: slot.clone(), generation };
+            StepResult::RevokeAttempt(guard.order(request, REVOKE_TIME).await)
+        }
     }
+}
+
+/// Deletes the logs of a job's old attempts. Nothing waits for the disk.
+fn prune_logs(data_dir: &Path, slot: &SlotId) {
+    let (directory, slot) = (task_logs::log_dir(data_dir, slot), slot.clone());
+    tokio::spawn(async move {
+        if let Ok(Err(error)) =
+            muster_base::blocking::run(move || task_logs::attempts::prune(&directory)).await
+        {
+            tracing::warn!(instance = %slot, %error, "cannot delete the logs of old runs");
+        }
+    });
 }
 
 async fn sleep_until(wake: Option<Instant>) {

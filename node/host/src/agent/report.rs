@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use muster_core::command::{Command, Observation, StopCause, Stopped};
 use muster_core::id::SlotId;
+use muster_core::state::job::RunResult;
 use muster_core::state::slot::InstanceState;
 use tokio::sync::Notify;
 
@@ -43,13 +44,14 @@ impl Report {
         let (instance, generation, state, reason) = match self {
             Self::Observed(seen) => (&seen.slot, seen.generation, seen.state, seen.message.as_deref()),
             Self::Stopped(Stopped { slot, generation, why, .. }) => match why {
-                StopCause::Revoked | StopCause::Finished(_) => {
+                StopCause::Revoked => (slot, *generation, InstanceState::Stopped, None),
+                StopCause::Finished(result) if result.message.is_empty() => {
                     (slot, *generation, InstanceState::Stopped, None)
                 }
                 StopCause::Killed { message } => {
                     (slot, *generation, InstanceState::Stopped, Some(message.as_str()))
                 }
-                StopCause::Failed { message } => {
+                StopCause::Failed { message } | StopCause::Finished(RunResult { message, .. }) => {
                     (slot, *generation, InstanceState::Failed, Some(message.as_str()))
                 }
             },

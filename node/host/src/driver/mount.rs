@@ -98,6 +98,7 @@ mod tests {
                 stop_timeout: Duration::ZERO,
                 spec: task.clone(),
                 service: Arc::clone(service),
+                run: None,
             };
             work(held, &order, Path::new("muster"))
         })

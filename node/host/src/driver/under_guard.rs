@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use muster_core::calendar::UtcTime;
 use muster_core::spec;
 use muster_guard::protocol::{self as guard, EnvText, ExitHow, LogLines, LogSpec, Refusal, Reply, Request};
 use nix::errno::Errno;
@@ -21,7 +22,7 @@ use super::{
     exec, mount, ocf, replica, unit, vip,
 };
 use crate::guard_link::{GuardError, GuardLink};
-use crate::task_logs::log_dir;
+use crate::task_logs::{LOG_BYTES_MAX, LOG_FILES_KEPT, attempts, log_dir};
 use muster_base::clock;
 
 /// A start may have to read a program from a slow disk.
@@ -35,9 +36,6 @@ pub(super) const HEEDS_ALL: u32 = 3;
 pub(super) const HOLDS: u32 = 4;
 /// On top of a check's own timeout.
 const CHECK_SLACK: Duration = Duration::from_secs(2);
-/// A task's log is rotated at this size, and so many rotated files are kept.
-const LOG_BYTES_MAX: u64 = 16 << 20;
-const LOG_FILES_KEPT: u32 = 4;
 /// `info`: nobody knows what a line means.
 const JOURNAL_PRIORITY: &str = "6";
 const BASE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -175,7 +173,8 @@ impl UnderGuard {
             Some(role) => replica::with_role(work, role, order, &self.muster)?,
             None => work,
         };
-        let file = log_dir(&self.logs.data_dir, &order.id.slot).join(format!("{}.log", order.id.task));
+        let name = attempts::file_name(&order.id.task, order.run.map(|_| order.generation));
+        let file = log_dir(&self.logs.data_dir, &order.id.slot).join(name);
         let log =
             LogSpec { path: file.display().to_string(), max_bytes: LOG_BYTES_MAX, keep: LOG_FILES_KEPT };
         Ok(guard::TaskSpec {
@@ -315,6 +314,12 @@ pub(super) fn environment(
         ("MUSTER_SESSION", order.session.to_string()),
     ];
     env.extend(own.map(|(k, v)| (k.to_owned(), v.into())));
+    if let Some(run) = order.run {
+        let scheduled = run.scheduled.map(|at| UtcTime(at.0).to_string().replace(".000Z", "Z"));
+        let of_run = [("MUSTER_RUN", run.id.to_string()), ("MUSTER_RUN_ATTEMPT", run.attempt.to_string())];
+        let of_run = of_run.into_iter().chain(scheduled.map(|at| ("MUSTER_RUN_SCHEDULED", at)));
+        env.extend(of_run.map(|(k, v)| (k.to_owned(), v.into())));
+    }
     env
 }
 
@@ -328,6 +333,7 @@ pub(super) fn refused(error: GuardError, other: impl FnOnce(Refusal) -> DriverEr
             | Refusal::KilledAtStart
             | Refusal::Stopping => DriverError::NoLease,
             Refusal::GenerationRevoked { revoked } => DriverError::Revoked(revoked),
+            Refusal::Spent { generation } => DriverError::Revoked(generation),
             Refusal::SlotBusy { running } => DriverError::Busy(running),
             Refusal::NoSuchTask => DriverError::NotRunning,
             refusal => other(refusal),
@@ -347,7 +353,7 @@ fn check_cause(refusal: Refusal) -> Cause {
     }
 }
 
-fn cause_of(refusal: Refusal, node: muster_core::id::NodeName) -> Cause {
+pub(crate) fn cause_of(refusal: Refusal, node: muster_core::id::NodeName) -> Cause {
     match refusal {
         Refusal::CommandNotFound { path } if path.contains('/') => Cause::NoSuchProgram(path),
         Refusal::CommandNotFound { path } => Cause::NotInPath(path),

@@ -2,24 +2,23 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::path::PathBuf;
 
-use super::task_log::{oldest, open_if_there, rotated};
+use super::task_log::open_if_there;
 
 const BLOCK_BYTES: u64 = 64 * 1024;
 
-/// The file's age and the offset in it at which the last `lines` lines begin.
-pub(super) fn position(path: &Path, lines: usize) -> io::Result<(u32, u64)> {
-    let last = oldest(path);
+/// The file and the offset in it at which the last `lines` lines begin; `None` if there are fewer. `files`: newest first.
+pub(super) fn position(files: &[PathBuf], lines: usize) -> io::Result<Option<(usize, u64)>> {
     let mut missing = lines;
-    for index in 0..=last {
-        let Some(mut file) = open_if_there(&rotated(path, index))? else { continue };
+    for (index, path) in files.iter().enumerate() {
+        let Some(mut file) = open_if_there(path)? else { continue };
         match start_of_last(&mut file, missing)? {
-            Found::At(offset) => return Ok((index, offset)),
+            Found::At(offset) => return Ok(Some((index, offset))),
             Found::Only(found) => missing -= found,
         }
     }
-    Ok((last, 0))
+    Ok(None)
 }
 
 enum Found {

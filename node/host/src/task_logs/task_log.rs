@@ -6,7 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::tail;
+use muster_core::id::{Generation, TaskName};
+
+use super::{attempts, tail};
 
 /// Read at once from one file, so that many followers share the machine.
 const READ_BYTES_MAX: usize = 256 * 1024;
@@ -28,6 +30,10 @@ pub(super) struct TaskLog {
     current: Option<Opened>,
     /// The beginning of a line whose end was not written yet.
     partial: Vec<u8>,
+    /// When the file was made with which reading began.
+    began: Option<SystemTime>,
+    /// Nothing is read.
+    is_skipped: bool,
 }
 
 struct Opened {
@@ -37,6 +43,8 @@ struct Opened {
     born: Option<SystemTime>,
     /// Where `partial` begins in it; below 0 when that began in the file before.
     begin: i64,
+    /// The attempt of a job that wrote it.
+    attempt: Option<Generation>,
 }
 
 impl Opened {
@@ -45,7 +53,8 @@ impl Opened {
         file.seek(SeekFrom::Start(offset))?;
         let metadata = file.metadata()?;
         let (number, born) = (number_of(&metadata), metadata.created().ok());
-        Ok(Some(Self { file, number, born, begin: i64::try_from(offset).unwrap_or(i64::MAX) }))
+        let (begin, attempt) = (i64::try_from(offset).unwrap_or(i64::MAX), attempts::attempt_of(path));
+        Ok(Some(Self { file, number, born, begin, attempt }))
     }
 
     fn position(&self, consumed: usize) -> Position {
@@ -57,24 +66,43 @@ impl Opened {
 impl TaskLog {
     /// Begins at the last `tail` lines, or at the oldest line that is kept.
     pub fn open(path: PathBuf, tail: Option<usize>) -> io::Result<Self> {
-        let (index, offset) = match tail {
-            Some(lines) => tail::position(&path, lines)?,
-            None => (oldest(&path), 0),
-        };
-        let current = Opened::open(&rotated(&path, index), offset)?;
-        Ok(Self { path, current, partial: Vec::new() })
+        let files = files(&path)?;
+        let start = tail.map(|lines| tail::position(&files, lines)).transpose()?.flatten();
+        Self::at(path, &files, start)
     }
 
     /// Goes on behind a line; at the oldest line that is kept when that one is not.
     pub fn resume(path: PathBuf, behind: Position) -> io::Result<Self> {
-        let is_it = |index: &u32| {
-            let found = rotated(&path, *index).metadata();
-            found.is_ok_and(|found| number_of(&found) == behind.file && found.len() >= behind.offset)
+        let files = files(&path)?;
+        let start = files.iter().position(|file| holds(file, behind)).map(|index| (index, behind.offset));
+        Self::at(path, &files, start)
+    }
+
+    /// Begins at an offset in one of the files, or at the oldest line.
+    fn at(path: PathBuf, files: &[PathBuf], start: Option<(usize, u64)>) -> io::Result<Self> {
+        let current = match start {
+            Some((index, offset)) => Opened::open(&files[index], offset)?,
+            None => open_oldest(files)?,
         };
-        let last = oldest(&path);
-        let (index, offset) = (0..=last).find(is_it).map_or((last, 0), |index| (index, behind.offset));
-        let current = Opened::open(&rotated(&path, index), offset)?;
-        Ok(Self { path, current, partial: Vec::new() })
+        let began = current.as_ref().and_then(|current| current.born);
+        Ok(Self { path, current, partial: Vec::new(), began, is_skipped: false })
+    }
+
+    /// Whether this log of an attempt precedes the attempt in which a position of the same task lies.
+    pub fn is_before(&self, task: &TaskName, position: Position) -> io::Result<bool> {
+        let own = attempts::attempt_of(&self.path);
+        let all = files(&self.path.with_file_name(attempts::file_name(task, None)))?;
+        Ok(all.iter().any(|file| attempts::attempt_of(file) > own && holds(file, position)))
+    }
+
+    /// Reads nothing from now on.
+    pub fn skip(&mut self) {
+        (self.current, self.is_skipped) = (None, true);
+    }
+
+    /// When the file was made with which reading began, where the file system tells it.
+    pub fn began(&self) -> Option<SystemTime> {
+        self.began
     }
 
     /// Where it is.
@@ -85,8 +113,8 @@ impl TaskLog {
     /// Hands out whole lines, up to a limit; with `to_the_end` also a last one without its end. Tells whether
     /// there is more to read.
     pub fn read(&mut self, to_the_end: bool, mut line: impl FnMut(&[u8], Position)) -> io::Result<bool> {
-        if self.current.is_none() {
-            self.current = Opened::open(&rotated(&self.path, oldest(&self.path)), 0)?;
+        if self.current.is_none() && !self.is_skipped {
+            self.current = open_oldest(&files(&self.path)?)?;
         }
         let Some(current) = &mut self.current else { return Ok(false) };
         // Looked up before the read: whatever the file holds after it was rotated away is all it will hold.
@@ -96,16 +124,17 @@ impl TaskLog {
         if read == READ_BYTES_MAX {
             return Ok(true);
         }
-        if let Some(newer) = newer {
-            let begin = -i64::try_from(self.partial.len()).unwrap_or(0);
-            self.current = Some(Opened { begin, ..newer });
-            return Ok(true);
-        }
-        if to_the_end && !self.partial.is_empty() {
+        // A line does not continue in the next attempt.
+        let is_end = newer.as_ref().map_or(to_the_end, |newer| newer.attempt != current.attempt);
+        if is_end && !self.partial.is_empty() {
             let end = current.position(self.partial.len());
+            current.begin = i64::try_from(end.offset).unwrap_or(i64::MAX);
             line(&std::mem::take(&mut self.partial), end);
         }
-        Ok(false)
+        let Some(newer) = newer else { return Ok(false) };
+        let begin = -i64::try_from(self.partial.len()).unwrap_or(0);
+        self.current = Some(Opened { begin, ..newer });
+        Ok(true)
     }
 }
 
@@ -147,6 +176,23 @@ pub(super) fn oldest(path: &Path) -> u32 {
     (1..).find(|index| !rotated(path, *index).exists()).map_or(0, |missing| missing - 1)
 }
 
+/// The files of a log, newest first. The newest one may not exist yet.
+fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = attempts::logs_with(path)?;
+    if logs.len() > 1 {
+        logs.retain(|log| log.exists());
+    }
+    Ok(logs.iter().flat_map(|log| (0..=oldest(log)).map(|index| rotated(log, index))).collect())
+}
+
+fn open_oldest(files: &[PathBuf]) -> io::Result<Option<Opened>> {
+    files.last().map_or(Ok(None), |file| Opened::open(file, 0))
+}
+
+fn holds(file: &Path, position: Position) -> bool {
+    file.metadata().is_ok_and(|found| number_of(&found) == position.file && found.len() >= position.offset)
+}
+
 pub(super) fn open_if_there(path: &Path) -> io::Result<Option<File>> {
     match File::open(path) {
         Ok(file) => Ok(Some(file)),
@@ -157,21 +203,20 @@ pub(super) fn open_if_there(path: &Path) -> io::Result<Option<File>> {
 
 /// The file that follows `file`, when `file` was rotated away.
 fn newer_than(current: &Opened, path: &Path) -> io::Result<Option<Opened>> {
-    let is_own =
-        |index: &u32| rotated(path, *index).metadata().is_ok_and(|m| number_of(&m) == current.number);
-    let last = oldest(path);
-    match (0..=last).find(is_own) {
-        Some(0) => Ok(None),
-        Some(index) => Opened::open(&rotated(path, index - 1), 0),
+    let files = files(path)?;
+    let is_own = |file: &PathBuf| file.metadata().is_ok_and(|found| number_of(&found) == current.number);
+    let newer = match files.iter().position(is_own) {
+        Some(index) => files[..index].last(),
         // Rotated away for good while nobody looked, or removed or renamed by somebody: go on with the oldest that is
         // left and was made later.
         None => {
-            let born = |index: u32| rotated(path, index).metadata().and_then(|found| found.created()).ok();
-            let is_later = |index: &u32| born(*index).zip(current.born).is_none_or(|(it, own)| it > own);
+            let born = |file: &Path| file.metadata().and_then(|found| found.created()).ok();
+            let is_later = |file: &&PathBuf| born(file).zip(current.born).is_none_or(|(it, own)| it > own);
             // Files that are made within one tick of the kernel's clock have the same time.
-            Opened::open(&rotated(path, (1..=last).rev().find(is_later).unwrap_or(0)), 0)
+            files.iter().rev().find(is_later).or(files.first())
         }
-    }
+    };
+    newer.map_or(Ok(None), |file| Opened::open(file, 0))
 }
 
 #[cfg(test)]

@@ -39,8 +39,16 @@ impl Logs {
         follow: Option<CancellationToken>,
     ) -> impl Stream<Item = String> + use<> {
         let service = ServiceName::new("web").unwrap();
-        let query =
-            LogQuery { service, index: None, task: None, after: BTreeMap::new(), tail, since_ms: 0, follow };
+        let query = LogQuery {
+            service,
+            index: None,
+            task: None,
+            after: BTreeMap::new(),
+            tail,
+            since_ms: 0,
+            follow,
+            attempt: None,
+        };
         read_logs(self.dir.path(), query, || Past::Of([0].into())).map(|line| line.unwrap().line)
     }
 
@@ -96,7 +104,7 @@ async fn one_task_is_read_alone_and_what_never_ran_here_says_nothing() {
     let read = |service: &str, task: &str| {
         let (service, task) = (ServiceName::new(service).unwrap(), TaskName::new(task).ok());
         let (index, after, tail) = (None, BTreeMap::new(), None);
-        let query = LogQuery { service, index, task, after, tail, since_ms: 0, follow: None };
+        let query = LogQuery { service, index, task, after, tail, since_ms: 0, follow: None, attempt: None };
         read_logs(logs.dir.path(), query, || Past::All).map(|line| line.unwrap().line).collect::<Vec<_>>()
     };
     assert_eq!(
@@ -116,7 +124,8 @@ async fn a_line_of_two_files_ends_in_the_second_one() {
     let read = |after: Option<Position>| {
         let after = after.map(|end| ((0, TaskName::new("server").unwrap()), end)).into_iter().collect();
         let (service, index, task) = (ServiceName::new("web").unwrap(), None, None);
-        let query = LogQuery { service, index, task, after, tail: None, since_ms: 0, follow: None };
+        let query =
+            LogQuery { service, index, task, after, tail: None, since_ms: 0, follow: None, attempt: None };
         read_logs(logs.dir.path(), query, || Past::All).map(|line| line.unwrap()).collect::<Vec<_>>()
     };
     let lines = read(None).await;
@@ -178,7 +187,16 @@ async fn lines_have_their_times_and_can_be_told_since_one() {
     let service = ServiceName::new("web").unwrap();
     let read = |since_ms| {
         let (service, after) = (service.clone(), BTreeMap::new());
-        let query = LogQuery { service, index: None, task: None, after, tail: None, since_ms, follow: None };
+        let query = LogQuery {
+            service,
+            index: None,
+            task: None,
+            after,
+            tail: None,
+            since_ms,
+            follow: None,
+            attempt: None,
+        };
         let lines = read_logs(logs.dir.path(), query, || Past::All).map(|line| line.unwrap());
         lines.map(|line| (line.time_ms, line.line)).collect::<Vec<_>>()
     };
@@ -201,6 +219,7 @@ async fn a_line_without_end_is_cut() {
 /// What somebody asks who follows a service from its last ten lines on.
 fn following() -> LogQuery {
     LogQuery {
+        attempt: None,
         service: ServiceName::new("web").unwrap(),
         index: None,
         task: None,
@@ -236,7 +255,16 @@ async fn the_past_of_all_is_told_although_none_is_placed_here() {
     let service = ServiceName::new("web").unwrap();
     let query = |past: Past, index| {
         let (service, after) = (service.clone(), BTreeMap::new());
-        let query = LogQuery { service, index, task: None, after, tail: None, since_ms: 0, follow: None };
+        let query = LogQuery {
+            service,
+            index,
+            task: None,
+            after,
+            tail: None,
+            since_ms: 0,
+            follow: None,
+            attempt: None,
+        };
         read_logs(logs.dir.path(), query, move || past).map(|line| line.unwrap().line).collect::<Vec<_>>()
     };
     assert_eq!(query(Past::Of(BTreeSet::new()), None).await, Vec::<String>::new());
@@ -253,8 +281,16 @@ async fn a_stream_goes_on_where_another_one_broke_off() {
     let read = |after: Option<Position>| {
         let after = after.into_iter().map(|position| (key.clone(), position)).collect();
         let service = service.clone();
-        let query =
-            LogQuery { service, index: None, task: None, after, tail: Some(2), since_ms: 0, follow: None };
+        let query = LogQuery {
+            service,
+            index: None,
+            task: None,
+            after,
+            tail: Some(2),
+            since_ms: 0,
+            follow: None,
+            attempt: None,
+        };
         let lines = read_logs(logs.dir.path(), query, || Past::Of([0].into()));
         lines.map(|line| line.unwrap()).collect::<Vec<_>>()
     };

@@ -211,6 +211,7 @@ impl Keeper {
             stop_timeout: Duration::ZERO,
             spec: service.tasks.iter().find(|task| task.name == self.id.task)?.clone(),
             service,
+            run: None,
         })
     }
 

@@ -11,6 +11,7 @@ use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
 use tokio::time::Instant;
 
+use super::attempt::Attempt;
 use super::drain::Drain;
 use crate::driver::under_guard::reason;
 
@@ -42,6 +43,8 @@ pub(super) struct Life {
     pub is_revoked: bool,
     /// The draining of its connections before a planned stop.
     pub drain: Drain,
+    /// Used in place of `cycle` while it is the placement of a job.
+    pub attempt: Attempt,
     /// `spec` is made up: the guard was heard before the state that declares and places it.
     is_leftover: bool,
     /// Where the life cycle's clock begins.
@@ -85,6 +88,7 @@ impl Life {
             given_up: None,
             is_revoked: false,
             drain: Drain::NotStarted,
+            attempt: Attempt::default(),
             is_leftover: false,
             origin: now,
         }
@@ -137,6 +141,7 @@ impl Life {
 
     /// Brings what is known in line with what a newly connected guard has.
     pub fn compare(&mut self, reports: &[TaskReport], now: Instant) {
+        self.attempt.invalidate();
         for task in 0..self.spec.tasks.len() {
             let name = &self.spec.tasks[task].name;
             let report = reports.iter().find(|r| r.task == *name && r.generation == self.generation);
@@ -362,7 +367,8 @@ fn leftover_spec(
         task.unwrap_or_else(|| TaskSpec::new(report.task.clone(), Driver::Exec(ExecSpec::default())))
     });
     let others = known.iter().filter(|task| reports.iter().all(|report| report.task != task.name));
-    let tasks = reported.chain(others.cloned()).collect();
+    // The reverse of the order in which they were started suits any dependencies.
+    let tasks = reported.chain(others.cloned()).map(|task| TaskSpec { after: None, ..task }).collect();
     Arc::new(match declared {
         Some(declared) => ServiceSpec { tasks, ..ServiceSpec::clone(declared) },
         None => ServiceSpec::with_defaults(service.clone(), Mode::Exclusive, tasks),

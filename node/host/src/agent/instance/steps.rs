@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use muster_core::id::{Generation, NodeName, SessionId, TaskName};
-use muster_core::lifecycle::{Action, Desired, Exit, Happened, Report as Seen};
+use muster_core::lifecycle::{Action, Desired, Exit, Happened, Order, Report as Seen};
 use muster_core::spec::HostPath;
 use muster_core::state::slot::InstanceState;
+use muster_guard::protocol::{AttemptOrder, AttemptRecord};
 use tokio::time::Instant;
 
 use super::Instance;
@@ -15,11 +16,11 @@ use crate::driver::{DriverError, LookError, StartOrder, TaskId};
 use crate::guard_link::GuardError;
 
 /// A refusal that has to do with the moment is asked again after this time.
-const SOON: Duration = Duration::from_millis(50);
-/// How long a task waits for a path before it counts as failed: the first one only in an update, which fails with it.
-const PATH_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const SOON: Duration = Duration::from_millis(50);
+/// How long a task waits for a path before it counts as failed: one without dependencies only in an update, which fails with it.
+pub(super) const PATH_PATIENCE: Duration = Duration::from_secs(60);
 /// What the guard could not make sense of is not asked again at once.
-const LATER: Duration = Duration::from_secs(1);
+pub(super) const LATER: Duration = Duration::from_secs(1);
 
 /// What the loop is to do for a slot.
 #[derive(Debug)]
@@ -45,6 +46,10 @@ pub(in crate::agent) enum Step {
     Explain { task: TaskName, description: String },
     /// End what is left of the slot up to the generation, for good (R10).
     Revoke,
+    /// Open, read or end the guard's record of an attempt (R23).
+    Attempt(AttemptOrder),
+    /// Like [`Self::Revoke`], but the guard keeps the record.
+    RevokeAttempt,
 }
 
 /// What came of a step.
@@ -55,6 +60,8 @@ pub(in crate::agent) enum StepResult {
     /// The description of the exit status, without and with the cause.
     Explain(TaskName, Option<(String, String)>),
     Revoke(Result<(), GuardError>),
+    Attempt(Result<AttemptRecord, GuardError>),
+    RevokeAttempt(Result<(), GuardError>),
 }
 
 impl Instance {
@@ -96,6 +103,9 @@ impl Instance {
             None if life.generation.0 > self.wanted.judged_at.0 => return Next::Wait,
             Some(_) | None => false,
         };
+        if self.is_attempt() {
+            return self.advance_attempt(now, view, node);
+        }
         if !run && let Some(at) = self.drain(now, view) {
             self.wake = Some(at);
             return Next::Wait;
@@ -165,13 +175,19 @@ impl Instance {
         }
     }
 
-    fn begin(&mut self, step: Step) -> Next {
+    pub(super) fn begin(&mut self, step: Step) -> Next {
         let Some(life) = &self.life else { return Next::Wait };
         self.is_busy = true;
         Next::Do(life.generation, step)
     }
 
-    fn begin_start(&mut self, task: usize, now: Instant, view: &GuardView, node: &NodeName) -> Next {
+    pub(super) fn begin_start(
+        &mut self,
+        task: usize,
+        now: Instant,
+        view: &GuardView,
+        node: &NodeName,
+    ) -> Next {
         let is_primary = self.open_primary().is_some_and(|session| view.valid_session() == Some(session));
         let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
         if life.spec.tasks[task].only_primary && !is_primary {
@@ -203,6 +219,7 @@ impl Instance {
             stop_timeout: life.spec.stop_timeout,
             spec: spec.clone(),
             service: life.spec.clone(),
+            run: placed.run,
         };
         self.begin(Step::Start(Box::new(order)))
     }
@@ -210,13 +227,20 @@ impl Instance {
     /// Takes in what came of a step.
     pub fn take_result(&mut self, generation: Generation, result: StepResult, now: Instant) {
         (self.is_busy, self.is_starting_database) = (false, false);
+        let is_attempt = self.is_attempt();
         let Some(life) = self.life.as_mut().filter(|life| life.generation == generation) else { return };
+        if matches!(result, StepResult::Start(..)) {
+            life.attempt.invalidate();
+        }
         match result {
             StepResult::Start(task, Ok(())) => {
                 self.waits_since = None;
                 if let Some(index) = life.index_of(&task) {
                     life.on(Happened::Started(index), now);
                 }
+            }
+            StepResult::Start(task, Err(error)) if is_attempt => {
+                self.take_attempt_start_error(&task, error, now)
             }
             StepResult::Start(task, Err(error)) => self.take_start_error(&task, error, now),
             StepResult::Stop(_, Ok(())) => {}
@@ -236,7 +260,9 @@ impl Instance {
                 }
             }
             StepResult::Revoke(Ok(())) => life.is_revoked = true,
-            StepResult::Revoke(Err(error)) => {
+            StepResult::Attempt(answer) => self.take_record(answer, now),
+            StepResult::RevokeAttempt(Ok(())) => life.attempt.is_revoked = true,
+            StepResult::Revoke(Err(error)) | StepResult::RevokeAttempt(Err(error)) => {
                 tracing::warn!(instance = %self.slot, "generation {generation} is not revoked yet: {error}");
                 self.retry_at = Some(now + SOON);
             }
@@ -272,10 +298,11 @@ impl Instance {
             }
             DriverError::NoPath(why) => {
                 let since = *self.waits_since.get_or_insert(now);
-                // Where its first task can start an instance may go elsewhere. A later one may wait for the work of another.
+                // An instance may go elsewhere if a task without dependencies can start there. Another task may wait for the work of another.
                 // Failing would not bring a network back, and would stop the earlier tasks.
                 let is_network = matches!(why, LookError::Missing(HostPath::Vip(_)));
-                if ((index > 0 && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
+                let has_dependencies = Order::of(&life.spec).dependencies(index).next().is_some();
+                if ((has_dependencies && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
                     self.waits_since = None;
                     let exit = Exit::NotStarted(format!("its host did not become ready: {why}"));
                     return life.on(Happened::Exited(index, exit), now);
@@ -291,7 +318,7 @@ impl Instance {
     }
 
     /// Tells what a start waits for, and has it tried again.
-    fn wait(&mut self, message: String, now: Instant) {
+    pub(super) fn wait(&mut self, message: String, now: Instant) {
         // The life cycle has nothing to say of a task that was not started yet.
         let restarts = self.life.as_ref().map_or(0, |life| life.cycle.restart_count());
         if self.seen.as_ref().is_none_or(|seen| seen.message.as_ref() != Some(&message)) {

@@ -73,6 +73,7 @@ fn placed(spec: ServiceSpec) -> Wanted {
         spec: spec.clone(),
         recorded: Some(recorded),
         primary: None,
+        run: None,
     };
     Wanted { judged_at: Revision(50), placed: Some(placed), declared: Some(spec), ..Wanted::default() }
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_base::task::RunContext;
 use muster_core::id::{Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
 use muster_core::state::State;
@@ -49,6 +50,8 @@ pub(in crate::agent) struct Placed {
     pub recorded: Option<Observed>,
     /// Set if it is the primary of a promotable service.
     pub primary: Option<PrimaryRole>,
+    /// Set if it is an attempt of a job.
+    pub run: Option<RunContext>,
 }
 
 /// The primary role of a placement.
@@ -73,6 +76,11 @@ impl Wanted {
             on_trial: placement.on_trial,
             spec: mount::with_holders(&service.version_of(placement).resolved()),
             recorded: placement.session.map(|_| placement.observed.clone()),
+            run: service.job.as_ref().and_then(|job| job.current()).map(|run| RunContext {
+                id: run.id,
+                attempt: run.attempts.len(),
+                scheduled: run.tick.map(|tick| tick.at),
+            }),
             primary: state.replica_sets.get(&slot.service).and_then(|set| {
                 let primary = set
                     .primary()

@@ -32,6 +32,7 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
         stop_timeout: Duration::from_secs(1),
         spec,
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, tasks)),
+        run: None,
     }
 }
 

@@ -53,6 +53,7 @@ fn order_of(exec: ExecSpec) -> StartOrder {
         stop_timeout: Duration::from_secs(1),
         spec: task.clone(),
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, vec![task])),
+        run: None,
     }
 }
 

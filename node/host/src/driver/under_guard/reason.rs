@@ -56,6 +56,7 @@ pub(super) async fn explain(data_dir: &Path, id: TaskId, description: &str) -> O
         tail: Some(LINES),
         since_ms: 0,
         follow: None,
+        attempt: None,
     };
     let lines = read_logs(data_dir, query, || Past::All).filter_map(|line| async { Some(line.ok()?.line) });
     let lines: Vec<String> = tokio::time::timeout(READ_TIME, lines.collect()).await.ok()?;

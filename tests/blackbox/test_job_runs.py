@@ -27,7 +27,7 @@ def task(name: str, script: str, keys: str = "", exec_keys: str = "") -> str:
     command = json.dumps(["/bin/sh", "-c", PRELUDE + script])
     return (
         f'[[service.task]]\nname = "{name}"\n{keys}\n'
-        f'[service.task.exec]\ncommand = {command}\nenv = {{ D = "@D@" }}\n{exec_keys}\n'
+        f'[service.task.exec]\ncommand = {command}\nenv.D = "@D@"\n{exec_keys}\n'
     )
 
 
@@ -46,7 +46,10 @@ class Job:
 
     def finished(self) -> list[Any]:
         history = self.cluster.ctl("job", "history", self.name)["history"]
-        return sorted((entry["run"] for entry in history if entry["kind"] == "run"), key=lambda run: run["id"])
+        return sorted(
+            (entry["run"] for entry in history if entry["kind"] == "run" and entry["run"]["ended"]),
+            key=lambda run: run["id"],
+        )
 
     def result(self, number: int) -> Any:
         return wait_for(lambda: next((run for run in self.finished() if run["id"] == number), None), "the run's end")
@@ -134,8 +137,8 @@ def test_secrets_files_and_mounts(cluster: Cluster) -> None:
     cluster.run("secret", "create", "job-token", input="s3cret")
     mounts = 'mounts = [{ path = "@D@/scratch", type = "tmpfs" }]'
     script = 'echo "$TOKEN-$(cat $MUSTER_FILES/note)" > $D/scratch/result'
-    writer = task("write", script, mounts, 'secrets = { TOKEN = "job-token" }')
-    writer += '[[service.task.file]]\npath = "note"\ncontent = "text"\n'
+    writer = task("write", script, mounts, 'env.TOKEN = { secret = "job-token" }')
+    writer += '[[service.task.files]]\npath = "note"\ncontent = "text"\n'
     job = Job(cluster, "equipped", writer, task("read", 'mark "$(cat $D/scratch/result)"', mounts))
     (job.dir / "scratch").mkdir(exist_ok=True)
     assert [job.run()["state"] for _ in range(2)] == ["succeeded"] * 2
@@ -310,7 +313,7 @@ def test_a_shutdown_of_the_guard_stops_the_run_in_order(cluster: Cluster) -> Non
 def test_a_run_finishes_on_a_node_in_maintenance_or_being_drained(cluster: Cluster) -> None:
     for name, begin, end in (
         ("kept", ("node", "maintenance", "on", "@"), ("node", "maintenance", "off", "@")),
-        ("drained", ("node", "drain", "@", "--detach"), ("node", "undrain", "@")),
+        ("drained", ("drain", "@", "--detach"), ("undrain", "@")),
     ):
         job = Job(cluster, name, task("first", "mark first; until_exists go"), task("second", "mark second"))
         number = job.start()
@@ -319,6 +322,19 @@ def test_a_run_finishes_on_a_node_in_maintenance_or_being_drained(cluster: Clust
         job.release()
         assert (job.result(number)["state"], job.reached("second")) == ("succeeded", node)
         cluster.ctl(*(word.replace("@", node.name) for word in end))
+
+
+@pytest.mark.long
+def test_the_deadline_of_a_drain_moves_a_run_that_may_be_repeated(cluster: Cluster) -> None:
+    script = "trap 'mark stopped; exit 0' TERM; mark up; [ $MUSTER_RUN_ATTEMPT = 2 ] || until_exists never"
+    job = Job(cluster, "evicted", task("main", script), keys='on_lost = "retry"')
+    number = job.start()
+    node = job.reached("up")
+    cluster.ctl("drain", node.name, "--deadline", "1s", "--detach")
+    first, second = job.result(number)["attempts"]
+    cluster.ctl("undrain", node.name)
+    assert (first["state"], second["state"], job.marks()) == ("lost", "succeeded", ["up", "stopped", "up"])
+    assert second["node"] != node.name
 
 
 def resources(pid: int | None) -> tuple[int, int]:

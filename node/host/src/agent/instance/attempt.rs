@@ -28,6 +28,8 @@ use crate::guard_link::GuardError;
 
 /// How often the guard is asked whether a mount is ready. It sends no event for that.
 const MOUNT_POLL: Duration = Duration::from_millis(20);
+/// How often the record is read in any case. The failure of a start is told only to the connection that asked for it.
+const RECORD_POLL: Duration = Duration::from_secs(5);
 
 /// The agent's view of an attempt.
 #[derive(Debug, Default)]
@@ -87,6 +89,7 @@ impl Instance {
         match known {
             Ok(record) if record.verdict.is_none() => self.continue_attempt(&record, now, view, node),
             Ok(record) if record.is_alive && !self.wanted.is_drilled => {
+                self.wake = attempt.read_at;
                 self.show(InstanceState::Stopping, None);
                 Next::Wait
             }
@@ -163,7 +166,8 @@ impl Instance {
         match answer {
             Ok(record) => {
                 let remaining = record.remaining_ms.filter(|_| record.verdict.is_none());
-                attempt.read_at = remaining.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
+                let pause = remaining.map_or(RECORD_POLL, Duration::from_millis).min(RECORD_POLL);
+                attempt.read_at = Some(now + pause);
                 attempt.record = Some(Ok(record));
             }
             Err(GuardError::Refused(

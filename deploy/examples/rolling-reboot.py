@@ -67,7 +67,7 @@ def is_healthy(status: Any) -> bool:
     return (
         status["cluster"]["quorum"]["margin"] >= 1
         and all(node["state"] == "alive" and node["agent"] == "up" for node in nodes)
-        and all(service["state"] in ("running", "stopped", "ended") for service in status["services"])
+        and all(service["state"] in ("running", "stopped", "ended", "idle") for service in status["services"])
         and all(service.get("replication", {}).get("can_fail_over", True) for service in status["services"])
     )
 

@@ -55,7 +55,7 @@ await() {
 
 healthy='.cluster.quorum.margin >= 1
     and all(.nodes[]; .state == "left" or (.state == "alive" and .agent == "up"))
-    and all(.services[]; (.state | IN("running", "stopped", "ended")) and .replication.can_fail_over != false)'
+    and all(.services[]; (.state | IN("running", "stopped", "ended", "idle")) and .replication.can_fail_over != false)'
 # A reboot ends the node's session. The ID of a session is the revision that opened it.
 # shellcheck disable=SC2016 # jq expands these variables.
 rebooted='.nodes[] | select(.name == $node) | .state == "alive" and .session > $before'

@@ -28,7 +28,7 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let task = args.task.unwrap_or_default();
     let terminal = args.tty.then(screen::describe).transpose()?;
     let in_terminal = terminal.is_some();
-    let order = pb::ExecOrder { service, index, task, command: args.command, local_only: false, terminal };
+    let order = pb::ExecOrder { service, index, task, command: args.command, terminal, ..Default::default() };
     let mut session = run.client.exec(order).await?;
     // Until here a Ctrl-C is for this command.
     let screen = in_terminal.then(Screen::take).transpose();

@@ -3,6 +3,7 @@
 //! For its users: [`protocol`] is what the agent says to it over the Unix socket, [`datagram`] what it and
 //! the voters say to each other over UDP. [`run`] is the process itself.
 
+pub mod account;
 pub mod client;
 mod clock;
 pub mod datagram;

@@ -4,9 +4,10 @@
 use std::ffi::CString;
 
 use nix::errno::Errno;
-use nix::unistd::{Gid, Group, Uid, User, initgroups, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Uid, User, initgroups, setgid, setgroups, setuid};
 
 use super::child::Failure;
+use crate::account::{self, HostUser};
 use crate::protocol::TaskSpec;
 
 /// Steps whose failure the guard reports in its own words.
@@ -86,24 +87,13 @@ fn variables_of(user: &User) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// A number without an entry is taken as it stands, with the group of the same number.
 fn find_user(name: &str) -> Result<Identity, Failure> {
-    let failed = |errno| Failure { step: FIND_USER.to_owned(), errno };
-    if let Some(user) = User::from_name(name).map_err(failed)? {
-        return Ok(Identity { uid: user.uid, gid: user.gid, user: Some(user) });
-    }
-    let number = name.parse().map_err(|_| failed(Errno::ENOENT))?;
-    let uid = Uid::from_raw(number);
-    let user = User::from_uid(uid).map_err(failed)?;
-    Ok(Identity { uid, gid: user.as_ref().map_or(Gid::from_raw(number), |user| user.gid), user })
+    let found = HostUser::find(name).map_err(|errno| Failure { step: FIND_USER.to_owned(), errno })?;
+    Ok(Identity { uid: found.uid, gid: found.gid, user: found.entry })
 }
 
 fn find_group(name: &str) -> Result<Gid, Failure> {
-    let failed = |errno| Failure { step: FIND_GROUP.to_owned(), errno };
-    match Group::from_name(name).map_err(failed)? {
-        Some(group) => Ok(group.gid),
-        None => name.parse().map(Gid::from_raw).map_err(|_| failed(Errno::ENOENT)),
-    }
+    account::find_group(name).map_err(|errno| Failure { step: FIND_GROUP.to_owned(), errno })
 }
 
 #[cfg(test)]

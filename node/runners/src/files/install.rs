@@ -141,8 +141,8 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 fn content<'a>(job: &Job, file: &File, bytes: &'a [u8]) -> Result<Content<'a>, Failure> {
-    let owner =
-        owner::of_file(file, &job.account).map_err(|reason| Failure::new(Some(&file.path), reason))?;
+    let owner = owner::of_file(file, &job.account, job.layout.is_container)
+        .map_err(|reason| Failure::new(Some(&file.path), reason))?;
     Ok(Content { bytes, mode: file.mode, owner })
 }
 

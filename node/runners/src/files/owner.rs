@@ -1,7 +1,9 @@
 //! Resolves the owners of files.
 
+use muster_guard::account::{self, HostUser};
 use muster_unit_ocf::unit::{RunPlan, load, values};
-use nix::unistd::{Gid, Group, Uid, User};
+use nix::errno::Errno;
+use nix::unistd::{Gid, Uid};
 
 use super::{Account, Failure, File};
 
@@ -21,32 +23,31 @@ pub(super) fn of_unit(account: &Account) -> Result<Account, Failure> {
     Ok(Account { user: plan.user, group: plan.group, unit: account.unit.clone() })
 }
 
-/// The declared owner of a file, or else the task's user.
-pub(super) fn of_file(file: &File, account: &Account) -> Result<Owner, String> {
+/// The declared owner of a file, or else the task's user. For a container, a number is always an ID: the names of the host do
+/// not apply inside it.
+pub(super) fn of_file(file: &File, account: &Account, is_container: bool) -> Result<Owner, String> {
     let (user, group) = match file.owner.as_deref() {
         Some(owner) => owner.split_once(':').map_or((Some(owner), None), |(u, g)| (Some(u), Some(g))),
         None => (account.user.as_deref(), account.group.as_deref()),
     };
+    let id = |name: &str| name.parse::<u32>().ok().filter(|_| is_container);
+    let find_user = |name: &str| {
+        id(name)
+            .map_or_else(|| HostUser::find(name), HostUser::with_id)
+            .map_err(|errno| failed("user", name, errno))
+    };
+    let find_group = |name: &str| match id(name) {
+        Some(number) => Ok(Gid::from_raw(number)),
+        None => account::find_group(name).map_err(|errno| failed("group", name, errno)),
+    };
     let user = user.map(find_user).transpose()?;
     let group = group.map(find_group).transpose()?;
-    Ok(Owner { user: user.map(|(uid, _)| uid), group: group.or(user.map(|(_, gid)| gid)) })
+    Ok(Owner { user: user.as_ref().map(|user| user.uid), group: group.or(user.map(|user| user.gid)) })
 }
 
-/// As for tasks, a number without an entry has the group with the same number.
-fn find_user(name: &str) -> Result<(Uid, Gid), String> {
-    let number = name.parse().ok();
-    let found = number.map_or_else(|| User::from_name(name), |number| User::from_uid(Uid::from_raw(number)));
-    match (found.map_err(|error| format!("cannot look up user {name}: {error}"))?, number) {
-        (Some(user), _) => Ok((user.uid, user.gid)),
-        (None, Some(number)) => Ok((Uid::from_raw(number), Gid::from_raw(number))),
-        (None, None) => Err(format!("user {name} does not exist on this host")),
+fn failed(kind: &str, name: &str, errno: Errno) -> String {
+    match errno {
+        Errno::ENOENT => format!("{kind} {name} does not exist on this host"),
+        errno => format!("cannot look up {kind} {name}: {errno}"),
     }
-}
-
-fn find_group(name: &str) -> Result<Gid, String> {
-    if let Ok(number) = name.parse() {
-        return Ok(Gid::from_raw(number));
-    }
-    let found = Group::from_name(name).map_err(|error| format!("cannot look up group {name}: {error}"))?;
-    found.map(|group| group.gid).ok_or_else(|| format!("group {name} does not exist on this host"))
 }

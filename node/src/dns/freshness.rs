@@ -20,8 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 const ROUNDS_PER_LEASE: u32 = 8;
 /// The longest time between two rounds. It bounds the delay until a node that has regained contact answers again.
 const MAX_INTERVAL: Duration = Duration::from_millis(250);
-/// So many entries may be committed but not applied, as for `/readyz`.
-const MAX_UNAPPLIED: u64 = 64;
 
 /// Keeps `current_until` of the DNS status up to date.
 pub(super) async fn track(handles: &Handles) {
@@ -56,11 +54,9 @@ async fn contact_deadline(
         return handles.is_in_touch.borrow().then_some(now + lease / 2);
     }
     let remaining = lease.checked_sub(handles.raft.since_leader_contact()?)?;
-    let status = handles.raft.status();
-    let [committed, applied] = [status.committed, status.applied].map(|at| at.map_or(0, |at| at.index));
     // The entry that records this start of the agent is newer than everything that happened while it was down.
     let is_starting = previous.is_none() && node.boot != Some(handles.lease_voter.identity().boot);
-    if is_starting || committed.saturating_sub(applied) > MAX_UNAPPLIED {
+    if is_starting || handles.raft.status().apply_backlog().is_some() {
         return None;
     }
     if previous.is_none_or(|until| until <= now) {

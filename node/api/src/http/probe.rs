@@ -8,9 +8,6 @@ use muster_core::state::State as ClusterState;
 use crate::handles::Handles;
 use muster_cluster::raft::{RaftStatus, Role};
 
-/// So many entries may be committed and not applied yet.
-const BEHIND_MAX: u64 = 64;
-
 pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String) {
     match why_not_ready(&handles) {
         None => (StatusCode::OK, "ready\n".to_owned()),
@@ -54,11 +51,9 @@ fn not_ready_reason(
         };
         return Some(why.to_owned());
     }
-    let index = |at: Option<muster_cluster::raft::Position>| at.map_or(0, |at| at.index);
-    let behind = index(raft.committed).saturating_sub(index(raft.applied));
     if node.boot != Some(boot) {
         // LEASES.md R8: until its VoterUp is applied it acknowledges no heartbeat.
         return Some("the start of this voter is not committed yet, so it grants no leases".to_owned());
     }
-    (behind > BEHIND_MAX).then(|| format!("{behind} log entries are not applied yet"))
+    raft.apply_backlog().map(|behind| format!("{behind} log entries are not applied yet"))
 }

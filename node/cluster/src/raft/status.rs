@@ -13,6 +13,8 @@ use muster_storage::Position;
 const UP_WITHIN: Duration = Duration::from_secs(1);
 /// One that is so many entries behind the leader may take a vote over.
 const CAUGHT_UP_ENTRIES: u64 = 64;
+/// So many entries may be committed but not applied on a node whose state counts as current.
+const MAX_UNAPPLIED: u64 = 64;
 
 /// What this node is in the Raft group right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +100,13 @@ pub struct RaftStatus {
 }
 
 impl RaftStatus {
+    /// The number of committed entries that are not applied yet, if there are too many for the state to count as current.
+    #[must_use]
+    pub fn apply_backlog(&self) -> Option<u64> {
+        let [committed, applied] = [self.committed, self.applied].map(|at| at.map_or(0, |at| at.index));
+        Some(committed.saturating_sub(applied)).filter(|count| *count > MAX_UNAPPLIED)
+    }
+
     /// On the leader: the members that are up, itself among them.
     #[must_use]
     pub fn up(&self) -> BTreeSet<NodeId> {

@@ -25,7 +25,7 @@ pub(crate) use self::job::{FileError, is_alive};
 pub(crate) use self::records::Record;
 use self::records::{Entry, Records};
 pub(crate) use self::render::{Rendered, Renderer};
-pub(crate) use self::task::{current_files, expand_command};
+pub(crate) use self::task::{current_task, expand_command};
 use super::under_guard::UnderGuard;
 use super::{Cause, DriverError, SecretValues, StartOrder, StartProblem, TaskId};
 
@@ -102,8 +102,8 @@ impl TaskFiles {
         let has_secrets = |files: &&[FileSpec]| {
             files.iter().flat_map(|file| &file.secrets).all(|name| secrets.contains_key(name))
         };
-        let files = current_files(&state, &order.id, order.generation).filter(has_secrets);
-        let files = files.unwrap_or(&order.spec.files);
+        let current = current_task(&state, &order.id, order.generation).map(|task| task.files.as_slice());
+        let files = current.filter(has_secrets).unwrap_or(&order.spec.files);
         let is_container = order.spec.driver.as_container().is_some();
         let inputs = self.inputs(&state, &order.id, is_container, files);
         let rendered = Renderer::default().render((self, driver), &order.id, files, inputs, secrets).await?;

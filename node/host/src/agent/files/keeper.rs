@@ -18,7 +18,7 @@ use super::round::{Round, Wanted};
 use super::secrets::Secrets;
 use super::{FileState, Files, Report};
 use crate::agent::AgentHandle;
-use crate::driver::files::{FileError, Renderer, TaskFiles};
+use crate::driver::files::{FileError, Renderer, TaskFiles, current_task};
 use crate::driver::{DriverError, StartOrder, TaskId};
 
 /// Changes within this time are applied together.
@@ -45,15 +45,36 @@ const RENDER_RETRY_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for the reload of a unit or a resource agent.
 const RELOAD_TIME: Duration = Duration::from_secs(30);
-/// The positions in [`Keeper::rejections`].
-const REPLACE: usize = 0;
-const RESTART: usize = 1;
+
+/// How a change of files takes effect.
+#[derive(Clone, Copy)]
+enum Kind {
+    Replace,
+    Restart,
+}
 
 /// A change that failed.
 struct Rejection {
     digests: Vec<String>,
     error: FileError,
     retry_at: Instant,
+}
+
+/// The last failure of each kind of change.
+#[derive(Default)]
+struct Rejections {
+    replace: Option<Rejection>,
+    /// Of the validation before a restart.
+    restart: Option<Rejection>,
+}
+
+impl Rejections {
+    fn of(&mut self, kind: Kind) -> &mut Option<Rejection> {
+        match kind {
+            Kind::Replace => &mut self.replace,
+            Kind::Restart => &mut self.restart,
+        }
+    }
 }
 
 /// A difference that needs a restart.
@@ -75,8 +96,7 @@ pub(super) struct Keeper {
     process: Option<(i32, Instant)>,
     /// The earliest time of the next replacement.
     replace_at: Instant,
-    /// The last failure of a replacement, and of the validation before a restart.
-    rejections: [Option<Rejection>; 2],
+    rejections: Rejections,
     difference: Option<Difference>,
     due: Option<Instant>,
 }
@@ -96,18 +116,17 @@ impl Keeper {
         id: TaskId,
         generation: Generation,
     ) -> Self {
-        let (secrets, replace_at, rejections) = (Secrets::default(), clock::monotonic(), [None, None]);
         Self {
             files,
             store,
             agent,
             id,
             generation,
-            secrets,
+            secrets: Secrets::default(),
             renderer: Renderer::default(),
             process: None,
-            replace_at,
-            rejections,
+            replace_at: clock::monotonic(),
+            rejections: Rejections::default(),
             difference: None,
             due: None,
         }
@@ -182,7 +201,7 @@ impl Keeper {
         let (pid, is_starting) = self.running()?;
         let service = state.services.get(&self.id.slot.service)?;
         let placement = state.slots.get(&self.id.slot)?.placement(self.generation)?;
-        let task = service.declaration_of(placement).tasks.iter().find(|task| task.name == self.id.task)?;
+        let task = current_task(state, &self.id, self.generation)?;
         // Validation commands get the task's own secrets too.
         let (files, names) = (&task.files, task.secrets().into_iter());
         Some(Wanted {
@@ -265,10 +284,10 @@ impl Keeper {
     /// Replaces these files together, and reloads the task.
     async fn replace(&mut self, round: &mut Round<'_>, indexes: &[usize]) {
         if indexes.is_empty() {
-            self.rejections[REPLACE] = None;
+            self.rejections.replace = None;
             return;
         }
-        if self.is_rejected(REPLACE, round, indexes) {
+        if self.is_rejected(Kind::Replace, round, indexes) {
             return;
         }
         let reloads = round.reloads(indexes);
@@ -286,7 +305,7 @@ impl Keeper {
         }
         let result = self.write_and_reload(round, indexes, reloads).await;
         self.replace_at = clock::monotonic() + REPLACE_INTERVAL;
-        self.take_result(REPLACE, round, indexes, result);
+        self.take_result(Kind::Replace, round, indexes, result);
     }
 
     async fn write_and_reload(
@@ -333,7 +352,7 @@ impl Keeper {
     /// Asks for a rolling update once the new content of these files is stable and valid.
     async fn restart(&mut self, round: &mut Round<'_>, indexes: &[usize]) {
         if indexes.is_empty() || round.wanted.is_ending {
-            (self.difference, self.rejections[RESTART]) = (None, None);
+            (self.difference, self.rejections.restart) = (None, None);
             return round.set_pending(indexes, "the instance is waiting to be replaced");
         }
         let (now, digests) = (clock::monotonic(), round.digests(indexes));
@@ -342,7 +361,7 @@ impl Keeper {
         let restart_at =
             known.map_or((now + STABLE_TIME).min(since + MAX_RESTART_DELAY), |known| known.restart_at);
         self.difference = Some(Difference { digests, since, restart_at });
-        if self.is_rejected(RESTART, round, indexes) {
+        if self.is_rejected(Kind::Restart, round, indexes) {
             return;
         }
         if !round.wanted.may_restart {
@@ -355,7 +374,7 @@ impl Keeper {
         }
         let change = round.change(&self.secrets, |_| true);
         let result = self.store.lock(&self.id.slot.service).await.validate(&self.files.driver, &change).await;
-        if !self.take_result(RESTART, round, indexes, result) {
+        if !self.take_result(Kind::Restart, round, indexes, result) {
             return;
         }
         let command = Command::FilesChanged {
@@ -377,27 +396,28 @@ impl Keeper {
     }
 
     /// Whether the same change has failed too recently to be tried again.
-    fn is_rejected(&mut self, kind: usize, round: &mut Round<'_>, indexes: &[usize]) -> bool {
+    fn is_rejected(&mut self, kind: Kind, round: &mut Round<'_>, indexes: &[usize]) -> bool {
         let key = round.key(indexes);
-        let rejection = self.rejections[kind].as_ref().filter(|rejection| rejection.digests == key);
+        let rejection = self.rejections.of(kind).as_ref().filter(|rejection| rejection.digests == key);
         let Some(rejection) = rejection.filter(|rejection| clock::monotonic() < rejection.retry_at) else {
             return false;
         };
         round.set_failed(indexes, &rejection.error);
-        self.wake_at(rejection.retry_at);
+        let retry_at = rejection.retry_at;
+        self.wake_at(retry_at);
         true
     }
 
     /// Returns whether the attempt succeeded.
     fn take_result(
         &mut self,
-        kind: usize,
+        kind: Kind,
         round: &mut Round<'_>,
         indexes: &[usize],
         result: Result<(), FileError>,
     ) -> bool {
         let (now, digests) = (clock::monotonic(), round.key(indexes));
-        let previous = self.rejections[kind].take().filter(|rejection| rejection.digests == digests);
+        let previous = self.rejections.of(kind).take().filter(|rejection| rejection.digests == digests);
         match result {
             Ok(()) => return true,
             Err(FileError::Guard(error)) => {
@@ -411,7 +431,7 @@ impl Keeper {
                 // The output of a command may differ each time, and each new message would be a log entry.
                 let error = previous.map_or(error, |previous| previous.error);
                 round.set_failed(indexes, &error);
-                self.rejections[kind] = Some(Rejection { digests, error, retry_at: now + RETRY_AFTER });
+                *self.rejections.of(kind) = Some(Rejection { digests, error, retry_at: now + RETRY_AFTER });
                 self.wake_at(now + RETRY_AFTER);
             }
         }

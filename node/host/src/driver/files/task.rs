@@ -17,16 +17,16 @@ const REFERENCE: &str = "${MUSTER_FILES}";
 /// The reference to the candidate in a validation command.
 const CANDIDATE: &str = "{file}";
 
-/// The files that a task of a placement is to have.
-pub(crate) fn current_files<'a>(
+/// The declaration of a placement's task, with the files that it is to have.
+pub(crate) fn current_task<'a>(
     state: &'a State,
     id: &TaskId,
     generation: Generation,
-) -> Option<&'a [FileSpec]> {
+) -> Option<&'a TaskSpec> {
     let service = state.services.get(&id.slot.service)?;
     let placement = state.slots.get(&id.slot)?.placement(generation)?;
     let spec = service.declaration_of(placement);
-    spec.tasks.iter().find(|task| task.name == id.task).map(|task| task.files.as_slice())
+    spec.tasks.iter().find(|task| task.name == id.task)
 }
 
 fn expand(text: &str, tree: &Tree) -> String {

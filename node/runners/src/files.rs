@@ -17,6 +17,7 @@ use std::time::Duration;
 use muster_guard::protocol::{EnvText, TaskSpec};
 use serde::{Deserialize, Serialize};
 
+pub use install::remove;
 pub use layout::{Layout, Tree};
 pub use render::{Rendering, Results, Template};
 
@@ -141,7 +142,7 @@ pub fn run(socket: &Path) -> io::Result<()> {
 
 fn perform(mut job: Job) -> Result<(), Failure> {
     if job.action == Action::Remove {
-        return install::remove(&job);
+        return remove(&job);
     }
     job.account = owner::of_unit(&job.account)?;
     install::create_directories(&job.layout)?;

@@ -49,6 +49,11 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     super::say("closing the session of this host's guard");
     let mut link = NodeLinkClient::new(channel);
     link.leave(v1::LeaveRequest {}).await.map_err(|s| CommandError::from_status(&s))?;
+    // The agent removes files through the guard, which has exited. Instances may have run until just now.
+    let remaining = muster_host::agent::files::remove_all(&config.node.run_dir, &config.node.data_dir).await;
+    for failure in &remaining {
+        super::say(&format!("files of a task remain, and may contain secrets: {failure}"));
+    }
     wait_closed(&mut cluster, &name, until).await?;
 
     super::say("removing the node");
@@ -58,7 +63,12 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
         .map_err(|source| CommandError::Io { what: "archiving the node's identity".to_owned(), source })?;
     super::say(&format!("node {name} has left; its identity is kept as {}", old.display()));
     super::say("stop its agent and guard now; 'muster join' adds this host again as a new node");
-    Ok(())
+    if remaining.is_empty() {
+        return Ok(());
+    }
+    let source =
+        std::io::Error::other("the node has left, but the files listed above remain; delete them manually");
+    Err(CommandError::Io { what: "removing the files of tasks".to_owned(), source })
 }
 
 /// Removes the node; or only asks whether it can be.

@@ -25,6 +25,7 @@ use self::keeper::Keeper;
 use super::{AgentHandle, LocalInstance, Options};
 use crate::driver::TaskId;
 use crate::driver::files::TaskFiles;
+pub use crate::driver::files::remove_all;
 use crate::driver::under_guard::UnderGuard;
 
 /// How long a listing waits for the keepers to examine the requested revision.

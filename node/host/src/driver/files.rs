@@ -3,6 +3,7 @@
 //! A [`Record`] holds the digests of the files that a task has loaded. A digest is cleared before its file changes and is set
 //! once the task has been reloaded, so an agent that restarts at any point repeats an unfinished change and no other.
 
+mod departure;
 mod job;
 mod records;
 mod render;
@@ -21,6 +22,7 @@ use muster_runners::files::{Account, Action, Failure, File, Job, Layout};
 use muster_template::Inputs;
 use tokio::sync::watch;
 
+pub use self::departure::remove_all;
 pub(crate) use self::job::{FileError, is_alive};
 pub(crate) use self::records::Record;
 use self::records::{Entry, Records};
@@ -188,14 +190,7 @@ impl Lock<'_> {
     /// Removes the directory of a task that has ended, and its files with secrets elsewhere on the host.
     pub async fn remove(&self, driver: &UnderGuard, record: &Record) -> Result<(), FileError> {
         let (id, records) = (record.id(), &self.files.records);
-        let job = Job {
-            layout: self.files.layout(&id, record.is_container),
-            action: Action::Remove,
-            account: Account::default(),
-            files: Vec::new(),
-            validations: Vec::new(),
-            obsolete: records.removable(record),
-        };
+        let job = removal_job(self.files.layout(&id, record.is_container), records.removable(record));
         job::write(driver, &self.files.run_dir, &id, None, job).await?;
         Ok(records.remove(&id).await?)
     }
@@ -227,6 +222,12 @@ impl Lock<'_> {
         let result = job::write(driver, &self.files.run_dir, &order.id, among_mounts, job).await;
         result.map_err(|error| error.with_safe_output(&layout, change.secrets))
     }
+}
+
+/// The job that removes a task's directory and these files elsewhere on the host.
+fn removal_job(layout: Layout, obsolete: Vec<String>) -> Job {
+    let (account, files, validations) = (Account::default(), Vec::new(), Vec::new());
+    Job { layout, action: Action::Remove, account, files, validations, obsolete }
 }
 
 impl Drop for Lock<'_> {

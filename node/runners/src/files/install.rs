@@ -115,7 +115,10 @@ pub(super) fn files(job: &Job) -> Result<(), Failure> {
 }
 
 /// Removes the task's directories and the obsolete files.
-pub(super) fn remove(job: &Job) -> Result<(), Failure> {
+///
+/// # Errors
+/// If a file or directory cannot be removed.
+pub fn remove(job: &Job) -> Result<(), Failure> {
     remove_tree(&job.layout.public())?;
     remove_tree(&job.layout.private())?;
     for directory in job.layout.instance.ancestors().take(2) {

@@ -7,6 +7,7 @@ pub mod exec_session;
 pub(crate) mod files;
 mod mount;
 mod ocf;
+pub(crate) mod one_shot;
 mod replica;
 pub mod under_guard;
 mod unit;

@@ -4,7 +4,7 @@
 pub mod reason;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,10 +89,6 @@ impl UnderGuard {
 
     pub(super) fn guard(&self) -> &GuardLink {
         &self.guard
-    }
-
-    pub(super) fn program(&self) -> &Path {
-        &self.muster
     }
 
     async fn start_task(&self, order: StartOrder) -> Result<(), DriverError> {

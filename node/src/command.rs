@@ -145,6 +145,12 @@ pub enum Command {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
+    /// Read Docker's credentials for a registry (internal; used for image pulls)
+    #[command(hide = true, name = muster_runners::registry::SUBCOMMAND)]
+    RegistryLogin {
+        /// Socket of the agent
+        socket: PathBuf,
+    },
     /// Start a Docker container in the namespace of its task (internal; the Docker runtime 'muster')
     #[command(hide = true, disable_help_flag = true)]
     ContainerRuntime {

@@ -102,6 +102,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
         Command::WriteFiles { socket } => muster_runners::files::run(&socket)
             .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
+        Command::RegistryLogin { socket } => muster_runners::registry::run(&socket)
+            .map_err(|source| CommandError::Io { what: socket.display().to_string(), source }),
         Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { what: directory.display().to_string(), source }),
     }

@@ -79,6 +79,7 @@ pub struct GuardLink {
     /// What the guard spoke when it was connected last; 0 before that.
     version: Arc<AtomicU32>,
     program: Arc<std::path::PathBuf>,
+    run_dir: Option<Arc<std::path::Path>>,
 }
 
 impl GuardLink {
@@ -89,13 +90,19 @@ impl GuardLink {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let version = Arc::new(AtomicU32::new(0));
         let program = Arc::new(door.program().map(std::path::PathBuf::from).unwrap_or_default());
+        let run_dir = door.run_dir().map(Arc::from);
         let link = Link { door, calls: incoming, events, spawned: None, version: Arc::clone(&version) };
-        (Self { calls, version, program }, receiver, link)
+        (Self { calls, version, program, run_dir }, receiver, link)
     }
 
     /// The path of `muster` on this host.
     pub(crate) fn program(&self) -> &std::path::Path {
         &self.program
+    }
+
+    /// The directory that the agent and the guard share; `None` where there are no real processes.
+    pub(crate) fn run_dir(&self) -> Option<&std::path::Path> {
+        self.run_dir.as_deref()
     }
 
     /// The protocol version that the guard spoke last.

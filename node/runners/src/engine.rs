@@ -11,7 +11,8 @@ use hyper::Method;
 use muster_core::spec::driver::container;
 use serde_json::Value;
 
-pub use http::Stream;
+use crate::registry::Credentials;
+pub use http::{Duplex, Stream};
 
 /// An engine that was not in use may have to be started first.
 const PING_TIME: Duration = Duration::from_secs(10);
@@ -178,15 +179,29 @@ impl Engine {
     /// # Errors
     /// [`EngineError`].
     pub async fn open(&self, question: EngineRequest<'_>) -> Result<Stream, EngineError> {
+        self.open_as(question, None).await
+    }
+
+    /// Like [`Self::open`], with the credentials for the registry that the request is about.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn open_as(
+        &self,
+        question: EngineRequest<'_>,
+        credentials: Option<&Credentials>,
+    ) -> Result<Stream, EngineError> {
+        let auth = credentials.map(Credentials::header);
+        let header = auth.as_ref().map(|value| ("x-registry-auth", value.as_str()));
         let (step, limit) = (question.step, question.limit);
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
         let asking = async {
-            match http::ask(*self, &question).await {
+            match http::ask(*self, &question, header.as_slice()).await {
                 // The engine was upgraded since its ping, under a container that kept running.
                 Err(EngineError::Refused { status: 400, message, .. })
                     if message.contains("client version") =>
                 {
-                    http::ask(Self { version: None, ..*self }, &question).await
+                    http::ask(Self { version: None, ..*self }, &question, header.as_slice()).await
                 }
                 answer => answer,
             }
@@ -198,6 +213,16 @@ impl Engine {
     #[must_use]
     pub fn with_version(self, version: (u16, u16)) -> Self {
         Self { version: Some(version), ..self }
+    }
+
+    /// Sends a request after which the connection carries the input and output of a command.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn upgrade(&self, question: EngineRequest<'_>) -> Result<Duplex, EngineError> {
+        let silent =
+            |_| EngineError::Silent { engine: self.kind, step: question.step, limit: question.limit };
+        tokio::time::timeout(question.limit, http::upgrade(*self, &question)).await.map_err(silent)?
     }
 
     fn broken(&self, problem: &dyn std::fmt::Display) -> EngineError {

@@ -9,6 +9,7 @@ pub mod files;
 pub mod foreground;
 pub mod mount;
 pub mod ocf;
+pub mod registry;
 pub mod reload_socket;
 pub mod replica;
 pub mod sandbox;

@@ -2,6 +2,7 @@
 //! failover does not wait for a pull. [`muster_core::state::image`] describes the reports, and how tags are pinned to
 //! digests.
 
+mod login;
 mod progress;
 mod pull;
 
@@ -18,8 +19,10 @@ use muster_core::state::{State, features};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::guard_link::GuardLink;
+use login::{Login, Logins};
 use muster_base::clock;
-use muster_runners::engine::{Engine, EngineError, Sockets};
+use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
 use pull::{has, pull, resolve, said};
 
 /// An image that is there is looked for again after this time: somebody may have removed it.
@@ -124,6 +127,7 @@ pub(super) struct Images {
     /// One has come, or could not be fetched.
     news: Arc<Notify>,
     sockets: Sockets,
+    logins: Option<Logins>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -196,7 +200,12 @@ impl Known {
 
 impl Images {
     pub fn new(news: Arc<Notify>, sockets: Sockets) -> Self {
-        Self { known: Arc::default(), news, sockets }
+        Self { known: Arc::default(), news, sockets, logins: None }
+    }
+
+    /// Enables Docker's registry credentials, which a task of this guard reads.
+    pub fn with_logins(self, guard: &GuardLink) -> Self {
+        Self { logins: Logins::new(guard), ..self }
     }
 
     /// Those that are not there, or whose digests are not pinned yet. What can be fetched is on its way from now on.
@@ -249,10 +258,14 @@ impl Images {
 
     async fn fetch(self, engine: Engine, key: &str, wish: &Wish, was_there: bool) {
         let (image, mut is_fresh) = (wish.image.as_str(), false);
+        let login = match &self.logins {
+            Some(logins) if engine.kind == Kind::Docker => logins.find(image).await,
+            _ => Login::Anonymous,
+        };
         if !was_there || wish.pull == Pull::Always {
             tracing::info!(image, "{} is pulling an image", engine.kind.name());
             let tell = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
-            match pull(engine, image, tell).await {
+            match pull(engine, image, &login, tell).await {
                 Ok(()) => {
                     tracing::info!(image, "the image is present");
                     is_fresh = true;
@@ -267,7 +280,7 @@ impl Images {
                 }
             }
         }
-        let digest = if wish.resolves { resolve(engine, image, is_fresh).await } else { None };
+        let digest = if wish.resolves { resolve(engine, image, &login, is_fresh).await } else { None };
         if is_fresh && was_there {
             // The tag may have left an image that was known by its digest only through that tag.
             self.with(|all| all.values_mut().for_each(|known| known.valid_until = None));

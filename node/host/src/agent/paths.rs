@@ -54,7 +54,8 @@ pub(super) struct HostPaths {
 impl HostPaths {
     pub fn new(guard: GuardLink) -> Self {
         let found = Arc::default();
-        Self { guard, images: Images::new(Arc::clone(&found), Sockets::USUAL), found, vips: Arc::default() }
+        let images = Images::new(Arc::clone(&found), Sockets::USUAL).with_logins(&guard);
+        Self { guard, images, found, vips: Arc::default() }
     }
 
     /// Whether the host has all that the task needs to start now.

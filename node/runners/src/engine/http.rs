@@ -4,8 +4,10 @@ use std::io::ErrorKind;
 
 use axum::body::{Body, BodyDataStream, Bytes};
 use futures::StreamExt;
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -17,6 +19,11 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Docker's answers don't have it.
 const PODMAN_HEADER: &str = "libpod-api-version";
 const VERSION_HEADER: &str = "api-version";
+
+/// A connection that carries the input and output of a command.
+pub type Duplex = TokioIo<Upgraded>;
+/// Additional headers of a request.
+pub(super) type Headers<'a> = &'a [(&'a str, &'a str)];
 
 /// An answer that is still coming.
 pub struct Stream {
@@ -55,7 +62,29 @@ impl Stream {
 }
 
 /// Asks, and waits until the answer begins.
-pub(super) async fn ask(engine: Engine, question: &EngineRequest<'_>) -> Result<Stream, EngineError> {
+pub(super) async fn ask(
+    engine: Engine,
+    question: &EngineRequest<'_>,
+    headers: Headers<'_>,
+) -> Result<Stream, EngineError> {
+    receive(engine, send(engine, question, headers).await?).await
+}
+
+/// Asks, and takes over the connection.
+pub(super) async fn upgrade(engine: Engine, question: &EngineRequest<'_>) -> Result<Duplex, EngineError> {
+    let answer = send(engine, question, &[("connection", "Upgrade"), ("upgrade", "tcp")]).await?;
+    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        receive(engine, answer).await?;
+        return Err(engine.broken(&"the engine did not upgrade the connection"));
+    }
+    hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| engine.broken(&error))
+}
+
+async fn send(
+    engine: Engine,
+    question: &EngineRequest<'_>,
+    headers: Headers<'_>,
+) -> Result<Response<Incoming>, EngineError> {
     let socket = match UnixStream::connect(engine.socket).await {
         Ok(socket) => socket,
         // Where a socket lies without anybody behind it, the engine was removed or stopped.
@@ -67,17 +96,22 @@ pub(super) async fn ask(engine: Engine, question: &EngineRequest<'_>) -> Result<
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(socket)).await.map_err(|error| engine.broken(&error))?;
     // It ends with the answer, or when nobody waits for that any more.
-    tokio::spawn(connection);
+    tokio::spawn(connection.with_upgrades());
     let body = question.body.map(Value::to_string).unwrap_or_default();
     let prefix = engine.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
-    let request = Request::builder()
+    let request = headers
+        .iter()
+        .fold(Request::builder(), |request, (name, value)| request.header(*name, *value))
         .method(question.method.clone())
         .uri(format!("{prefix}{}", question.path))
         .header(header::HOST, "localhost")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body))
         .map_err(|error| engine.broken(&error))?;
-    let answer = sender.send_request(request).await.map_err(|error| engine.broken(&error))?;
+    sender.send_request(request).await.map_err(|error| engine.broken(&error))
+}
+
+async fn receive(engine: Engine, answer: Response<Incoming>) -> Result<Stream, EngineError> {
     let status = answer.status();
     let is_of_podman = answer.headers().contains_key(PODMAN_HEADER);
     let version = answer.headers().get(VERSION_HEADER).and_then(|value| {

@@ -6,6 +6,7 @@ use hyper::Method;
 use muster_core::state::image::{is_digest, repository_and_tag};
 use serde_json::Value;
 
+use super::login::Login;
 use super::progress::Progress;
 use muster_runners::engine::{Engine, EngineError, EngineRequest, Kind, escaped};
 
@@ -17,7 +18,7 @@ const UNPACK_SILENCE: Duration = Duration::from_secs(3600);
 /// How long a registry has to confirm the digest of an image that is present. The image is not used before that.
 const CONFIRM_TIME: Duration = Duration::from_secs(5);
 /// Of what an engine says about a failure so much is told.
-pub(super) const WHY_CHARS_MAX: usize = 200;
+pub(super) const WHY_CHARS_MAX: usize = 400;
 
 /// A failure as one short line that cannot be mistaken for progress.
 pub(super) fn said(why: &dyn std::fmt::Display) -> String {
@@ -39,7 +40,12 @@ pub(super) async fn has(engine: Engine, name: &str) -> Result<bool, EngineError>
 }
 
 /// Has the engine pull an image. `tell` receives the percentage whenever it grows.
-pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Result<(), String> {
+pub(super) async fn pull(
+    engine: Engine,
+    name: &str,
+    login: &Login,
+    tell: impl Fn(u64),
+) -> Result<(), String> {
     let (image, tag) = repository_and_tag(name);
     let path = format!("/images/create?fromImage={}&tag={}", escaped(image), escaped(tag));
     let question = EngineRequest {
@@ -49,14 +55,16 @@ pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Resu
         body: None,
         limit: FETCH_SILENCE,
     };
-    let mut stream = engine.open(question).await.map_err(|error| said(&error))?;
+    let explain = |error: String| said(&login.explain(engine.kind, name, &error));
+    let opened = engine.open_as(question, login.credentials()).await;
+    let mut stream = opened.map_err(|error| explain(error.to_string()))?;
     let (mut progress, mut told) = (Progress::default(), 0);
     loop {
         let limit = if progress.is_downloaded() { UNPACK_SILENCE } else { FETCH_SILENCE };
         let silent = |_| format!("the pull made no progress for {} s", limit.as_secs());
         let part = tokio::time::timeout(limit, stream.next()).await.map_err(silent)?;
         let Some(part) = part.map_err(|error| said(&error))? else { break };
-        progress.take(&part).map_err(|error| said(&error))?;
+        progress.take(&part).map_err(explain)?;
         if progress.percent() > told {
             told = progress.percent();
             tell(told);
@@ -73,7 +81,7 @@ pub(super) async fn pull(engine: Engine, name: &str, tell: impl Fn(u64)) -> Resu
 
 /// The digest under which other hosts can pull the image that has this tag here. There is none for an image that was built or
 /// loaded on the host. `is_fresh`: it has just come from the registry.
-pub(super) async fn resolve(engine: Engine, name: &str, is_fresh: bool) -> Option<String> {
+pub(super) async fn resolve(engine: Engine, name: &str, login: &Login, is_fresh: bool) -> Option<String> {
     let repository = repository_and_tag(name).0;
     let digests = local_digests(engine, name).await.filter(|_| !repository.starts_with("localhost/"))?;
     // An image that was built here and pushed also has the digest of its local manifest, which no registry serves.
@@ -81,7 +89,7 @@ pub(super) async fn resolve(engine: Engine, name: &str, is_fresh: bool) -> Optio
     for digest in digests {
         // This also names the image by its digest. Podman would otherwise forget the digest when the tag moves.
         let pinned = format!("{repository}@{digest}");
-        match tokio::time::timeout(CONFIRM_TIME, pull(engine, &pinned, |_| ())).await {
+        match tokio::time::timeout(CONFIRM_TIME, pull(engine, &pinned, login, |_| ())).await {
             Ok(Ok(())) => return Some(digest),
             Ok(Err(_)) if !is_unambiguous => {}
             _ => return (is_fresh && is_unambiguous).then_some(digest),

@@ -109,7 +109,7 @@ async fn an_image_is_fetched_as_its_service_says() {
 async fn progress_is_told_when_it_has_grown() {
     let engine = Engine::find_at(Docker::start().1.sockets, Wanted::Docker).await.unwrap();
     let told = Mutex::new(Vec::new());
-    pull(engine, "new", |percent| told.lock().unwrap().push(percent)).await.unwrap();
+    pull(engine, "new", &Login::Anonymous, |percent| told.lock().unwrap().push(percent)).await.unwrap();
     assert_eq!(told.into_inner().unwrap(), [30, 90]);
 }
 
@@ -214,7 +214,7 @@ fn digest() -> String {
 #[tokio::test]
 async fn a_digest_that_the_registry_does_not_serve_is_not_pinned() {
     let engine = Engine::find_at(Docker::start().1.sockets, Wanted::Docker).await.unwrap();
-    assert_eq!(resolve(engine, "pushed", true).await, Some(digest()));
+    assert_eq!(resolve(engine, "pushed", &Login::Anonymous, true).await, Some(digest()));
 }
 
 #[test]

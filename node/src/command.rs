@@ -145,6 +145,15 @@ pub enum Command {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
+    /// Run an operator's command in the container of a task (internal; used by 'musterctl service exec')
+    #[command(hide = true, name = container::session::SUBCOMMAND)]
+    ExecInContainer {
+        /// Socket of the agent
+        socket: PathBuf,
+        /// The command and its arguments
+        #[arg(last = true, required = true)]
+        command: Vec<String>,
+    },
     /// Read Docker's credentials for a registry (internal; used for image pulls)
     #[command(hide = true, name = muster_runners::registry::SUBCOMMAND)]
     RegistryLogin {

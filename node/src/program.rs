@@ -65,6 +65,7 @@ fn run(command: Command) -> Result<u8, CommandError> {
         Command::InContainer { limit_ms, command } => {
             container::run_inside(&Inside { command, limit: Duration::from_millis(limit_ms) })?
         }
+        Command::ExecInContainer { socket, command } => container::session::run(&socket, &command),
         other => return run_own(other).map(|()| 0),
     };
     Ok(u8::try_from(status).unwrap_or(u8::MAX))
@@ -78,7 +79,10 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         Command::Agent(args) => agent(&args),
         Command::Leave(args) => runtime()?.block_on(leave::run(&args)),
         Command::Dev(args) => Ok(runtime()?.block_on(muster_dev::run(&args, &dev_enrollment::InProcess))?),
-        Command::Guard { .. } | Command::HoldContainer | Command::InContainer { .. } => Ok(()),
+        Command::Guard { .. }
+        | Command::HoldContainer
+        | Command::InContainer { .. }
+        | Command::ExecInContainer { .. } => Ok(()),
         Command::ContainerRuntime { arguments } => match container::runtime::run(&arguments) {
             Ok(never) => match never {},
             Err(source) => Err(CommandError::Io { what: "starting a container".to_owned(), source }),

@@ -20,15 +20,16 @@ pub struct TargetArgs {
 #[derive(Debug, Args)]
 #[command(
     after_help = "The command runs on the task's host, with the task's namespaces, cgroup, user, working directory and
-environment. The exit status is that of the command, or 128 or higher if a signal terminated it. All processes that
-the command started are killed when the command, musterctl or the task exits. With -t, all keystrokes go to the
-command, including Ctrl-C.
+environment. For a container task, it runs inside the container unless --on-host is given. The exit status is that of
+the command, or 128 or higher if a signal terminated it. All processes that the command started are killed when the
+command, musterctl or the task exits. With -t, all keystrokes go to the command, including Ctrl-C.
 
 Examples:
   musterctl service exec orders-db -- psql -c 'select 1'
   musterctl service exec web/2 --task nginx -- nginx -t
   musterctl service exec orders-db -- psql < dump.sql
-  musterctl service exec -t web/2 -- bash             run an interactive program: a shell, an editor, top"
+  musterctl service exec -t web/2 -- bash             run an interactive program: a shell, an editor, top
+  musterctl service exec --on-host shop -- df -h      run a program of the host instead of the container"
 )]
 pub struct ExecArgs {
     /// SERVICE or SERVICE/INDEX
@@ -40,6 +41,9 @@ pub struct ExecArgs {
     /// Allocate a terminal, for shells and full-screen programs
     #[arg(short, long)]
     pub tty: bool,
+    /// For a container task, run the command on its host as root instead of inside the container
+    #[arg(long)]
+    pub on_host: bool,
     /// Accepted for compatibility with other tools; stdin is always forwarded
     #[arg(short = 'i', long, hide = true)]
     pub stdin: bool,

@@ -28,7 +28,8 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let task = args.task.unwrap_or_default();
     let terminal = args.tty.then(screen::describe).transpose()?;
     let in_terminal = terminal.is_some();
-    let order = pb::ExecOrder { service, index, task, command: args.command, terminal, ..Default::default() };
+    let (command, on_host) = (args.command, args.on_host);
+    let order = pb::ExecOrder { service, index, task, command, local_only: false, terminal, on_host };
     let mut session = run.client.exec(order).await?;
     // Until here a Ctrl-C is for this command.
     let screen = in_terminal.then(Screen::take).transpose();

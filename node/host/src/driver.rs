@@ -21,6 +21,7 @@ use muster_core::id::{Generation, NodeName, TaskName};
 use muster_core::spec::{HealthSpec, HostPath, TaskSpec};
 use muster_guard::protocol::ExitHow;
 
+pub use self::files::current_task;
 use crate::guard_link::GuardError;
 
 /// A driver. All verbs are idempotent, and how a task ends comes as an event of the guard.

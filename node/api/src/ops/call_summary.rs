@@ -139,7 +139,8 @@ fn instance(service: &str, index: Option<u64>, task: &str) -> String {
 
 fn exec_target(order: &v1::ExecOrder) -> String {
     let program = order.command.first().map_or("", String::as_str);
-    format!("{} {program}", instance(&order.service, order.index, &order.task))
+    let place = if order.on_host { " --on-host" } else { "" };
+    format!("{}{place} {program}", instance(&order.service, order.index, &order.task))
 }
 
 fn slot_and_task(request: &v1::GetSecretsRequest) -> String {

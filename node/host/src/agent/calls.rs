@@ -107,4 +107,18 @@ impl AgentHandle {
             if is_sandboxed { muster_runners::sandbox::beside(argv, self.guard.program()) } else { argv };
         ExecSession::start(&self.guard, run_dir, id, argv, terminal).await
     }
+
+    /// Runs a command inside the container of a task.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn exec_in_container(
+        &self,
+        id: TaskId,
+        argv: Vec<String>,
+        terminal: Option<Terminal>,
+    ) -> Result<ExecSession, CallError> {
+        let run_dir = self.run_dir.as_deref().ok_or(CallError::NotRunning)?;
+        ExecSession::start_in_container(&self.guard, run_dir, id, argv, terminal).await
+    }
 }

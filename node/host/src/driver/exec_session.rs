@@ -4,12 +4,13 @@
 pub mod terminal;
 
 use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{Call, Request, RunOrder, RunOutcome, TaskCall};
+use muster_runners::container::session;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -17,6 +18,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::TaskId;
 use super::calls::{CallError, ORDER_TIME};
+use super::under_guard::START_TIME;
 use crate::guard_link::GuardLink;
 use terminal::{Screen, Terminal};
 
@@ -42,6 +44,10 @@ pub struct ExecSession {
 pub struct Watcher {
     socket: UnixStream,
     decoder: FrameDecoder,
+    /// An outcome that arrived during the start.
+    early: Option<RunOutcome>,
+    /// For a command in a container: the connection whose end makes [`session`] kill the command.
+    container: Option<UnixStream>,
 }
 
 impl ExecSession {
@@ -68,7 +74,7 @@ impl ExecSession {
         let (socket, _) =
             tokio::time::timeout(ORDER_TIME, door.listener.accept()).await.map_err(no_answer)??;
         drop(door);
-        let watcher = Watcher { socket, decoder: FrameDecoder::new() };
+        let watcher = Watcher::new(socket);
         let mut beside = match terminal {
             None => Self::with_pipes(watcher)?,
             Some(terminal) => Self::in_terminal(watcher, &terminal).await?,
@@ -77,21 +83,49 @@ impl ExecSession {
         Ok(beside)
     }
 
+    /// Like [`Self::start`], but inside the task's container. [`session`] describes the protocol.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn start_in_container(
+        guard: &GuardLink,
+        run_dir: &Path,
+        id: TaskId,
+        argv: Vec<String>,
+        terminal: Option<Terminal>,
+    ) -> Result<Self, CallError> {
+        let door = Door::open(run_dir)?;
+        let (program, socket) = (guard.program().display().to_string(), door.path.display().to_string());
+        let runner = [program, session::SUBCOMMAND.to_owned(), socket, "--".to_owned()];
+        let mut started =
+            Self::start(guard, run_dir, id, runner.into_iter().chain(argv).collect(), terminal).await?;
+        let watcher = &mut started.watcher;
+        tokio::select! {
+            accepted = tokio::time::timeout(START_TIME, door.listener.accept()) => {
+                let late = |_| CallError::System("the program that enters the container did not start".to_owned());
+                let (connection, _) = accepted.map_err(late)??;
+                send(&connection, &[watcher.socket.as_raw_fd()])?;
+                watcher.container = Some(connection);
+            }
+            outcome = watcher.outcome() => watcher.early = Some(outcome?),
+        }
+        Ok(started)
+    }
+
     fn with_pipes(watcher: Watcher) -> io::Result<Self> {
         let ((stdin, its_stdin), (its_stdout, stdout), (its_stderr, stderr)) =
             (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
-        watcher.send(&[
-            its_stdin.into_blocking_fd()?,
-            its_stdout.into_blocking_fd()?,
-            its_stderr.into_blocking_fd()?,
-        ])?;
+        send(
+            &watcher.socket,
+            &[its_stdin.into_blocking_fd()?, its_stdout.into_blocking_fd()?, its_stderr.into_blocking_fd()?],
+        )?;
         Ok(Self { stdin, stdout, stderr, screen: None, watcher })
     }
 
     async fn in_terminal(mut watcher: Watcher, terminal: &Terminal) -> Result<Self, CallError> {
         let (screen, theirs) = Screen::open(terminal.size)?;
         let (stdin, stdout) = screen.streams()?;
-        watcher.send(&[theirs])?;
+        send(&watcher.socket, &[theirs])?;
         let known = tokio::time::timeout(ORDER_TIME, watcher.socket.read_u8()).await;
         if !matches!(known, Ok(Ok(_))) {
             return Err(CallError::NoTerminals);
@@ -123,14 +157,18 @@ async fn last_line(mut from: pipe::Receiver) -> Option<String> {
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
 }
 
+/// Sends descriptors with one byte. Nothing else waits in a new socket, so that it takes them at once.
+fn send(socket: &UnixStream, descriptors: &[impl AsRawFd]) -> io::Result<()> {
+    let fds: Vec<_> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
+    let control = [ControlMessage::ScmRights(&fds)];
+    let byte = [IoSlice::new(&[0])];
+    sendmsg::<()>(socket.as_raw_fd(), &byte, &control, MsgFlags::MSG_NOSIGNAL, None)?;
+    Ok(())
+}
+
 impl Watcher {
-    /// Sends the command's ends. Nothing else waits in the new socket, so that it takes them at once.
-    fn send(&self, ends: &[OwnedFd]) -> io::Result<()> {
-        let fds: Vec<_> = ends.iter().map(AsRawFd::as_raw_fd).collect();
-        let control = [ControlMessage::ScmRights(&fds)];
-        let byte = [IoSlice::new(&[0])];
-        sendmsg::<()>(self.socket.as_raw_fd(), &byte, &control, MsgFlags::MSG_NOSIGNAL, None)?;
-        Ok(())
+    fn new(socket: UnixStream) -> Self {
+        Self { socket, decoder: FrameDecoder::new(), early: None, container: None }
     }
 
     /// Waits for the end of the command. May be given up and asked again.
@@ -138,6 +176,9 @@ impl Watcher {
     /// # Errors
     /// [`CallError::NotRunning`] when it ended with its task.
     pub async fn outcome(&mut self) -> Result<RunOutcome, CallError> {
+        if let Some(outcome) = self.early.take() {
+            return Ok(outcome);
+        }
         let mut bytes = [0; READ_BYTES];
         loop {
             match self.decoder.next() {
@@ -188,7 +229,7 @@ mod tests {
         // It hangs up when it does not get three descriptors.
         tokio::spawn(async move { theirs.read_u8().await });
         let terminal = Terminal { name: "xterm".to_owned(), size: Size { rows: 24, columns: 80 } };
-        let watcher = Watcher { socket, decoder: FrameDecoder::new() };
+        let watcher = Watcher::new(socket);
         let refused = ExecSession::in_terminal(watcher, &terminal).await.map(drop);
         assert_eq!(refused, Err(CallError::NoTerminals));
     }

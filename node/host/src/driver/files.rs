@@ -27,7 +27,8 @@ pub(crate) use self::job::{FileError, is_alive};
 pub(crate) use self::records::Record;
 use self::records::{Entry, Records};
 pub(crate) use self::render::{Rendered, Renderer};
-pub(crate) use self::task::{current_task, expand_command};
+pub use self::task::current_task;
+pub(crate) use self::task::expand_command;
 use super::under_guard::UnderGuard;
 use super::{Cause, DriverError, SecretValues, StartOrder, StartProblem, TaskId};
 

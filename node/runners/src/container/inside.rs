@@ -4,14 +4,11 @@
 use std::time::Duration;
 
 use hyper::Method;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::main_process::number_in_namespace;
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, ask, failed, in_runtime, leftovers};
+use super::{HoldError, ask, failed, in_runtime, leftovers, processes};
 use crate::engine::{Engine, EngineError, EngineRequest};
 
 /// As `timeout` says it.
@@ -38,18 +35,8 @@ pub fn run(inside: &Inside) -> Result<i32, HoldError> {
 async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i32, HoldError> {
     let engine = Engine::find(order.engine.into()).await?;
     let wish = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
-    let create = async |container: &str| {
-        let path = format!("/containers/{container}/exec");
-        ask(&engine, "running a command in the container", Method::POST, &path, Some(&wish)).await
-    };
-    let made = match create(&order.name).await {
-        Err(refusal @ EngineError::Refused { .. }) => {
-            create(&leftovers::renamed(&engine, &order.name).await?.ok_or(refusal)?).await?
-        }
-        made => made?,
-    };
-    let id = made["Id"].as_str().unwrap_or_default();
-    let (start, look) = (format!("/exec/{id}/start"), format!("/exec/{id}/json"));
+    let id = create(&engine, &order.name, &wish).await?;
+    let start = format!("/exec/{id}/start");
     let how = json!({ "Detach": false, "Tty": false });
     let question = EngineRequest {
         step: "running a command in the container",
@@ -64,22 +51,33 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
         Ok::<(), EngineError>(())
     };
     let ended = tokio::time::timeout(*limit, running).await;
-    let known = ask(&engine, "reading a command's exit status", Method::GET, &look, None).await?;
+    let known = inspect(&engine, &id).await?;
     match ended {
         Ok(outcome) => outcome?,
         Err(_) => {
-            end(&known)?;
+            processes::kill(processes::leader_of(&known), None).await.map_err(failed("kill the command"))?;
             return Ok(TIMED_OUT);
         }
     }
     Ok(known["ExitCode"].as_i64().and_then(|status| i32::try_from(status).ok()).unwrap_or(TIMED_OUT))
 }
 
-/// Engines leave running what nobody listens to any more.
-fn end(known: &Value) -> Result<(), HoldError> {
-    let number = known["Pid"].as_i64().filter(|_| known["Running"] == json!(true));
-    let own = number.map(number_in_namespace).transpose().map_err(failed("find the command"))?.flatten();
-    // It may have ended just now.
-    let _ended = own.map(|own| kill(Pid::from_raw(own), Signal::SIGKILL));
-    Ok(())
+/// Creates a command in the container with this name, without starting it. Returns its ID.
+pub(super) async fn create(engine: &Engine, name: &str, description: &Value) -> Result<String, EngineError> {
+    let create_in = async |container: &str| {
+        let path = format!("/containers/{container}/exec");
+        ask(engine, "running a command in the container", Method::POST, &path, Some(description)).await
+    };
+    let made = match create_in(name).await {
+        Err(refusal @ EngineError::Refused { .. }) => {
+            create_in(&leftovers::renamed(engine, name).await?.ok_or(refusal)?).await?
+        }
+        made => made?,
+    };
+    Ok(made["Id"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The engine's description of a command: its state, process ID and exit status.
+pub(super) async fn inspect(engine: &Engine, id: &str) -> Result<Value, EngineError> {
+    ask(engine, "reading a command's exit status", Method::GET, &format!("/exec/{id}/json"), None).await
 }

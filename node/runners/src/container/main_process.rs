@@ -62,17 +62,6 @@ impl MainProcess {
     }
 }
 
-/// The last of the numbers that a process has, one for each namespace that it is in; none if it is gone.
-pub(super) fn number_in_namespace(number: i64) -> io::Result<Option<i32>> {
-    match std::fs::read_to_string(format!("/proc/{number}/status")) {
-        Ok(status) => {
-            Ok(field(&status, "NSpid:").and_then(|text| text.split_whitespace().last()?.parse().ok()))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// The IDs of a process, one for each namespace that it is in; none if it is gone.
 fn numbers(process: &str) -> io::Result<Vec<i32>> {
     let status = match std::fs::read_to_string(format!("/proc/{process}/status")) {

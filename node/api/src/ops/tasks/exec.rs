@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use muster_core::id::{NodeId, SlotId, TaskName};
+use muster_core::id::{Generation, NodeId, SlotId, TaskName};
 use muster_core::spec::Restart;
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_guard::protocol::{ExitHow, RunOutcome};
 use muster_proto::v1;
 use muster_proto::v1::exec_input::Input;
@@ -20,10 +20,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::TaskSelector;
 use crate::ops::{CallContext, OpResult, Operations, ResponseSender, ResponseStream, convert};
 use muster_auth::api_error::ApiError;
-use muster_host::driver::TaskId;
 use muster_host::driver::calls::CallError;
 use muster_host::driver::exec_session::ExecSession;
 use muster_host::driver::exec_session::terminal::{Screen, Size, Terminal};
+use muster_host::driver::{TaskId, current_task};
 
 /// How long a caller may take to say what to run, and another agent to begin with it.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,16 +67,20 @@ impl Operations {
                 );
             };
             let id = TaskId { slot: SlotId { service: selector.service, index }, task: task.clone() };
-            return self.exec_local(id, order.command, terminal, input_stream).await;
+            return self.exec_local(id, order, terminal, input_stream).await;
         }
         let state = self.find(context, &selector).await?;
         let slot = convert::slot_or_primary(&state, &order.service, order.index)?;
         let id = TaskId { task: only_task(&state, &selector)?, slot };
         let placement = state.slots.get(&id.slot).and_then(|slot| slot.current());
         let nowhere = || ApiError::NotCalled(format!("instance {} is not running on any node", id.slot));
-        let node = placement.ok_or_else(nowhere)?.node;
+        let placement = placement.ok_or_else(nowhere)?;
+        let node = placement.node;
         if node == self.handles.me {
-            return self.exec_local(id, order.command, terminal, input_stream).await;
+            return self.exec_local(id, order, terminal, input_stream).await;
+        }
+        if !order.on_host && is_container(&state, &id, placement.generation) == Some(true) {
+            check_enters_containers(&state, node)?;
         }
         let (index, task) = (Some(id.slot.index), id.task.to_string());
         let there = v1::ExecOrder { index, task, local_only: true, ..order };
@@ -108,17 +112,44 @@ impl Operations {
     async fn exec_local(
         &self,
         id: TaskId,
-        command: Vec<String>,
+        order: v1::ExecOrder,
         terminal: Option<Terminal>,
         input_stream: InputStream,
     ) -> OpResult<ResponseStream<v1::ExecOutput>> {
         let permit = self.stream_permit()?;
         let what = format!("task {} of {}", id.task, id.slot);
         let refused = |error: CallError| ApiError::NotCalled(format!("{what}: {error}"));
-        let session = self.handles.agent.exec(id, command, terminal).await.map_err(refused)?;
+        let agent = &self.handles.agent;
+        let generation = agent.local_instances().iter().find(|it| it.slot == id.slot).map(|it| it.generation);
+        let is_container = generation.and_then(|generation| is_container(&self.state(), &id, generation));
+        let session = match (order.on_host, is_container) {
+            (true, _) | (false, Some(false)) => agent.exec(id, order.command, terminal).await,
+            (false, Some(true)) => agent.exec_in_container(id, order.command, terminal).await,
+            (false, None) => Err(CallError::NotRunning),
+        };
+        let session = session.map_err(refused)?;
         // When the stream ends, what is dropped with it ends the command.
         let relay = |out| async move { relay_io(session, input_stream, &out, &what).await };
         Ok(self.stream(permit, CHUNKS_AHEAD, relay))
+    }
+}
+
+/// Whether the task is a container in the version that this placement runs. `None` if there is no such task.
+fn is_container(state: &State, id: &TaskId, generation: Generation) -> Option<bool> {
+    current_task(state, id, generation).map(|task| task.driver.as_container().is_some())
+}
+
+/// An older agent would run a command that is meant for a container on its host, as root.
+fn check_enters_containers(state: &State, node: NodeId) -> Result<(), ApiError> {
+    match state.nodes.get(&node) {
+        Some(node) if node.description.features.1 < features::LEVEL_13_CONTAINER_GROUPS => {
+            Err(ApiError::NotCalled(format!(
+                "the agent on {} is an older version that cannot run commands inside a container; upgrade it, or \
+                 use --on-host",
+                node.name
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -18,11 +18,8 @@ const REFERENCE: &str = "${MUSTER_FILES}";
 const CANDIDATE: &str = "{file}";
 
 /// The declaration of a placement's task, with the files that it is to have.
-pub(crate) fn current_task<'a>(
-    state: &'a State,
-    id: &TaskId,
-    generation: Generation,
-) -> Option<&'a TaskSpec> {
+#[must_use]
+pub fn current_task<'a>(state: &'a State, id: &TaskId, generation: Generation) -> Option<&'a TaskSpec> {
     let service = state.services.get(&id.slot.service)?;
     let placement = state.slots.get(&id.slot)?.placement(generation)?;
     let spec = service.declaration_of(placement);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use hyper::Method;
+use muster_core::spec::driver::container::PidNamespace;
 use serde_json::{Value, json};
 
 use super::namespace::reveal_host;
@@ -55,7 +56,7 @@ async fn execute(Inside { command, limit }: &Inside, order: &Order) -> Result<i3
     match ended {
         Ok(outcome) => outcome?,
         Err(_) => {
-            processes::kill(processes::leader_of(&known), None).await.map_err(failed("kill the command"))?;
+            kill(&engine, order, &known, None).await?;
             return Ok(TIMED_OUT);
         }
     }
@@ -75,6 +76,24 @@ pub(super) async fn create(engine: &Engine, name: &str, description: &Value) -> 
         made => made?,
     };
     Ok(made["Id"].as_str().unwrap_or_default().to_owned())
+}
+
+/// Kills the processes of a command. `known` is the result of [`inspect`]; `marker` is as for [`processes::kill`].
+pub(super) async fn kill(
+    engine: &Engine,
+    order: &Order,
+    known: &Value,
+    marker: Option<&str>,
+) -> Result<(), HoldError> {
+    let leader = processes::leader_of(known);
+    if order.pid_namespace != PidNamespace::Engine {
+        return processes::kill(leader, marker).await.map_err(failed("kill the command"));
+    }
+    // No signal from the task's PID namespace reaches this container, so the image's shell has to send it.
+    let Some(group) = leader.and_then(processes::id_outside_task).filter(|id| *id > 1) else { return Ok(()) };
+    let description = json!({ "Cmd": ["sh", "-c", format!("kill -KILL -{group}")] });
+    let path = format!("/exec/{}/start", create(engine, &order.name, &description).await?);
+    Ok(leftovers::command(engine, "killing a command", &path, Some(&json!({ "Detach": true }))).await?)
 }
 
 /// The engine's description of a command: its state, process ID and exit status.

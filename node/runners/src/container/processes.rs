@@ -24,11 +24,22 @@ pub(super) fn leader_of(command: &Value) -> Option<i32> {
     i32::try_from(pid?).ok()
 }
 
+/// The ID that a process has in its own PID namespace, if that is outside the task's, where [`kill`] cannot reach it.
+pub(super) fn id_outside_task(pid: i32) -> Option<i32> {
+    let (depth, entry) = (own_depth().ok()?, Entry::read(&pid.to_string())?);
+    entry.pids.last().copied().filter(|_| entry.open(depth).is_none())
+}
+
+/// The number of levels between the host's PID namespace and that of this process.
+fn own_depth() -> io::Result<usize> {
+    let depth = Entry::read("self").map(|own| own.pids.len() - 1);
+    depth.ok_or_else(|| io::Error::other("/proc/self/status is not readable"))
+}
+
 /// Kills the process `leader`, the processes whose environment contains the entry `marker`, the members of their sessions, and
 /// the descendants of all these. Runtimes start each command in a new session.
 pub(super) async fn kill(leader: Option<i32>, marker: Option<&str>) -> io::Result<()> {
-    let depth = Entry::read("self").map(|own| own.pids.len() - 1);
-    let depth = depth.ok_or_else(|| io::Error::other("/proc/self/status is not readable"))?;
+    let depth = own_depth()?;
     let mut sessions = BTreeSet::from_iter(leader);
     for _ in 0..MAX_ROUNDS {
         let all = of_task(depth)?;

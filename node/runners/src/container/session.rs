@@ -1,7 +1,7 @@
 //! Runs an operator's command in a task's container (`musterctl service exec`).
 //!
 //! The guard starts this program in the task's namespaces. It has the engine start the command, so that the container's user,
-//! limits and security profile apply, and relays the input and output. The command is in the task's PID namespace, and is
+//! limits and security profile apply, and relays the input and output. The command is in the container's PID namespace, and is
 //! therefore killed with the task.
 //!
 //! When the agent disconnects, the guard's watcher would kill this program, but not the command, which is not its descendant.
@@ -23,10 +23,10 @@ use nix::sys::socket::{MsgFlags, recvmsg};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, WriteHalf};
 
-use super::inside::{create, inspect};
+use super::inside::{create, inspect, kill};
 use super::namespace::reveal_host;
 use super::order::Order;
-use super::{HoldError, failed, in_runtime, processes, runtime};
+use super::{HoldError, failed, in_runtime, runtime};
 use crate::engine::{Duplex, Engine, EngineError, EngineRequest, Kind};
 use output::Output;
 use terminal::RawMode;
@@ -43,6 +43,8 @@ const FAILED: i32 = 125;
 const ENGINE_TIME: Duration = Duration::from_secs(30);
 /// The time that the engine has to name the command's process before the processes are identified without it.
 const INSPECT_TIME: Duration = Duration::from_secs(2);
+/// The interval at which the command is killed again while its output has not ended.
+const KILL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the command to its end and returns its exit status. Failures are reported on stderr. Must be called before this
@@ -106,7 +108,8 @@ struct Ended {
 }
 
 /// A command that the engine has accepted.
-struct Session {
+struct Session<'a> {
+    order: &'a Order,
     engine: Engine,
     id: String,
     program: String,
@@ -115,8 +118,8 @@ struct Session {
     has_terminal: bool,
 }
 
-impl Session {
-    async fn create(order: &Order, command: &[String], has_terminal: bool) -> Result<Self, HoldError> {
+impl<'a> Session<'a> {
+    async fn create(order: &'a Order, command: &[String], has_terminal: bool) -> Result<Self, HoldError> {
         let engine = Engine::find(order.engine.into()).await?;
         let token = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
         let marker = format!("{MARKER}={:016x}", token.map_err(failed("generate an ID"))?);
@@ -134,7 +137,14 @@ impl Session {
             description["ConsoleSize"] = json!([rows, columns]);
         }
         let id = create(&engine, &order.name, &description).await?;
-        Ok(Self { engine, id, program: command.first().cloned().unwrap_or_default(), marker, has_terminal })
+        Ok(Self {
+            order,
+            engine,
+            id,
+            program: command.first().cloned().unwrap_or_default(),
+            marker,
+            has_terminal,
+        })
     }
 
     async fn run(&self, mut agent: tokio::net::UnixStream) -> Result<Ended, HoldError> {
@@ -150,7 +160,7 @@ impl Session {
         self.kill().await?;
         // The engine may still be starting the command. It closes the connection once the command has exited.
         let killing = async {
-            while !output.discard_for(POLL_INTERVAL).await {
+            while !output.discard_for(KILL_INTERVAL).await {
                 self.kill().await?;
             }
             Ok::<(), HoldError>(())
@@ -209,8 +219,7 @@ impl Session {
     async fn kill(&self) -> Result<(), HoldError> {
         let known = tokio::time::timeout(INSPECT_TIME, inspect(&self.engine, &self.id)).await;
         let known = known.ok().and_then(Result::ok).unwrap_or(Value::Null);
-        let killed = processes::kill(processes::leader_of(&known), Some(&self.marker)).await;
-        killed.map_err(failed("kill the command"))
+        kill(&self.engine, self.order, &known, Some(&self.marker)).await
     }
 }
 

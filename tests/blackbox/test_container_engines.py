@@ -1,4 +1,4 @@
-"""`service exec` and registry credentials with Podman and Docker, on a host with the restrictions of the systemd units."""
+"""`service exec` and registry credentials with Podman and Docker, under the restrictions of the systemd units."""
 
 import base64
 import contextlib
@@ -106,8 +106,8 @@ def service(name: str, engine: str, image: str = IMAGE, pull: str = "never", ext
     return (
         f'[[service]]\nname = "{name}"\nmode = "exclusive"\nstop_timeout = "1s"\n\n[[service.task]]\nname = "main"\n'
         f'[service.task.container]\nimage = "{image}"\npull = "{pull}"\nengine = "{engine}"\nuser = "app"\n'
-        f'directory = "/srv"\nenv = {{ COLOUR = "green" }}\ncommand = ["/bin/httpd", "-f", "-p", "8080", "-h", "/etc"]\n'
-        f"{extra}\n"
+        f'directory = "/srv"\nenv = {{ COLOUR = "green" }}\n'
+        f'command = ["/bin/httpd", "-f", "-p", "8080", "-h", "/etc"]\n{extra}\n'
     )
 
 
@@ -134,7 +134,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 @both_engines
 def test_a_command_runs_inside_the_container(site: Site, engine: str) -> None:
-    script = "id -un; pwd; echo $COLOUR $MUSTER_SERVICE $MUSTER_PID_NAMESPACE; wget -qO- 127.0.0.1:8080/group; ls /usr; exit 7"
+    script = "id -un; pwd; echo $COLOUR $MUSTER_SERVICE $MUSTER_PID_NAMESPACE\n"
+    script += "wget -qO- 127.0.0.1:8080/group; ls /usr; exit 7"
     done = site.exec(engine, "--", "sh", "-c", script)
     assert done.stdout == f"app\n/srv\ngreen {engine}\nroot:x:0:\napp:x:1000:\n"
     assert (done.stderr, done.returncode) == ("ls: /usr: No such file or directory\n", 7)
@@ -223,6 +224,22 @@ def test_a_command_ends_with_the_agent_and_with_its_task(site: Site, engine: str
         site.hosts.run("--yes", "service", "stop", engine)
         assert (client.wait(TIMEOUT) != 0, sleepers(4)) == (True, 0)
     site.hosts.run("service", "start", engine)
+
+
+@pytest.mark.long
+@both_engines
+@pytest.mark.parametrize("namespace", ["nested", "engine"])
+def test_a_command_ends_with_its_client_in_another_pid_namespace(site: Site, engine: str, namespace: str) -> None:
+    if namespace == "nested" and tuple(map(int, os.uname().release.split(".")[:2])) < (6, 11):
+        pytest.skip("nested PID namespaces need Linux 6.11")
+    name = f"{engine}-{namespace}"
+    text = service(name, engine, extra=f'pid_namespace = "{namespace}"')
+    site.hosts.apply(text.replace('mode = "exclusive"', 'mode = "replicated"\ncount = 1'))
+    wait_for(lambda: site.exec(name, "--", "cat", "/proc/1/comm").stdout == "httpd\n", "the container")
+    with site.session(name, "--", "sh", "-c", f"sleep {duration(6)} & exec sleep {duration(6)}"):
+        wait_for(lambda: sleepers(6) == 2, "the command")
+    wait_for(lambda: sleepers(6) == 0, "the command to be killed")
+    site.hosts.ctl("service", "remove", name)
 
 
 @pytest.mark.long

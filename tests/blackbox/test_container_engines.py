@@ -329,6 +329,7 @@ def test_docker_config_names_another_directory(site: Site) -> None:
     site.start_agent()
 
 
+@pytest.mark.long
 def test_an_identity_token_goes_to_its_own_registry_only(site: Site) -> None:
     requests: list[str] = []
 

@@ -150,8 +150,13 @@ mod tests {
 
     #[test]
     fn a_command_consists_of_its_session_and_their_descendants() {
-        let entry =
-            |(pid, parent, session)| Entry { pids: vec![pid], parent, session, uid: 0.into(), gid: 0.into() };
+        let entry = |(pid, parent, session)| Entry {
+            pids: vec![pid],
+            parent,
+            session,
+            uid: Uid::from_raw(0),
+            gid: Gid::from_raw(0),
+        };
         // The main process and its child; the command, an orphan in its session, and descendants in new sessions.
         let all = [(2, 1, 2), (3, 2, 2), (10, 0, 10), (11, 2, 10), (13, 12, 13), (12, 11, 12)].map(entry);
         let found: Vec<_> = with_descendants(&all, &[10].into()).iter().map(|entry| entry.pid()).collect();

@@ -161,7 +161,7 @@ mod tests {
             sent in prop::collection::vec((any::<bool>(), prop::collection::vec(any::<u8>(), 0..20)), 0..6),
             cut in 1_usize..30,
         ) {
-            let (mut wire, mut expected) = (Vec::new(), Vec::new());
+            let (mut wire, mut expected) = (Vec::<u8>::new(), Vec::new());
             for (is_stderr, bytes) in &sent {
                 wire.extend([1 + u8::from(*is_stderr), 0, 0, 0]);
                 wire.extend(u32::try_from(bytes.len()).unwrap().to_be_bytes());

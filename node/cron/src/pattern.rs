@@ -178,7 +178,7 @@ fn split(expression: &str) -> Result<[&str; 6], ScheduleError> {
     let nickname = NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(expression));
     if nickname.is_none() && expression.starts_with('@') {
         let remedy = if expression.eq_ignore_ascii_case("@reboot") {
-            "to run a command when a host starts, use mode = \"everywhere\" and a task with once = true"
+            "a job is not started when a host boots, so run the program as a service or a systemd unit"
         } else {
             "use @hourly, @daily, @weekly, @monthly, @yearly, or five fields such as \"*/10 * * * *\""
         };

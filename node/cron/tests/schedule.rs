@@ -222,7 +222,7 @@ fn errors_name_the_key_and_the_cause() {
         ("0 0 * * 5#2", "UTC", "schedule: \"5#2\" is not a valid day of the week"),
         ("0 0 * * monday", "UTC", "schedule: \"monday\" is not a valid day of the week"),
         ("0 0 * *", "UTC", "schedule: \"0 0 * *\" does not have five or six fields"),
-        ("@reboot", "UTC", "schedule: \"@reboot\" is not supported; to run a command when a host starts"),
+        ("@reboot", "UTC", "schedule: \"@reboot\" is not supported; a job is not started when a host boots"),
         ("0 0 30 2 *", "UTC", "schedule: \"0 0 30 2 *\" never fires"),
         (
             "@daily",

@@ -78,7 +78,10 @@ impl Operations {
             Act::CancelRun(run) => JobCommand::Cancel(Some(Revision(run))),
             Act::CancelAll(_) => JobCommand::Cancel(None),
             Act::RewindToMs(time) => JobCommand::Rewind(Timestamp(time)),
-            Act::RewindToNow(_) => JobCommand::Rewind(self.handles.proposer.clock().agreed()),
+            Act::RewindToNow(_) => {
+                let time = crate::voter_clocks::agreed_time(&self.handles).await;
+                JobCommand::Rewind(time.map_err(|why| Refusal::Job { service: name.clone(), why })?)
+            }
         };
         let spec = state.services.get(&name).and_then(|service| service.spec.job.as_ref());
         if matches!(command, JobCommand::Rewind(_)) && spec.is_some_and(|job| job.schedule.is_none()) {

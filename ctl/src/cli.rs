@@ -12,6 +12,7 @@ pub mod calls;
 pub mod cert;
 pub mod cluster;
 pub mod conditions;
+pub mod crontab;
 pub mod drill;
 pub mod fence;
 pub mod hook;

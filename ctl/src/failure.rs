@@ -225,7 +225,7 @@ impl Failure {
             }
             Self::Import(_) => Some(
                 "specify a systemd service (nginx.service), a Compose file (*.yaml), a Procfile, a keepalived file \
-                 (*.conf) or a Pacemaker CIB (*.xml)"
+                 (*.conf), a Pacemaker CIB (*.xml), or a crontab (with --crontab user or --crontab system)"
                     .to_owned(),
             ),
             Self::Context(error) => Some(error.hint().to_owned()),

@@ -9,8 +9,11 @@ use muster_core::spec::file::{
 };
 use muster_core::spec::{ServiceSpec, delegate};
 
+use crate::cli::crontab::CrontabOptions;
+
 mod compose;
 mod credential;
+mod crontab;
 mod draft;
 mod keepalived;
 mod mark;
@@ -84,13 +87,23 @@ pub enum ImportError {
 ///
 /// # Errors
 /// As [`read`]; when two have, which.
-pub fn read_all(sources: &[String]) -> Result<Vec<Imported>, ImportError> {
+pub fn read_all(sources: &[String], options: &CrontabOptions) -> Result<Vec<Imported>, ImportError> {
+    let (crontabs, others): (Vec<_>, Vec<_>) =
+        sources.iter().cloned().partition(|source| options.crontab.is_some() || crontab::is_crontab(source));
+    if crontabs.is_empty() && (options.run_as.is_some() || options.zone.is_some()) {
+        let problem = "--run-as and --zone apply only to crontabs; if this is one, add --crontab user or --crontab system";
+        return Err(ImportError::Invalid { source_name: sources.join(", "), problem: problem.to_owned() });
+    }
+    let sources = others.as_slice();
     // The keepalived files of several hosts describe the same services.
     let hosts: Vec<_> = sources.iter().filter_map(|source| keepalived::Source::parse(source)).collect();
     let others = sources.iter().filter(|source| keepalived::Source::parse(source).is_none());
     let mut all = others.map(|source| read(source)).collect::<Result<Vec<_>, _>>()?;
     if !hosts.is_empty() {
         all.push(keepalived::import(&hosts)?);
+    }
+    for source in &crontabs {
+        all.push(crontab::import(source, options)?);
     }
     let mut seen: BTreeMap<&ServiceName, &str> = BTreeMap::new();
     for imported in &all {

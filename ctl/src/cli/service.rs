@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueHint};
 use clap_complete::ArgValueCandidates;
 
 use super::conditions::{ConditionArgs, Conditional};
+use super::crontab::CrontabOptions;
 use crate::complete;
 
 use super::calls::{ExecArgs, ReloadArgs, SignalArgs};
@@ -64,7 +65,7 @@ Examples:
         #[arg(default_value = "orders")]
         name: String,
     },
-    /// Convert units, Compose files, Procfiles, or keepalived or Pacemaker configuration to a service file
+    /// Convert units, Compose files, Procfiles, crontabs, or keepalived or Pacemaker configuration to a service file
     #[command(
         after_help = "Unsupported settings appear in the file as comments, with the reasons. Another comment gives the
 command that stops the original service. No cluster is required.
@@ -74,13 +75,18 @@ Examples:
   musterctl service import app.service worker.service > app.toml
   musterctl service import compose.yaml > shop.toml        import containers
   musterctl service import ./Procfile > app.toml
+  musterctl service import /etc/cron.d/shop > jobs.toml    import each entry of a crontab as a job
+  crontab -l | musterctl service import --crontab user /dev/stdin > jobs.toml
   musterctl service import n1=n1.conf n2=n2.conf > vip.toml    import the keepalived.conf of two nodes
   musterctl service import cib.xml > cluster.toml          import the output of 'cibadmin --query'"
     )]
     Import {
-        /// UNIT, compose.yaml, Procfile, keepalived.conf, NODE=keepalived.conf or cib.xml
+        /// UNIT, compose.yaml, Procfile, crontab, keepalived.conf, NODE=keepalived.conf or cib.xml
         #[arg(required = true, value_name = "SOURCE", value_hint = ValueHint::AnyPath)]
         sources: Vec<String>,
+        /// For crontabs.
+        #[command(flatten)]
+        crontab: CrontabOptions,
     },
     /// Validate service files without a cluster
     #[command(after_help = "Examples:

@@ -13,6 +13,7 @@ use pb::act_on_service_request::Act;
 use super::template::{self, template};
 use super::{Run, apply, assignments, calls, each_once, exec, history, logs, rollout};
 use crate::cli::Verb;
+use crate::cli::crontab::CrontabOptions;
 use crate::cli::service::ServiceVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
@@ -34,7 +35,9 @@ pub mod specs;
 pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
     match verb {
         Verb::Service { verb: ServiceVerb::Init { driver, name } } => Some(init(driver, name, out)),
-        Verb::Service { verb: ServiceVerb::Import { sources } } => Some(import(sources, out)),
+        Verb::Service { verb: ServiceVerb::Import { sources, crontab } } => {
+            Some(import(sources, crontab, out))
+        }
         Verb::Service { verb: ServiceVerb::Validate(args) } => Some(validate(&args.files, out)),
         _ => None,
     }
@@ -55,8 +58,8 @@ fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
 }
 
 /// JSON and YAML have no place for remarks: they go to stderr then.
-fn import(sources: &[String], out: Printer) -> Result<Exit, Failure> {
-    let all = crate::import::read_all(sources)?;
+fn import(sources: &[String], crontab: &CrontabOptions, out: Printer) -> Result<Exit, Failure> {
+    let all = crate::import::read_all(sources, crontab)?;
     if out.is_structured() {
         for imported in &all {
             let notes = imported.services.iter().flat_map(|part| &part.notes);

@@ -195,8 +195,13 @@ fn no_two_services_of_a_file_have_the_same_name() {
         write("a.yaml", "services: {db: {image: b}}\n"),
         write("db.service", "[Service]\nExecStart=/bin/a\n"),
     );
-    assert_eq!(read_all(&[a.clone(), write("c.yml", "services: {web: {image: b}}\n")]).unwrap().len(), 2);
-    let error = read_all(&[a.clone(), b.clone()]).unwrap_err().to_string();
+    assert_eq!(
+        read_all(&[a.clone(), write("c.yml", "services: {web: {image: b}}\n")], &Default::default())
+            .unwrap()
+            .len(),
+        2
+    );
+    let error = read_all(&[a.clone(), b.clone()], &Default::default()).unwrap_err().to_string();
     assert_eq!(error, format!("service db is defined twice: in {a} and in {b}"));
 }
 

@@ -141,3 +141,27 @@ fn pacemaker_files() {
     });
     check("cib.xml", file);
 }
+
+#[test]
+fn crontabs() {
+    const LINES: &[&str] = &[
+        "@daily root /bin/a",
+        "*/5 1-3 * jan 7 root cd /srv && b >/dev/null 2>&1",
+        "0 0 30 2 * nobody c",
+        "@reboot root unknown_setting",
+        "@reboot root mysql -phunter2",
+        "unknown_setting",
+        "* * * * * root cat%'a'%\\%\\",
+        "* * * * * root echo \u{1b}[2J\u{202e}",
+        "@hourly root curl https://u:hunter2@example.org/",
+        "@hourly d",
+        "API_TOKEN = 'hunter2'",
+        "SHELL=/usr/bin/python3",
+        "SHELL=",
+        "CRON_TZ=Asia/Tokyo",
+        "CRON_TZ=nowhere",
+        "MAILTO=\"\"",
+        "# hunter2",
+    ];
+    check("crontab", lines(LINES, 8).prop_map(|lines| format!("{lines}\n@daily root true\n")));
+}

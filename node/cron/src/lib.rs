@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod clocks;
+pub mod crontab;
 mod firing;
 mod pattern;
 mod schedule;

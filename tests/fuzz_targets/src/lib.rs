@@ -11,6 +11,7 @@
 
 mod apply;
 pub mod corpus;
+mod crontab;
 mod dns_query;
 mod guard_frames;
 mod guard_lease;
@@ -46,6 +47,7 @@ pub struct Target {
 /// All of them.
 pub const TARGETS: &[Target] = &[
     Target { name: "apply", body: apply::body, seeds: apply::seeds, rounds: 3_000 },
+    Target { name: "crontab", body: crontab::body, seeds: crontab::seeds, rounds: 500 },
     Target { name: "dns_query", body: dns_query::body, seeds: dns_query::seeds, rounds: 4_000 },
     Target { name: "guard_frames", body: guard_frames::body, seeds: guard_frames::seeds, rounds: 8_000 },
     Target { name: "guard_lease", body: guard_lease::body, seeds: guard_lease::seeds, rounds: 8_000 },

@@ -60,7 +60,7 @@ macro_rules! targets {
     };
 }
 
-targets!(apply dns_query guard_frames guard_lease log_files requests service_file settings snapshot voter words);
+targets!(apply crontab dns_query guard_frames guard_lease log_files requests service_file settings snapshot voter words);
 
 #[test]
 fn the_seeds_are_those_of_this_version() {

@@ -96,7 +96,8 @@ class Node:
             pid = int((self.socket.parent / "guard.pid").read_text())
         except (OSError, ValueError):
             return None
-        return pid if str(self.socket.parent) in arguments_of(pid) else None
+        # A guard that has been upgraded in place no longer has the directory among its arguments.
+        return pid if {str(self.socket.parent), "--resume"} & set(arguments_of(pid)) else None
 
     def pids(self) -> list[int]:
         """Returns all processes of the host."""

@@ -180,7 +180,7 @@ def test_a_restarted_agent_repeats_nothing_and_loses_no_status(cluster: Cluster)
 
 def test_the_guard_enforces_the_timeout_without_an_agent(cluster: Cluster) -> None:
     script = "trap 'mark stopped; exit 0' TERM; mark up; until_exists never"
-    job = Job(cluster, "limited", task("main", script), keys='timeout = "3s"')
+    job = Job(cluster, "limited", task("main", script), keys='timeout = "5s"')
     number = job.start()
     node = job.reached("up")
     node.kill_agent()
@@ -344,12 +344,6 @@ def resources(pid: int | None) -> tuple[int, int]:
     return int(found[1]), len(os.listdir(f"/proc/{pid}/fd"))
 
 
-def run_many(job: Job, count: int) -> list[int]:
-    numbers = [job.start() for _ in range(count)]
-    wait_for(lambda: numbers[-1] in (run["id"] for run in job.finished()), "the queue", 10 * TIMEOUT, interval=1)
-    return numbers
-
-
 @pytest.mark.long
 def test_agents_that_are_killed_at_random_run_each_task_once() -> None:
     with Cluster(nodes=1, profile="wan") as cluster:
@@ -371,20 +365,24 @@ def test_agents_that_are_killed_at_random_run_each_task_once() -> None:
 def test_thousands_of_runs_leave_nothing_behind() -> None:
     with Cluster(nodes=1, profile="wan") as cluster:
         [node] = cluster.nodes
-        job = Job(cluster, "busy", task("main", "echo $MUSTER_RUN; mark $MUSTER_RUN"), keys='overlap = "queue"')
-        numbers, samples = [], []
-        for batch in range(1, 21):
-            numbers += run_many(job, 100)
-            wait_for(lambda: not guard_tasks(node, job), "the guard to drop its entries")
-            if batch % 5 == 0:
-                samples.append((resources(node.guard_pid()), resources(node.agent_pid())))
+        main = task("main", "echo $MUSTER_RUN; mark $MUSTER_RUN")
+        # One job makes at most two runs a second on the same node.
+        runs: dict[Job, list[int]] = {Job(cluster, f"busy{n}", main, keys='overlap = "queue"'): [] for n in range(10)}
+        samples = []
+        for _ in range(4):
+            for job in list(runs) * 50:
+                runs[job].append(job.start())
+            for job, numbers in runs.items():
+                assert job.result(numbers[-1])["state"] == "succeeded"
+            wait_for(lambda: not any(guard_tasks(node, job) for job in runs), "the guard to drop its entries")
+            samples.append((resources(node.guard_pid()), resources(node.agent_pid())))
         print("guard and agent (KiB, files) after every 500 runs:", samples)
-        assert job.marks() == list(map(str, numbers))
-        assert {run["state"] for run in job.finished()} == {"succeeded"}
         (guard_before, agent_before), (guard, agent) = samples[0], samples[-1]
         assert guard[0] <= guard_before[0] + 256 and guard[1] <= guard_before[1] + 4
         assert agent[1] <= agent_before[1] + 16
         assert len(process_tree(node.guard_pid() or 0)) <= 5
-        wait_for(lambda: len(os.listdir(node.data_dir / "logs/busy/0")) == 101, "old logs to be deleted")
-        assert job.logs(numbers[-100]) == [str(numbers[-100])]
-        assert cluster.run("check", check=False).stdout.count("busy") == 0
+        wait_for(lambda: len(list(node.data_dir.glob("logs/busy*/0/*"))) == 10 * 101, "old logs to be deleted")
+        for job, numbers in runs.items():
+            assert job.marks() == list(map(str, numbers))
+            assert job.logs(numbers[-100]) == [str(numbers[-100])]
+        assert "busy" not in cluster.run("check", check=False).stdout

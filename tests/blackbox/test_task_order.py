@@ -20,12 +20,12 @@ class Service:
     def add(self, name: str, keys: str = "", healthy_with: Path | None = None, on_stop: str = "true") -> None:
         script = (
             f"cd {self.dir}; trap '{on_stop}; echo -{name} >> marks; exit 0' TERM; echo +{name} >> marks; "
-            f"touch {name}.up; until rm {name}.fail 2>/dev/null; do sleep 0.05; done; exit 1"
+            f"touch {name}.up; until rm {name}.fail 2>/dev/null; do sleep 0.05; done; rm {name}.up; exit 1"
         )
         self.text += f'[[service.task]]\nname = "{name}"\n{keys}\n'
         self.text += f"[service.task.exec]\ncommand = {json.dumps(['/bin/sh', '-c', script])}\n"
         check = json.dumps(["/usr/bin/test", "-e", str(healthy_with or self.dir / f"{name}.up")])
-        self.text += f'[service.task.health]\nexec = {check}\ninterval = "100ms"\ntimeout = "30s"\n\n'
+        self.text += f'[service.task.health]\nexec = {check}\ninterval = "100ms"\ntimeout = "30s"\nfailures = 600\n\n'
 
     def take_marks(self, count: int) -> list[str]:
         """Waits for so many marks and for the instance to run, and clears the marks."""
@@ -37,7 +37,6 @@ class Service:
         return taken
 
     def fail(self, name: str) -> None:
-        (self.dir / f"{name}.up").unlink()
         (self.dir / f"{name}.fail").touch()
 
     def stop(self) -> list[str]:

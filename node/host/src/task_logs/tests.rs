@@ -334,3 +334,54 @@ fn what_can_not_be_read_is_not_taken_for_absent() {
     std::os::unix::fs::symlink(&logs.path, &logs.path).unwrap();
     assert!(task_log::open_if_there(&logs.path).is_err() && names_in(&logs.path).is_err());
 }
+
+/// Three attempts of a job. The first has a rotated file, and ends within a line.
+fn attempts_of_a_job() -> Logs {
+    let logs = Logs::new();
+    for (name, text) in [("@9.log.1", "a\n"), ("@9.log", "b"), ("@10.log", "c\nd\n"), ("@11.log", "e\n")] {
+        fs::write(logs.path.with_file_name(format!("server{name}")), text).unwrap();
+    }
+    logs
+}
+
+async fn read_attempt(logs: &Logs, generation: Option<u64>, after: Option<&LogLine>) -> Vec<LogLine> {
+    let after = after.map(|line| ((0, line.task.clone()), line.end)).into_iter().collect();
+    let query =
+        LogQuery { attempt: generation.map(Generation), after, tail: None, follow: None, ..following() };
+    read_logs(logs.dir.path(), query, || Past::All).map(Result::unwrap).collect().await
+}
+
+#[tokio::test]
+async fn the_output_of_a_job_is_that_of_its_attempts_in_order() {
+    let logs = attempts_of_a_job();
+    assert_eq!(logs.all(None).await, ["a", "b", "c", "d", "e"]);
+    assert_eq!(logs.all(Some(2)).await, ["d", "e"]);
+    let mut followed = std::pin::pin!(logs.query(Some(1), Some(CancellationToken::new())));
+    assert_eq!(followed.next().await.unwrap(), "e");
+    fs::write(logs.path.with_file_name("server@12.log"), "f\n").unwrap();
+    assert_eq!(followed.next().await.unwrap(), "f");
+}
+
+#[tokio::test]
+async fn a_position_in_one_attempt_skips_the_earlier_ones_and_not_the_later_ones() {
+    let logs = attempts_of_a_job();
+    let all = read_attempt(&logs, None, None).await;
+    for (generation, after, expected) in
+        [(9, None, "ab"), (9, Some(2), ""), (10, Some(2), "d"), (11, Some(2), "e")]
+    {
+        let lines = read_attempt(&logs, Some(generation), after.map(|index: usize| &all[index])).await;
+        assert_eq!(lines.into_iter().map(|line| line.line).collect::<String>(), expected, "{generation}");
+    }
+}
+
+#[test]
+fn deleted_and_rotated_output_of_an_attempt_is_described() {
+    let logs = attempts_of_a_job();
+    fs::write(logs.path.with_file_name(format!("server@11.log.{LOG_FILES_KEPT}")), "").unwrap();
+    fs::write(logs.path.with_file_name("deleted"), "8").unwrap();
+    let of = |generation| {
+        let query = LogQuery { attempt: Some(Generation(generation)), tail: None, ..following() };
+        missing(logs.dir.path(), &query).concat()
+    };
+    assert!(of(8).contains("has been deleted") && of(9).is_empty() && of(11).contains("rotated away"));
+}

@@ -88,7 +88,7 @@ impl Instance {
         };
         match known {
             Ok(record) if record.verdict.is_none() => self.continue_attempt(&record, now, view, node),
-            Ok(record) if record.is_alive && !self.wanted.is_drilled => {
+            Ok(record) if record.is_alive => {
                 self.wake = attempt.read_at;
                 self.show(InstanceState::Stopping, None);
                 Next::Wait

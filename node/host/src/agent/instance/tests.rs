@@ -1,5 +1,6 @@
 //! Tests of a slot's reconciliation, and their shared fixtures.
 
+mod attempt;
 mod control;
 mod drain;
 mod found;

@@ -1,0 +1,327 @@
+"""The networks and PID namespaces of containers, with Podman and Docker."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cluster import run
+from engines import IMAGE, engines, private_mounts
+from hosts import Hosts
+from support import arguments_of, binary, is_running, require_tool, send_signal, wait_for
+
+BOTH = pytest.mark.parametrize("engine", ["podman", "docker"])
+ONE_SHORT = pytest.mark.parametrize("engine", ["podman", pytest.param("docker", marks=pytest.mark.long)])
+HAS_NESTING = tuple(map(int, os.uname().release.split("-")[0].split(".")[:2])) >= (6, 11)
+NESTING = pytest.mark.skipif(not HAS_NESTING, reason="nested PID namespaces need Linux 6.11")
+# The host's programs, for s6 and tini.
+HOST_PROGRAMS = "volumes = " + json.dumps([f"{d}:{d}:ro" for d in ("/usr", "/lib", "/lib64") if Path(d).is_dir()])
+ENGINE_PROGRAMS = ("podman", "conmon", "dockerd", "containerd")
+
+
+class Site:
+    """One host with both engines."""
+
+    def __init__(self, hosts: Hosts, clients: dict[str, list[str]], directory: Path) -> None:
+        self.hosts, self.host, self.clients, self.directory = hosts, hosts.nodes[0], clients, directory
+
+    def cli(self, engine, *arguments, check=True):
+        return self.host.run(*self.clients[engine], *arguments, check=check)
+
+    def inside(self, engine, container, script):
+        return self.cli(engine, "exec", f"muster-{container}", "sh", "-c", script).stdout.strip()
+
+    def pid(self, engine, container):
+        return int(self.cli(engine, "inspect", "--format", "{{.State.Pid}}", f"muster-{container}").stdout)
+
+    def page(self, port):
+        with self.hosts.client.connect(self.host.ip, port) as connection:
+            connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            return connection.makefile().read().split("\n\n")[-1].strip()
+
+    def leftovers(self, engine):
+        label = ("--quiet", "--filter", "label=muster.group")
+        return self.cli(engine, "network", "ls", *label).stdout + self.cli(engine, "ps", "--all", *label).stdout
+
+    @contextlib.contextmanager
+    def applied(self, text, *arguments):
+        try:
+            self.hosts.apply(text, *arguments)
+            yield
+        finally:
+            for service in self.hosts.ctl("status")["services"]:
+                self.hosts.ctl("service", "remove", service["name"])
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory) -> Iterator[Site]:
+    directory = tmp_path_factory.mktemp("engines")
+    with private_mounts(), Hosts(nodes=1) as hosts, engines(hosts.nodes[0].namespace, directory) as clients:
+        yield Site(hosts, clients, directory)
+
+
+def service(name, *tasks, keys=""):
+    return f'[[service]]\nname = "{name}"\nstop_timeout = "30s"\n{keys}\n' + "".join(tasks)
+
+
+def task(engine, name, command, keys="", task_keys="", image=IMAGE):
+    words = ["sh", "-c", command] if isinstance(command, str) else command
+    return (
+        f'[[service.task]]\nname = "{name}"\n{task_keys}\n[service.task.container]\nimage = "{image}"\npull = "never"\n'
+        f'engine = "{engine}"\ncommand = {json.dumps(words)}\n{keys}\n'
+    )
+
+
+def server(text, port=80):
+    return f"echo {text} > /tmp/index.html; exec httpd -f -p {port} -h /tmp"
+
+
+@BOTH
+def test_a_compose_project_keeps_its_ports_names_and_order(site, engine, tmp_path):
+    def container(script, **keys):
+        return {"image": IMAGE, "pull_policy": "never", "restart": "always", "command": ["sh", "-c", script]} | keys
+
+    check = {"test": ["CMD", "wget", "-qO-", "http://shop_db"], "interval": "1s"}
+    project = {
+        "services": {
+            "proxy": container(server("proxy"), ports=["8080:80"], healthcheck=check, networks=["front", "back"]),
+            "setup": container("true", restart="no", networks=["front"]),
+            "web": container(server("$$(hostname)"), ports=["8081:80"], depends_on=["setup"], hostname="www"),
+            "db": container(server("db"), container_name="shop_db", networks={"back": {"ipv4_address": "172.20.0.2"}}),
+        },
+        "networks": {"front": {}, "back": {"internal": True, "ipam": {"config": [{"subnet": "172.20.0.0/24"}]}}},
+    }
+    project["services"]["web"]["networks"] = ["front"]
+    (tmp_path / "compose.yaml").write_text(json.dumps({"name": "shop"} | project))
+    text = run(binary("musterctl"), "service", "import", tmp_path / "compose.yaml").stdout
+    assert "all settings were converted" in text
+    with site.applied(text.replace('pull = "never"', f'pull = "never"\nengine = "{engine}"')):
+        wait_for(lambda: (site.page(8080), site.page(8081)) == ("proxy", "www"), "both published ports")
+        assert site.inside(engine, "shop-0-proxy", "wget -qO- web www 172.20.0.2").split() == ["www", "www", "db"]
+        assert "db" not in site.inside(engine, "shop-0-web", "cat /etc/hosts").split()
+
+        proxy, web = site.pid(engine, "shop-0-proxy"), site.pid(engine, "shop-0-web")
+        macs = set(site.inside(engine, "shop-0-proxy", "cat /sys/class/net/eth*/address").split())
+        os.kill(proxy, signal.SIGKILL)
+        wait_for(lambda: site.pid(engine, "shop-0-proxy") not in (0, proxy), "the restart")
+        wait_for(lambda: site.inside(engine, "shop-0-web", "wget -qO- proxy") == "proxy", "the same address")
+        assert set(site.inside(engine, "shop-0-proxy", "cat /sys/class/net/eth*/address").split()) == macs
+        assert site.pid(engine, "shop-0-web") == web
+    wait_for(lambda: not site.leftovers(engine), "the networks to be removed")
+
+
+@ONE_SHORT
+def test_the_shared_network_outlasts_its_first_container(site, engine):
+    script = f"({server('first', 81)}) & until [ -e /tmp/exit ]; do sleep 0.1; done"
+    first = task(engine, "first", script, task_keys='restart = "on-failure"')
+    with site.applied(service("pod", first, task(engine, "web", server("web"), 'ports = ["8080:80"]'))):
+        wait_for(lambda: site.inside(engine, "pod-0-web", "wget -qO- localhost:81") == "first", "localhost")
+        web = site.pid(engine, "pod-0-web")
+        Path(f"/proc/{site.pid(engine, 'pod-0-first')}/root/tmp/exit").touch()
+        wait_for(lambda: "pod-0-first" not in site.cli(engine, "ps", "--all").stdout, "the first one to be removed")
+        assert (site.page(8080), site.pid(engine, "pod-0-web")) == ("web", web)
+
+        site.cli(engine, "kill", "muster-pod-0.network")
+        wait_for(lambda: not is_running(web) and site.page(8080) == "web", "a restart on a new network")
+    wait_for(lambda: not site.leftovers(engine), "the holder to be removed")
+
+
+@pytest.mark.long
+@BOTH
+def test_instances_on_one_host_resolve_only_their_own_containers(site, engine):
+    def pair(name):
+        tasks = [task(engine, own, server(name), 'networks = ["default"]', "after = []") for own in ("db", "web")]
+        return service(name, *tasks)
+
+    with site.applied(pair("one") + pair("two")):
+        for name in ("one", "two"):
+            wait_for(lambda n=name: site.inside(engine, f"{n}-0-web", "wget -qO- db") == n, "its own database")
+        site.hosts.ctl("service", "remove", "one")
+        assert site.inside(engine, "two-0-web", "wget -qO- db") == "two"
+    wait_for(lambda: not site.leftovers(engine), "the networks to be removed")
+
+
+@pytest.mark.long
+@BOTH
+def test_connections_are_drained_on_a_network_of_the_instance(site, engine):
+    port = '[[service.port]]\nname = "http"\nport = 8080\ndrain = "3s"\n'
+    web = task(engine, "web", server("web"), 'networks = ["default"]\nports = ["8080:80"]')
+    with site.applied(service("drained", port, web)):
+        wait_for(lambda: site.page(8080) == "web", "the container")
+        with site.hosts.client.connect(site.host.ip, 8080):
+            site.hosts.run("service", "stop", "drained")
+        assert "with 1 connection still open" in site.hosts.run("events", "--service", "drained").stdout
+
+
+@pytest.mark.long
+@BOTH
+def test_a_udp_client_reaches_a_restarted_container(site, engine):
+    echo = "$s = IO::Socket::INET->new(LocalPort => 53, Proto => 'udp'); $s->send($$) while defined $s->recv($b, 9)"
+    keys = f'networks = ["default"]\nports = ["5353:53/udp"]\n{HOST_PROGRAMS}'
+    with site.hosts.client.entered():
+        client = socket.socket(type=socket.SOCK_DGRAM)
+    client.settimeout(1)
+
+    def answer():
+        client.sendto(b"x", (site.host.ip, 5353))
+        return client.recv(9)
+
+    command = [require_tool("perl"), "-MIO::Socket::INET", "-e", echo]
+    with client, site.applied(service("udp", task(engine, "main", command, keys))):
+        before = wait_for(answer, "the first container")
+        site.hosts.run("service", "restart", "udp")
+        wait_for(lambda: answer() != before, "the second container")
+
+
+@pytest.mark.long
+@BOTH
+def test_a_job_keeps_its_exit_status_and_leaves_no_network(site, engine):
+    with site.applied(
+        service("batch", task(engine, "main", "exit 243", 'networks = ["default"]'), keys='mode = "job"')
+    ):
+        done = site.hosts.run("job", "run", "batch", "--wait", check=False)
+        assert "exited with status 243" in " ".join(done.stderr.split())
+        wait_for(lambda: not site.leftovers(engine), "the network to be removed")
+
+
+def s6_task(site, engine, keys=""):
+    """A container whose image starts `/init`. As in s6-overlay, that script insists on PID 1 and then executes s6."""
+    require_tool("s6-svscan")
+    root = site.directory / f"s6-{engine}"
+    if not root.exists():
+        (root / "scan/web").mkdir(parents=True)
+        scripts = {
+            "init": '[ $$ = 1 ] || { echo "fatal: can only run as pid 1"; exit 100; }\nexec /usr/bin/s6-svscan /scan',
+            "scan/web/run": server("supervised"),
+            "scan/web/finish": "echo the finish script ran",
+        }
+        run("tar", "-C", root, "-xf", site.directory / "image.tar")
+        for name, script in scripts.items():
+            (root / name).write_text(f"#!/bin/sh\nexport PATH=/bin:/usr/bin\n{script}\n")
+            (root / name).chmod(0o755)
+        run("tar", "-C", root, "-cf", f"{root}.tar", ".")
+        site.cli(engine, "import", "--change", 'ENTRYPOINT ["/init"]', f"{root}.tar", "localhost/s6:1")
+    health = '[service.task.health]\nexec = ["wget", "-qO-", "127.0.0.1"]'
+    return task(engine, "main", [], f"{HOST_PROGRAMS}\n{keys}\n{health}", image="localhost/s6:1")
+
+
+@NESTING
+@ONE_SHORT
+def test_s6_runs_as_pid_1_without_a_setting(site, engine):
+    name = f"s6-{engine}"
+    with site.applied(service(name, s6_task(site, engine))):
+        assert site.inside(engine, f"{name}-0-main", "cat /proc/1/comm") == "s6-svscan"
+        site.hosts.run("service", "stop", name)
+        assert "the finish script ran" in site.hosts.run("service", "logs", name).stdout
+
+
+@pytest.mark.long
+@NESTING
+@BOTH
+def test_other_init_programs_run_as_pid_1(site, engine):
+    # systemd's stop signal, SIGRTMIN+3.
+    if engine == "podman":
+        site.cli(engine, "import", "--change", "STOPSIGNAL 37", site.directory / "image.tar", "localhost/realtime:1")
+    else:
+        site.cli(engine, "create", "--name", "realtime", "--stop-signal", "37", IMAGE, "true")
+        site.cli(engine, "commit", "realtime", "localhost/realtime:1")
+    halt = "trap 'echo halted as $$; exit' 37; while sleep 0.1; do :; done"
+    tasks = [
+        task(engine, "tini", [require_tool("tini"), "--", "/bin/sleep", "1000"], HOST_PROGRAMS),
+        task(engine, "busybox", ["/bin/init"], 'pid_namespace = "nested"\nstop_signal = "KILL"'),
+        task(engine, "realtime", halt, 'pid_namespace = "nested"', image="localhost/realtime:1"),
+        task(engine, "plain", ["sleep", "1000"]),
+    ]
+    name = f"inits-{engine}"
+    with site.applied(service(name, *tasks)):
+        first = [site.inside(engine, f"{name}-0-{own}", "cat /proc/1/comm") for own in ("tini", "busybox", "plain")]
+        assert first[:2] == ["tini", "init"]
+        assert first[2] != "sleep"
+        site.hosts.run("service", "stop", name)
+        assert "halted as 1" in site.hosts.run("service", "logs", name).stdout
+
+
+def test_a_program_that_must_be_pid_1_names_the_key(site):
+    with site.applied(service("needy", task("podman", "main", "exec init")), "--detach"):
+        expected = "must run as PID 1; set pid_namespace"
+        wait_for(lambda: expected in site.hosts.run("-o", "json", "status").stdout, "the reason")
+
+
+@contextlib.contextmanager
+def frozen(site, *more):
+    def name(pid):
+        with contextlib.suppress(OSError):
+            return Path(f"/proc/{pid}/comm").read_text()
+        return ""
+
+    pids = [*more, *(pid for pid in site.host.namespace.pids() if name(pid).startswith(ENGINE_PROGRAMS))]
+    send_signal(pids, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send_signal(pids, signal.SIGCONT)
+
+
+def processes_beside(pid):
+    """Returns the processes in the PID namespace of this one."""
+    found, namespace = [], os.readlink(f"/proc/{pid}/ns/pid")
+    for entry in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            found += [int(entry.name)] * (os.readlink(entry / "ns/pid") == namespace)
+    return found
+
+
+@NESTING
+def test_the_kernel_kills_pid_1_while_guard_and_engines_are_frozen(site):
+    names = ["podman", "docker"]
+    with site.applied("".join(service(name, s6_task(site, name, 'networks = ["default"]')) for name in names)):
+        pids = [pid for name in names for pid in processes_beside(site.pid(name, f"{name}-0-main"))]
+        assert sum("httpd" in arguments_of(pid) for pid in pids) == 2
+        with frozen(site, site.host.guard_pid()):
+            wait_for(lambda: not any(map(is_running, pids)), "the lease to expire")
+        wait_for(lambda: all(site.pid(name, f"{name}-0-main") not in (0, *pids) for name in names), "new containers")
+    wait_for(lambda: not any(map(site.leftovers, names)), "the networks to be removed")
+
+
+@ONE_SHORT
+def test_the_engines_namespace_needs_consent_and_the_guard_kills_it(site, engine):
+    name, main = f"outside-{engine}", s6_task(site, engine, 'pid_namespace = "engine"')
+    refused = site.hosts.run("service", "apply", "-f", "-", input=service(name, main), check=False)
+    assert refused.returncode != 0
+    assert 'enforcement = "user"' in " ".join(refused.stderr.split())
+    with site.applied(service(name, main, keys='enforcement = "user"')):
+        pids = processes_beside(site.pid(engine, f"{name}-0-main"))
+        [runner] = [pid for pid in site.host.pids() if arguments_of(pid)[1:] == ["hold-container"]]
+        with frozen(site):
+            os.kill(runner, signal.SIGKILL)
+            wait_for(lambda: not any(map(is_running, pids)), "the clean-up to kill the container")
+        wait_for(lambda: site.inside(engine, f"{name}-0-main", "wget -qO- 127.0.0.1"), "a new container")
+        site.hosts.run("service", "stop", name)
+        assert "the finish script ran" in site.hosts.run("service", "logs", name).stdout
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ('networks.a.address = "10.1.0.2"', "", "has an address but no subnet"),
+        ('networks.a.subnet = "10.1.0.1/24"', "", "is not an IPv4 subnet"),
+        ('networks.a.subnet = "10.1.0.0/24"', 'networks.a.subnet = "10.2.0.0/24"', "declares the subnet 10.1.0.0/24"),
+        ('networks.a.subnet = "10.1.0.0/24"', 'networks.a.address = "10.1.0.1"', "cannot have the address"),
+        ('networks.a.subnet = "10.1.0.0/30"', 'networks = ["a"]', "too small for 2 containers"),
+        (*['networks.a = { subnet = "10.1.0.0/24", address = "10.1.0.2" }'] * 2, "task one has the same address"),
+        ("networks.a.external = true", "networks.a.internal = true", "is external"),
+        ('networks = ["a"]\nnetwork = "host"', "", "cannot be combined with network"),
+        ('networks = ["../a"]', "", "is not valid"),
+        ('hostname = "www"', "", "shares its network"),
+    ],
+)
+def test_conflicting_network_settings_are_refused(first, second, expected):
+    text = service("web", task("auto", "one", [], first), task("auto", "two", [], second))
+    done = run(binary("musterctl"), "service", "validate", "-f", "-", input=text, check=False)
+    assert done.returncode != 0
+    assert expected in " ".join((done.stdout + done.stderr).split())

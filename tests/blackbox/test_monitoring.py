@@ -106,9 +106,11 @@ def notified(receiver: Receiver) -> set[tuple[str, str, str]]:
 
 
 def use_every_feature(cluster: Cluster) -> None:
-    """Gives every metric a series. Some exist only with a database, a backup, a hook, a problem or a refusal."""
+    """Gives every metric a series. Some need a database, a job, a backup, a hook, a problem or a refusal."""
     cluster.apply(service_file("web") + redis_service_file(cluster, "db"))
     cluster.apply(service_file("unplaced", extra='placement.require = ["has gpu"]'), "--detach")
+    cluster.apply(service_file("dump", mode="job", script="true", extra='schedule = "@yearly"'))
+    cluster.ctl("job", "run", "dump", "--wait")
     recipient = cluster.run("snapshot", "keygen", cluster.dir / "backup.key").stdout
     (cluster.dir / "backup.pub").write_text(recipient)
     cluster.run("snapshot", "save", cluster.dir / "backup.age", "--recipients-file", cluster.dir / "backup.pub")
@@ -171,7 +173,7 @@ def test_the_variables_list_clusters_and_services(monitored):
         return prometheus.api(f"label/{label}/values", **{"match[]": series.replace("$cluster", "big")})
 
     assert values("cluster") == ["big"]
-    wait_for(lambda: values("service") == ["db", "unplaced", "web"], "the services")
+    wait_for(lambda: values("service") == ["db", "dump", "unplaced", "web"], "the services")
     assert variables["datasource"]["query"] == "prometheus"
     assert {panel["datasource"]["uid"] for panel in PANELS.values()} == {"${datasource}"}
 

@@ -38,9 +38,12 @@ def test_the_served_document_is_the_published_one(api):
 
 def test_every_read_route_responds_with_its_documented_type(api):
     queries = {"simulate": "?survive=1", "wait": "?object=cluster&for=quorum"}
+    api("POST apply", service_file("once", mode="job", script="echo hello"), media=TOML).ok()
+    api("POST jobs/once/run?wait=60s", {}).ok()
     for method, path, _ in operations():
         if method == "GET" and path != "watch":
-            api(f"GET {path.format(node='n1', service='web')}{queries.get(path, '')}").ok()
+            api(f"GET {path.format(node='n1', service='web', job='once')}{queries.get(path, '')}").ok()
+    api("DELETE services/once?confirm=true&wait=60s").ok()
 
 
 def test_the_equivalent_command_prints_the_same_json(api, cluster):

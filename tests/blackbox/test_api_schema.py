@@ -15,6 +15,7 @@ WRITES = {
     *("annotateService", "startService", "stopService", "restartService", "scaleService", "rollBackService"),
     *("moveInstance", "failOverInstance", "resumeRollout", "revertRollout", "reloadService", "rebalance"),
     *("switchOver", "promoteInstance", "reinitInstance", "pauseFailover", "resumeFailover"),
+    *("runJob", "cancelJob", "rewindJob"),
     *("labelNode", "cordonNode", "uncordonNode", "drainNode", "undrainNode", "setMaintenance"),
     *(
         "createSecret",
@@ -28,7 +29,7 @@ WRITES = {
 }
 ENDLESS_READS = {"watchStatus", "wait"}
 ENDLESS_PARAMETERS = {"follow", "wait", "while_moving"}
-EXISTING = {"service": "db", "node": "n3", "user": "someone"}
+EXISTING = {"service": "db", "job": "batch", "node": "n3", "user": "someone"}
 # Not `positive_data_acceptance`: a request that matches its schema can still be invalid.
 CHECKS = (
     "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,"
@@ -60,7 +61,7 @@ def safe_document():
 @pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.long)])
 def test_generated_requests_get_documented_responses(cluster, examples, monkeypatch):
     api = Api(cluster, "fuzzer", "admin")
-    cluster.apply(service_file("db"), "--detach")
+    cluster.apply(service_file("db") + service_file("batch", mode="job", script="true"), "--detach")
     cluster.ctl("user", "create", "someone", "--role", "viewer", "--token")
     schema = cluster.dir / "openapi.json"
     schema.write_text(json.dumps(safe_document()))

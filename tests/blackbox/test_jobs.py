@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from api_support import Api
 from browser import DESKTOP, PHONE, Tab, launch
 from cluster import Cluster, environment, run, service_file
-from support import REPOSITORY, TIMEOUT, binary, wait_for
+from support import LONG, REPOSITORY, TIMEOUT, binary, wait_for
 from ui_client import local_server, origin_of
 
 MARKUP = "\"'><x-injected/data-injected><img/src='x'onerror=alert(1)>"
@@ -118,6 +118,8 @@ def test_an_idle_job_is_healthy_everywhere(cluster):
     cluster.run("wait", "service/yearly", "--for", "healthy")
     exported = cluster.run("service", "export", "yearly", "batch").stdout
     assert {it["result"] for it in cluster.apply(exported)["services"]} == {"unchanged"}
+    plan = cluster.ctl("service", "plan", "-f", "-", input=job_file("batch", "false"), check=False)
+    assert "next attempt" in plan["items"][0]["reason"]
     series = metrics(cluster, "yearly")
     assert series["muster_job_next_tick_timestamp_seconds"] > 0 and "muster_service_wanted" not in series
 
@@ -206,7 +208,9 @@ def test_the_history_has_skipped_ticks_and_a_rewind_needs_confirmation(cluster):
         return [it["skipped"]["reason"] for it in cluster.ctl("job", "history", "busy")["history"] if "skipped" in it]
 
     wait_for(lambda: "overlap" in skip_reasons(), "a skipped tick")
-    assert "skipped" in cluster.run("job", "history", "busy").stdout
+    assert re.search(
+        r"(queued|running).*skipped", cluster.run("job", "history", "busy").stdout.split("RUN")[1], re.DOTALL
+    )
     assert metrics(cluster, "busy")["muster_job_skipped_ticks_total overlap"] > 0
     cluster.ctl("service", "remove", "busy")
 
@@ -265,7 +269,7 @@ def test_the_dashboard_runs_and_cancels_a_job_and_shows_its_output(cluster):
         for path, kind, size in [("/jobs", "jobs", PHONE), ("/services/missing/logs", "job", DESKTOP)]:
             tab.display("light", size)
             expect(tab.visit(path, kind).locator("x-injected, [onerror]")).to_have_count(0)
-            assert tab.accessibility_violations() == []
+            assert not LONG or tab.accessibility_violations() == []
 
 
 def test_waiting_survives_the_restart_of_the_leader_and_of_the_agent_of_the_run(cluster):

@@ -42,8 +42,9 @@ pub fn service(service: &Service) -> (Tone, &str) {
         (Some(status), "idle" | "queued" | "running") if status.has_failed() => {
             (Tone::Warn, "last run failed")
         }
-        (Some(_), _) => job(service),
-        (None, _) => long_running(service),
+        // One tone, so that a job keeps its row in lists while it runs.
+        (Some(_), state @ ("idle" | "queued" | "running")) => (Tone::Ok, state),
+        _ => long_running(service),
     }
 }
 

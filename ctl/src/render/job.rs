@@ -128,7 +128,7 @@ impl View for JobHistory {
             .shrinks("NODE")
             .right("TOOK")
             .wraps("DETAILS");
-        for entry in &self.history {
+        for entry in self.by_time() {
             let mut gap = |time: &str, state: &str, details: String| {
                 let [run, node, took] = ["-", "", ""].map(Cell::from);
                 table.row([

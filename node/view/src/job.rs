@@ -128,7 +128,7 @@ pub struct JobHistory {
     pub job: Job,
     /// Every tick up to this time is fired or skipped; null for a batch job.
     pub settled_until: Option<String>,
-    /// The latest entries, oldest first, followed by the unfinished runs.
+    /// The latest entries in the order in which they were recorded, followed by the unfinished runs.
     pub history: Vec<JobHistoryEntry>,
 }
 
@@ -268,10 +268,26 @@ impl JobHistory {
         self.history.iter().filter_map(|entry| entry.run.as_ref())
     }
 
+    /// The entries by their ticks or requests. In `history`, a run follows the ticks that were skipped during it.
+    pub fn by_time(&self) -> Vec<&JobHistoryEntry> {
+        let mut entries: Vec<&JobHistoryEntry> = self.history.iter().collect();
+        entries.sort_by_key(|entry| entry.time());
+        entries
+    }
+
     /// The oldest unfinished run, or else the newest one that has started.
     pub fn latest_run(&self) -> Option<&JobRun> {
         let current = self.job.status.current.as_ref();
         current.or_else(|| self.runs().filter(|run| run.started.is_some()).max_by_key(|run| run.id))
+    }
+}
+
+impl JobHistoryEntry {
+    /// The time at which the entry begins. Times in this format sort chronologically.
+    fn time(&self) -> Option<&String> {
+        let of_run = self.run.as_ref().map(|run| run.tick.as_ref().unwrap_or(&run.queued));
+        let of_ticks = self.skipped.as_ref().map(|ticks| &ticks.first);
+        of_run.or(of_ticks).or(self.unknown.as_ref().map(|period| &period.from))
     }
 }
 

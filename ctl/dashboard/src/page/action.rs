@@ -68,10 +68,10 @@ fn job(action: Action, name: &str, run: Option<&str>) -> Markup {
     let (label, title, description) = match (action, run) {
         (Action::Run, _) => ("Run", format!("Run {name}"), "Starts a run now. The schedule is not affected."),
         (_, Some(id)) => {
-            ("Cancel run", format!("Cancel run {id} of {name}"), "Stops this run. The schedule continues.")
+            ("Stop the run", format!("Cancel run {id} of {name}"), "Stops this run. The schedule continues.")
         }
         (_, None) => {
-            ("Cancel runs", format!("Cancel {name}"), "Stops all unfinished runs. The schedule continues.")
+            ("Stop the runs", format!("Cancel {name}"), "Stops all unfinished runs. The schedule continues.")
         }
     };
     let operand = run.map(|id| format!(" {id}")).unwrap_or_default();

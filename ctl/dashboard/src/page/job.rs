@@ -59,7 +59,7 @@ pub(super) fn summary(
         @match history {
             Err(error) => { (widget::error(error)) },
             Ok(found) if found.history.is_empty() => { (widget::empty("No runs", "This job has not run yet.")) },
-            Ok(found) => { (history_table(context, name, &found.history)) },
+            Ok(found) => { (history_table(context, name, found)) },
         }
         (widget::command(&format!("musterctl job history {name}")))
     };
@@ -93,8 +93,8 @@ fn tiles(context: &Context<'_>, status: &JobStatus) -> Markup {
     }
 }
 
-fn history_table(context: &Context<'_>, name: &str, history: &[JobHistoryEntry]) -> Markup {
-    let newest_first: Vec<&JobHistoryEntry> = history.iter().rev().collect();
+fn history_table(context: &Context<'_>, name: &str, history: &JobHistory) -> Markup {
+    let newest_first: Vec<&JobHistoryEntry> = history.by_time().into_iter().rev().collect();
     let (shown, pager) = list::paginate(context.route, &newest_first);
     let head = html! {
         th { "Run" } th { "State" } th { "Time" } th.wide { "Node" } th.r.wide { "Duration" } th.wide { "Details" }

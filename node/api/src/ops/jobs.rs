@@ -1,5 +1,6 @@
 //! Operations on jobs, and the explanations that operations on services give for a job.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_auth::api_error::ApiError;
@@ -10,6 +11,7 @@ use muster_core::command::{Command, Proposal};
 use muster_core::id::{NodeId, RequestId, Revision, ServiceName, SlotId};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction};
+use muster_core::spec::ServiceSpec;
 use muster_core::state::job::{Job, JobCommand, Run};
 use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
@@ -150,6 +152,18 @@ pub(super) fn explain_lost_runs(state: &State, lost: &[String], items: &mut [Ite
     for item in items.iter_mut().filter(is_lost).filter(|item| item.action == ItemAction::Stop) {
         if let Some(run) = state.job(&item.service).and_then(Job::current) {
             item.reason = format!("run {} is lost with its node, and is not repeated", run.id);
+        }
+    }
+}
+
+/// Corrects the effect of changing a job: it has no rollout.
+pub(super) fn explain_changes(state: &State, specs: &[ServiceSpec], items: &mut [Item]) {
+    let jobs: BTreeSet<&ServiceName> =
+        specs.iter().filter(|spec| spec.job.is_some()).map(|spec| &spec.name).collect();
+    for item in items.iter_mut().filter(|item| item.action == ItemAction::Change) {
+        if jobs.contains(&item.service) && state.job(&item.service).is_some() {
+            "the change applies from the next attempt; a run in progress continues"
+                .clone_into(&mut item.reason);
         }
     }
 }

@@ -47,6 +47,7 @@ pub(super) fn apply(
     let is_planned =
         |item: &Item| steps.get(&item.instance).into_iter().flatten().any(|step| told(step) == told(item));
     items.retain(|item| item.instance.is_none() || !is_planned(item));
+    jobs::explain_changes(state, &specs, &mut items);
     let declared = items.iter().filter(|item| item.instance.is_none()).map(|item| {
         let what = match item.action {
             ItemAction::Create => What::Created,

@@ -19,7 +19,7 @@ use muster_core::id::ServiceName;
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
 use muster_core::state::job::{Firing, JobCommand};
-use muster_core::time::Timestamp;
+use muster_core::time::{Timestamp, closing_age_ms};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -38,6 +38,10 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(600);
 /// A tick must have been held up by an unknown majority time for this long before that is reported.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
+/// The time that the controller gets to close the sessions whose closing age has passed.
+const CLOSING_MARGIN: Duration = Duration::from_secs(1);
+/// The longest delay of ticks after an outage. It leaves most of the grace period.
+const MAX_RECOVERY_DELAY: Duration = Duration::from_secs(20);
 /// The maximum number of jobs that get a problem of their own. A host's report has room for few problems.
 const MAX_NAMED_PROBLEMS: usize = 8;
 const COMPONENT: &str = "jobs";
@@ -53,6 +57,10 @@ struct Timer {
     agenda: Agenda,
     loaded: Instant,
     reading: Option<Reading>,
+    /// Whether the latest reading in this term reached a majority.
+    has_majority: bool,
+    /// Nothing is fired before this instant.
+    resumes: Instant,
     /// Since when a tick has seemed due without a majority time that confirms it.
     blocked_since: Option<Instant>,
     /// The jobs that have a task in `proposals`.
@@ -67,6 +75,8 @@ impl Timer {
             agenda: Agenda::default(),
             loaded: clock::monotonic(),
             reading: None,
+            has_majority: false,
+            resumes: clock::monotonic(),
             blocked_since: None,
             proposing: BTreeSet::new(),
             proposals: JoinSet::new(),
@@ -119,7 +129,23 @@ impl Timer {
     /// The earliest tick that could be proposed.
     fn next_tick(&self) -> Option<Timestamp> {
         let first = self.agenda.upcoming().find(|(_, name)| !self.proposing.contains(name));
-        first.map(|(at, _)| *at).filter(|_| self.proposing.len() < MAX_PROPOSALS)
+        first.map(|(at, _)| *at).filter(|_| self.may_propose())
+    }
+
+    fn may_propose(&self) -> bool {
+        self.proposing.len() < MAX_PROPOSALS && clock::monotonic() >= self.resumes
+    }
+
+    /// An outage that outlasts the lease ends all leases, but their sessions stay open for a moment after it. A run that is placed
+    /// under such a session would be lost without having started, so the missed ticks wait until those sessions are closed.
+    fn delay_after_outage(&mut self, state: &State, now: Option<Timestamp>) {
+        let had_majority = std::mem::replace(&mut self.has_majority, now.is_some());
+        let Some(timing) = state.cluster.as_ref().map(|cluster| cluster.timing) else { return };
+        let lateness = now.zip(self.agenda.upcoming().next()).map(|(now, (at, _))| now.since(*at));
+        if !had_majority && lateness.is_some_and(|lateness| lateness > timing.ttl()) {
+            let closing_age = Duration::from_millis(closing_age_ms(timing.lease_ttl_ms));
+            self.resumes = clock::monotonic() + (closing_age + CLOSING_MARGIN).min(MAX_RECOVERY_DELAY);
+        }
     }
 
     fn until_next_reading(&self) -> Duration {
@@ -130,7 +156,12 @@ impl Timer {
 
     async fn fire_due(&mut self, state: &State) {
         if self.until_next_reading().is_zero() {
-            self.reading = Some(Reading::take(&self.handles).await);
+            let reading = Reading::take(&self.handles).await;
+            self.delay_after_outage(state, reading.passed());
+            self.reading = Some(reading);
+        }
+        if !self.may_propose() {
+            return;
         }
         let Some(now) = self.reading.as_ref().and_then(Reading::passed) else { return };
         let due = self.agenda.upcoming().take_while(|(at, _)| *at <= now);

@@ -124,6 +124,11 @@ fn variable_note(place: &str, name: &str, value: &str) -> Option<String> {
                 "note: {place}: as in cron, TZ applies to the commands but not to the schedules"
             ));
         }
+        _ if value.ends_with([' ', '\t']) => {
+            return Some(format!(
+                "changed: {place}: {name} keeps its trailing blanks, which Debian's cron removes"
+            ));
+        }
         _ => return None,
     };
     Some(not_converted(place, &format!("{name}={value}"), reason))

@@ -111,7 +111,7 @@ impl Timer {
                         }
                     }
                 }
-                () = async { sleep(pause).await }, if is_active => {}
+                () = sleep(pause), if is_active => {}
             }
         }
     }

@@ -78,7 +78,11 @@ fn an_upgrade_restarts_nothing_if_the_policy_forbids_it() {
     program(&host.0.path().join("policy-rc.d"), "#!/bin/sh\nexit 101\n");
     let (done, calls) = host.runs("installed");
     assert_eq!((done.status, calls), (0, vec!["daemon-reload".to_owned()]), "{}", done.stderr);
-    assert!(done.stderr.contains("systemctl restart muster; systemctl reload muster-guard"), "{}", done.stderr);
+    assert!(
+        done.stderr.contains("systemctl restart muster; systemctl reload muster-guard"),
+        "{}",
+        done.stderr
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::id::{Generation, NodeName, SessionId, TaskName};
 use muster_core::lifecycle::{Action, Desired, Exit, Happened, Order, Report as Seen};
-use muster_core::spec::HostPath;
+use muster_core::spec::{Driver, HostPath};
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{AttemptOrder, AttemptRecord};
 use tokio::time::Instant;
@@ -207,17 +207,20 @@ impl Instance {
             return Next::Wait;
         }
         life.starting(task, now);
-        let spec = &life.spec.tasks[task];
+        let mut spec = life.spec.tasks[task].clone();
+        if let Driver::Unit(unit) = &mut spec.driver {
+            unit.sandbox &= self.wanted.sandboxes_units;
+        }
         self.is_starting_database = spec.is_replicated();
         let order = StartOrder {
             id: TaskId { slot: self.slot.clone(), task: spec.name.clone() },
             generation: life.generation,
             session: placed.session.unwrap_or(SessionId(0)),
             node: node.clone(),
-            binding: placed.binding(spec),
+            binding: placed.binding(&spec),
             stop_on_quorum_loss: placed.stops_on_quorum_loss(),
             stop_timeout: life.spec.stop_timeout,
-            spec: spec.clone(),
+            spec,
             service: life.spec.clone(),
             run: placed.run,
         };

@@ -7,8 +7,8 @@ use std::time::Duration;
 use muster_base::task::RunContext;
 use muster_core::id::{Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
-use muster_core::state::State;
 use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
+use muster_core::state::{State, features};
 use muster_guard::protocol::Binding;
 
 use crate::agent::view::GuardView;
@@ -32,6 +32,8 @@ pub(in crate::agent) struct Wanted {
     pub revoked_for: Duration,
     /// See [`super::LocalInstance::loopback_address`]. Set only for a service with named ports.
     pub loopback_address: Option<IpAddr>,
+    /// Units get their sandbox only from the feature level at which an operator can turn it off.
+    pub sandboxes_units: bool,
 }
 
 /// A placement on this node.
@@ -104,6 +106,7 @@ impl Wanted {
             loopback_address: node
                 .and_then(|node| node.service_addresses().into_iter().find(IpAddr::is_loopback)),
             is_paused: state.pause.is_some(),
+            sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
             is_held: state.is_held(),
             is_drilled: placed
                 .as_ref()

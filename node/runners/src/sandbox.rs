@@ -53,6 +53,8 @@ pub(crate) struct Order {
     pub task: TaskSpec,
     /// What is executed, if it differs from the first argument.
     pub program: Option<String>,
+    /// Whether the program starts in `/` if the sandbox hides its working directory.
+    pub is_directory_optional: bool,
     /// Directories that stay writable.
     pub writable: Vec<String>,
     /// Supplementary groups, in addition to those of the user.
@@ -181,7 +183,11 @@ fn execute(order: &Order, argv: &[String], is_beside: bool) -> Result<Infallible
     identity.assume(sandbox, order.task.low_ports, users)?;
     prctl::set_pdeathsig(death_signal).map_err(cannot("set the parent-death signal"))?;
     let directory = order.task.directory.as_deref().unwrap_or("/");
-    std::env::set_current_dir(directory).map_err(cannot(format!("enter the directory {directory}")))?;
+    let fall_back =
+        |error| if order.is_directory_optional { std::env::set_current_dir("/") } else { Err(error) };
+    std::env::set_current_dir(directory)
+        .or_else(fall_back)
+        .map_err(cannot(format!("enter the directory {directory}")))?;
     let name = order.program.as_ref().or(argv.first()).ok_or("no program is given")?;
     let program = locate(name, environment.get("PATH").map_or("", String::as_str))?;
     let step = format!("execute {name}");

@@ -75,6 +75,7 @@ impl ProcessEnvironment {
             unset: work.unset_env.clone(),
             ignore_sigpipe: work.ignore_sigpipe,
             output: work.output.clone(),
+            is_directory_optional: work.directory.as_ref().is_some_and(|path| path.starts_with('-')),
             ..Order::default()
         };
         let mut made = Self { of_program, order, nice: work.nice, oom_score_adj: work.oom_score_adjust };

@@ -83,7 +83,23 @@ pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
     [lines(spec, |work| work.left_out.join(", ")), outliving_work(spec), pid_files(spec)].concat()
 }
 
-/// The same for whoever wants to know something else: of many settings the first ones.
+/// [`remarks`], and a warning for each unit that this host cannot read, because its ignored settings are then unknown.
+pub fn warnings_before_apply(spec: &ServiceSpec) -> Vec<String> {
+    let unchecked = spec.tasks.iter().filter_map(|task| {
+        let Driver::Unit(unit) = &task.driver else { return None };
+        let (service, name) = (&spec.name, unit.name());
+        unit_of(task).is_none().then(|| {
+            format!(
+                "service {service}: task {}: {name} was not checked for ignored settings; run 'musterctl service validate' on a \
+                 host that has the unit",
+                task.name
+            )
+        })
+    });
+    remarks(spec).into_iter().chain(unchecked).collect()
+}
+
+/// The first few ignored settings of each task.
 pub fn remarks_in_short(spec: &ServiceSpec) -> Vec<String> {
     lines(spec, RunPlan::left_out_in_short)
 }
@@ -127,6 +143,7 @@ mod tests {
         let path = dir.path().join("a.service");
         let spec = declared(path.to_str().unwrap());
         assert!(check(&spec).is_ok() && remarks(&spec).is_empty(), "it is not here");
+        assert!(matches!(&warnings_before_apply(&spec)[..], [only] if only.contains("was not checked")));
         std::fs::write(&path, "[Service]\nExecStart=/bin/a\nPrivateTmp=yes\nPrivateIPC=yes\nRemoveIPC=yes\n")
             .unwrap();
         assert!(check(&spec).is_ok());

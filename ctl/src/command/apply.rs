@@ -78,7 +78,9 @@ pub async fn plan(run: &mut Run, files: &[String], prune: bool) -> Result<Exit, 
         .apply(pb::ApplyRequest { dry_run: true, ..request(&services, None) }, level(&services))
         .await;
     let mut reply = reply.map_err(|failure| with_place(failure, &services))?;
-    reply.warnings.extend(services.iter().flat_map(|declared| host_check::remarks(&declared.spec)));
+    reply
+        .warnings
+        .extend(services.iter().flat_map(|declared| host_check::warnings_before_apply(&declared.spec)));
     reply.warnings.iter().for_each(|warning| run.out.warn(warning));
     let mut plan = Plan { warnings: reply.warnings, ..Plan::from(reply.plan.unwrap_or_default()) };
     if plan.revision == 0 {
@@ -193,7 +195,9 @@ async fn declare(
         lifecycle::prune(run, others).await?;
         applied.services.extend(others.iter().map(|name| AppliedService::removed(name)));
     }
-    applied.warnings.extend(services.iter().flat_map(|declared| host_check::remarks(&declared.spec)));
+    applied
+        .warnings
+        .extend(services.iter().flat_map(|declared| host_check::warnings_before_apply(&declared.spec)));
     applied.warnings.iter().for_each(|warning| run.out.warn(warning));
     let structured = run.out.is_structured();
     if !structured {

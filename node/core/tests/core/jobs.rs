@@ -11,6 +11,7 @@ use muster_core::scheduler;
 use muster_core::spec::job::{JobSpec, Missed, OnLost, Overlap, ScheduleSpec};
 use muster_core::spec::{Driver, Mode, Restart, ServiceSpec};
 use muster_core::state::apply::Reply;
+use muster_core::state::failover::drill::{self, Liveness, Subject};
 use muster_core::state::job::{
     Cursor, Firing, HistoryEntry, Job, JobCommand, KEPT_HISTORY, MAX_QUEUED_RUNS, RunOutcome, RunResult,
     SkipReason, Tick, TickRange,
@@ -312,6 +313,40 @@ fn a_service_after_a_job_waits_for_its_first_success() {
         world.finish(outcome);
         world.come_to_rest();
         assert_eq!(world.state.slots.contains_key(&slot("web", 0)), is_placed);
+    }
+}
+
+#[test]
+fn a_change_of_mode_drops_no_queued_run() {
+    let mut world = cluster(1, JobSpec::default());
+    world.command(JobCommand::Run).unwrap();
+    assert!(matches!(world.put(spec("report", Mode::Exclusive)).reply, Err(Refusal::Job { .. })));
+    world.command(JobCommand::Cancel(None)).unwrap();
+    world.put(spec("report", Mode::Exclusive)).reply.unwrap();
+}
+
+#[test]
+fn no_service_is_colocated_with_a_job_whichever_comes_first() {
+    let mut web = spec("web", Mode::Exclusive);
+    web.placement.with = vec![name("report")];
+    let job = report(JobSpec::default());
+    for [first, second] in [[web.clone(), job.clone()], [job, web]] {
+        let mut world = World::new(1, 1);
+        world.put(first).reply.unwrap();
+        assert!(matches!(world.put(second).reply, Err(Refusal::InvalidService { .. })));
+    }
+}
+
+#[test]
+fn a_drill_does_not_kill_a_run() {
+    let mut world = World::new(3, 3);
+    world.put(report(JobSpec { on_lost: OnLost::Retry, retries: 2, ..JobSpec::default() })).reply.unwrap();
+    world.start_run();
+    let nodes = || world.state.nodes.keys().copied().collect();
+    let liveness = Liveness { renewing: nodes(), replicating: nodes() };
+    for subject in [Subject::Instance(slot("report", 0)), Subject::Node(world.attempt().unwrap().node)] {
+        let plan = drill::plan(&world.state, &subject, &liveness, world.now, &scheduler::Budget::patient());
+        assert!(matches!(&plan, Err(Refusal::Drill(why)) if why.contains("is in progress")), "{plan:?}");
     }
 }
 

@@ -1,10 +1,10 @@
-//! Rules between services: published ports, the total size of files, and restart cycles.
+//! Rules between services: published ports, the total size of files, restart cycles, and colocation with jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::ServiceName;
 use crate::refusal::Refusal;
-use crate::spec::ServiceSpec;
+use crate::spec::{Mode, ServiceSpec};
 use crate::state::State;
 
 /// The maximum number of published ports. Each is a listening socket on every node.
@@ -17,6 +17,7 @@ type Specs<'a> = BTreeMap<&'a ServiceName, &'a ServiceSpec>;
 impl State {
     /// Checks these specs against each other and against the other services.
     pub(super) fn check_conflicts(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
+        self.check_colocation_with_jobs(new)?;
         let matters = |spec: &&ServiceSpec| !spec.ports.is_empty() || spec.files().next().is_some();
         if !new.iter().any(|spec| matters(&spec)) {
             return Ok(());
@@ -33,6 +34,26 @@ impl State {
         check_published_ports(&all, new)?;
         self.check_ports_of_former_versions(new)?;
         check_restart_cycles(&all, new)
+    }
+
+    /// A job has a node only during a run, so a service that must be with it could not be placed or fail over.
+    fn check_colocation_with_jobs(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
+        if new.iter().all(|spec| spec.mode != Mode::Job && spec.placement.with.is_empty()) {
+            return Ok(());
+        }
+        let all: Specs<'_> =
+            self.services.values().map(|s| &*s.spec).chain(new).map(|spec| (&spec.name, spec)).collect();
+        for spec in all.values() {
+            let is_job = |name: &&ServiceName| all.get(name).is_some_and(|other| other.mode == Mode::Job);
+            if let Some(job) = spec.placement.with.iter().find(is_job) {
+                let why = format!(
+                    "placement.with: {job} is a job, which has a node only during a run; name this service in the job's \
+                     placement.with instead"
+                );
+                return Err(Refusal::InvalidService { service: spec.name.clone(), why });
+            }
+        }
+        Ok(())
     }
 
     /// Until its rolling update has ended, a service needs the ports of its previous version.

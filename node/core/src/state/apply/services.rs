@@ -77,6 +77,13 @@ impl State {
         if changes && self.slots_of(&spec.name).any(|(_, slot)| !slot.placements.is_empty()) {
             return Err(Refusal::ModeOfPlaced(spec.name.clone()));
         }
+        if changes && self.job(&spec.name).is_some_and(|job| !job.queue.is_empty()) {
+            let why = format!(
+                "the job has unfinished runs, so its mode cannot change; use 'musterctl job cancel {}'",
+                spec.name
+            );
+            return Err(Refusal::Job { service: spec.name.clone(), why });
+        }
         self.check_replication_change(spec)
     }
 

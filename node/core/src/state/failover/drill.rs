@@ -148,6 +148,17 @@ fn require_healthy(slot: &SlotId, placement: &Placement) -> Result<(), String> {
     Err(format!("instance {slot} is not healthy: its state is {}", placement.observed.state.as_str()))
 }
 
+/// A run does not fail over, and a drill would lose it.
+fn require_no_run(state: &State, slot: &SlotId) -> Result<(), String> {
+    match state.job(&slot.service).and_then(|job| job.current()) {
+        Some(run) => Err(format!(
+            "run {} of job {} is in progress and would be lost; wait until it has finished",
+            run.id, slot.service
+        )),
+        None => Ok(()),
+    }
+}
+
 fn no_target(slot: &SlotId, from: &str) -> String {
     format!("no other node can run instance {slot}; 'musterctl simulate --lose {from}' shows why")
 }
@@ -170,6 +181,7 @@ fn plan_instance(state: &State, slot: &SlotId, now: Timestamp) -> Result<DrillPl
             slot.service
         ));
     }
+    require_no_run(state, slot)?;
     require_healthy(slot, placement)?;
     let to = scheduler::best_elsewhere(state, slot, now).filter(|to| *to != placement.node);
     let to = to.ok_or_else(|| no_target(slot, &from))?;
@@ -197,6 +209,7 @@ fn plan_node(state: &State, node: NodeId, now: Timestamp, budget: &Budget<'_>) -
         ));
     }
     for (slot, placement, service) in &hosted {
+        require_no_run(state, slot)?;
         require_healthy(slot, placement)?;
         let fences = [service.declaration_of(placement).fence, service.spec.fence];
         if let Some(fence) = fences.into_iter().flatten().find(|fence| *fence != Fence::Watchdog) {

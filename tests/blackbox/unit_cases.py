@@ -80,6 +80,7 @@ SANDBOX = {
         prepare="mkdir $D/open",
     ),
     "protect-home": Case("ProtectHome=yes", "stat -c %a /home /root; writes /root", "0 0 no"),
+    "hidden-optional-directory": Case("InaccessiblePaths=/usr/share\nWorkingDirectory=-/usr/share/doc", "pwd", "/"),
     "protect-home-read-only": Case("ProtectHome=read-only", "writes /home /var/lib", "no yes"),
     # systemd.exec(5) says that the file system is read-only, but systemd lost that flag until version 257:
     # https://github.com/systemd/systemd/issues/34825

@@ -78,7 +78,7 @@ fn a_drilled_instance_is_killed_without_a_stop_signal() {
 fn a_unit_gets_its_sandbox_only_when_the_cluster_accepts_the_opt_out() {
     use muster_core::spec::{Driver, UnitSpec};
     let mut spec = declared("/bin/server");
-    spec.tasks[0].driver = Driver::Unit(UnitSpec::new("redis.service"));
+    spec.tasks[0].driver = Driver::Unit(UnitSpec::new("redis.service".to_owned()));
     for sandboxes_units in [false, true] {
         let mut instance = adopted(Wanted { sandboxes_units, ..placed(spec.clone()) }, Binding::Exclusive);
         assert!(matches!(next(&mut instance), Next::Wait));

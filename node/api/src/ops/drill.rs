@@ -75,7 +75,7 @@ impl Operations {
         state.require_features(features::LEVEL_9_FAILOVER_RECORDS)?;
         let subject = match (request.service.as_str(), request.node.as_str()) {
             (service, "") if !service.is_empty() => {
-                jobs::check_is_no_job(&state, &convert::service_name(service)?, "drilled")?;
+                state.check_is_no_job(&convert::service_name(service)?, "drilled")?;
                 Subject::Instance(convert::slot_or_primary(&state, service, request.index)?)
             }
             ("", node) if !node.is_empty() => {

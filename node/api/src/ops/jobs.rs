@@ -90,6 +90,13 @@ impl Operations {
             let why = format!("the job has no schedule; start a run with 'musterctl job run {name}'");
             return Err(Refusal::Job { service: name, why }.into());
         }
+        // A tick may fire before this entry is committed. It must not fire again unless the cursor was already ahead.
+        if let JobCommand::Rewind(to) = command
+            && state.job(&name).is_some_and(|job| job.cursor.at() <= to)
+        {
+            let message = describe(&name, command, state.revision, false);
+            return Ok(v1::ActReply { revision: state.revision.0, message, ..Default::default() });
+        }
         let id = convert::request_id(request.request);
         let reply = self.submit(context, id, Command::Job { service: name.clone(), command }).await?;
         Ok(act_reply(&reply, describe(&name, command, reply.revision, reply.changed)))
@@ -115,17 +122,6 @@ fn describe(name: &ServiceName, command: JobCommand, revision: Revision, is_chan
             format!("job {name} has no settled tick after {}; nothing was changed", UtcTime(to.0))
         }
     }
-}
-
-/// Refuses an operation on the instance of a job, whether or not it has one now.
-pub(super) fn check_is_no_job(state: &State, name: &ServiceName, operation: &str) -> Result<(), Refusal> {
-    if state.job(name).is_none() {
-        return Ok(());
-    }
-    let why = format!(
-        "a job cannot be {operation}; use 'musterctl job cancel {name}' and 'musterctl job run {name}'"
-    );
-    Err(Refusal::Job { service: name.clone(), why })
 }
 
 /// The runs that are in progress on a node.

@@ -206,7 +206,7 @@ impl Operations {
         request: v1::MoveRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = convert::service_name(&request.service)?;
-        jobs::check_is_no_job(state, &name, if request.failover { "failed over" } else { "moved" })?;
+        state.check_is_no_job(&name, if request.failover { "failed over" } else { "moved" })?;
         let set = state.replica_sets.get(&name);
         if request.failover && set.is_some_and(|set| request.index.is_none_or(|index| set.is_primary(index)))
         {

@@ -65,7 +65,10 @@ impl State {
     }
 
     /// Refuses an operation that makes sense only for a service that keeps running.
-    pub(super) fn check_is_no_job(&self, name: &ServiceName, operation: &str) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// [`Refusal::Job`] if the service is a job.
+    pub fn check_is_no_job(&self, name: &ServiceName, operation: &str) -> Result<(), Refusal> {
         if self.job(name).is_none() {
             return Ok(());
         }

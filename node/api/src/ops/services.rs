@@ -18,7 +18,7 @@ use muster_proto::v1::act_on_service_request::Act;
 use super::forward::CallKind;
 use super::promotion::PromotionRequest;
 use super::submit::act_reply;
-use super::{CallContext, OpResult, Operations, convert, jobs, planner, plans};
+use super::{CallContext, OpResult, Operations, convert, planner, plans};
 use muster_auth::api_error::ApiError;
 
 impl Operations {

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use super::draining::Drainer;
 use super::health::{HealthChecks, HealthReport};
 use super::instance::{Instance, LocalInstance, Next, Step, StepResult, Wanted};
+use super::networks;
 use super::paths::HostPaths;
 use super::replica::{Links, Runner};
 use super::report::{Report, Reporter};
@@ -235,6 +236,7 @@ impl Reconciler {
                 Next::Do(generation, step) => self.begin(slot.clone(), generation, step),
                 Next::Gone => {
                     self.instances.remove(slot);
+                    tokio::spawn(networks::remove(slot.clone()));
                 }
             }
         }

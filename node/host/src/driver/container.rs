@@ -81,19 +81,12 @@ pub(super) fn needed_version(container: &ContainerSpec) -> u32 {
 
 /// The command that removes the task's traces from the host, also after it was killed.
 fn clean_up(told: &Order, order: &StartOrder, muster: &Path) -> serde_json::Result<Option<guard::CleanUp>> {
-    // The watchdog would reset the host for a slow engine. The next start of a container removes the networks instead.
-    let may_wait = order.service.fence != Some(spec::Fence::Watchdog);
-    let work = Release {
-        engine: told.engine,
-        container: (told.pid_namespace == PidNamespace::Engine).then(|| told.name.clone()),
-        instance: told.group.as_ref().filter(|_| may_wait).map(|group| group.instance.clone()),
-    };
     let mut clean_up = mount::clean_up(order, muster, "take-back-mounts", &loan_folder(order));
-    if work.container.is_none() && work.instance.is_none() {
+    if told.pid_namespace != PidNamespace::Engine {
         return Ok(told.loan.is_some().then_some(clean_up));
     }
+    let work = Release { engine: told.engine, container: told.name.clone() };
     clean_up.env.insert(release::VARIABLE.to_owned(), serde_json::to_string(&work)?.into());
-    clean_up.timeout_ms += release::NETWORK_TIME.as_secs() * 1000;
     Ok(Some(clean_up))
 }
 

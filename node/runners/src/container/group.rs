@@ -1,7 +1,7 @@
 //! The engine objects that the containers of an instance use together: its networks, or the holder of its shared network.
 //!
 //! The first container that starts creates them. Each runner keeps a shared lock while it lives, so they can be removed as soon as
-//! nobody has that lock: by the clean-up of the last task, or else by the next container that starts on this host (decision 42).
+//! nobody has that lock: by the agent when the instance is gone, or else by the next container that starts (decision 42).
 
 mod holder;
 mod locks;
@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use hyper::Method;
 use muster_base::clock;
+use muster_core::spec::driver::container::Engine as Wanted;
 use serde_json::{Value, json};
 
 use super::order::{GROUP_LABEL, Group, Order};
 use super::{HoldError, RETRY_PAUSE, ask, failed, leftovers};
-use crate::engine::{Engine, EngineError, escaped};
+use crate::engine::{Engine, EngineError, Kind, escaped};
 use locks::{Setup, User};
 use networks::Endpoint;
 
@@ -81,11 +82,27 @@ pub(super) async fn join(engine: &Engine, order: &mut Order) -> Result<Membershi
     Ok(Membership { _user: Some(user), further, holder })
 }
 
-/// Removes the networks of an instance unless one of its containers uses them.
-pub(super) async fn release(engine: &Engine, instance: &str) -> Result<(), HoldError> {
-    let setup =
-        Setup::acquire(engine.kind, instance).await.map_err(failed("lock the networks of its instance"))?;
-    remove_if_unused(engine, instance, &setup).await
+/// Removes the networks of an instance unless one of its containers uses them. An instance without networks costs no call to an
+/// engine.
+///
+/// # Errors
+/// If the engine does not respond, or refuses the removal.
+pub async fn release(instance: &str) -> Result<(), HoldError> {
+    for (kind, wanted) in [(Kind::Podman, Wanted::Podman), (Kind::Docker, Wanted::Docker)] {
+        if !locks::is_known(kind, instance) {
+            continue;
+        }
+        let engine = match Engine::find(wanted).await {
+            // Podman may listen only on Docker's socket.
+            Err(EngineError::Absent) => Engine::find(Wanted::Docker).await?,
+            found => found?,
+        };
+        if engine.kind == kind {
+            let setup = Setup::acquire(kind, instance).await;
+            remove_if_unused(&engine, instance, &setup.map_err(failed("lock its networks"))?).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn remove_if_unused(engine: &Engine, instance: &str, setup: &Setup) -> Result<(), HoldError> {
@@ -110,29 +127,31 @@ async fn remove_abandoned(engine: &Engine, instances: BTreeSet<String>) {
 
 /// The instances that have a network or a holder in this engine.
 async fn instances(engine: &Engine) -> Result<BTreeSet<String>, EngineError> {
-    let (containers, networks) = objects(engine, GROUP_LABEL).await?;
+    let containers = match containers(engine, GROUP_LABEL).await {
+        Err(EngineError::Refused { .. }) => Vec::new(),
+        listed => listed?,
+    };
+    let networks = networks(engine, GROUP_LABEL).await?;
     let instance = |object: &Value| object["Labels"][GROUP_LABEL].as_str().map(str::to_owned);
     Ok(containers.iter().chain(&networks).filter_map(instance).collect())
 }
 
-/// The containers and the networks that match a label filter.
-async fn objects(engine: &Engine, label: &str) -> Result<(Vec<Value>, Vec<Value>), EngineError> {
-    let filters = json!({ "label": [label] });
-    let containers = match leftovers::list(engine, &filters, true).await {
-        // Podman refuses the whole list while one container is half removed.
-        Err(EngineError::Refused { .. }) => Vec::new(),
-        listed => listed?,
-    };
-    let path = format!("/networks?filters={}", escaped(&filters.to_string()));
+/// The containers that match a label filter. Podman refuses the whole list while one container is half removed.
+async fn containers(engine: &Engine, label: &str) -> Result<Vec<Value>, EngineError> {
+    leftovers::list(engine, &json!({ "label": [label] }), true).await
+}
+
+/// The networks that match a label filter.
+async fn networks(engine: &Engine, label: &str) -> Result<Vec<Value>, EngineError> {
+    let path = format!("/networks?filters={}", escaped(&json!({ "label": [label] }).to_string()));
     let networks = ask(engine, "listing networks", Method::GET, &path, None).await?;
-    Ok((containers, networks.as_array().cloned().unwrap_or_default()))
+    Ok(networks.as_array().cloned().unwrap_or_default())
 }
 
 /// Removes the containers, the holder and the networks of an instance that has no running task.
 async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
-    let begin = clock::monotonic();
+    let (begin, label) = (clock::monotonic(), format!("{GROUP_LABEL}={instance}"));
     loop {
-        let (containers, networks) = objects(engine, &format!("{GROUP_LABEL}={instance}")).await?;
         let mut refusal = None;
         let mut note = |outcome| match outcome {
             Err(error @ EngineError::Refused { .. }) => {
@@ -141,10 +160,12 @@ async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
             }
             other => other,
         };
-        for id in containers.iter().filter_map(|container| container["Id"].as_str()) {
+        let mut listed = Vec::new();
+        note(containers(engine, &label).await.map(|all| listed = all))?;
+        for id in listed.iter().filter_map(|container| container["Id"].as_str()) {
             note(leftovers::remove(engine, id).await)?;
         }
-        for name in networks.iter().filter_map(|network| network["Name"].as_str()) {
+        for name in networks(engine, &label).await?.iter().filter_map(|network| network["Name"].as_str()) {
             note(networks::remove(engine, name).await)?;
         }
         match refusal {

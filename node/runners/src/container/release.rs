@@ -4,35 +4,30 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use hyper::Method;
 use muster_guard::pidfd::Process;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::{HoldError, ask, bind_mount, failed, group, in_runtime, leftovers, order};
+use super::{HoldError, ask, bind_mount, failed, in_runtime, leftovers, order};
 use crate::engine::{Engine, EngineError};
 
 /// The variable that contains the [`Release`]. An earlier version of Muster ignores it, whereas an unknown argument would make the
 /// clean-up fail for ever after a downgrade.
 pub const VARIABLE: &str = "MUSTER_CONTAINER_RELEASE";
-/// The time limit for removing the networks. The task counts as running until then.
-pub const NETWORK_TIME: Duration = Duration::from_secs(8);
 /// Contains the locks of networks and the PID files of containers.
 pub(super) const RUN_DIRECTORY: &str = "/run/muster-containers";
 /// The index of the start time among the fields of `/proc/PID/stat` that follow the command name.
 const START_TIME_FIELD: usize = 19;
 
 /// The work of a clean-up besides the temporary bind mounts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     /// The task's engine.
     pub engine: order::Engine,
     /// The name of a container that runs outside its task's PID namespace, and must be killed.
-    pub container: Option<String>,
-    /// The instance whose networks are removed if this was their last user.
-    pub instance: Option<String>,
+    pub container: String,
 }
 
 pub(super) fn run_directory() -> io::Result<&'static Path> {
@@ -69,25 +64,20 @@ fn start_time(pid: i64) -> Option<String> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(START_TIME_FIELD).map(str::to_owned)
 }
 
-/// Kills the task's container if necessary, then removes the bind mounts in `folder` and the unused networks.
+/// Kills the task's container if necessary, then removes the bind mounts in `folder`.
 ///
 /// # Errors
-/// When the container or a mount may be left. Networks that are left are removed at the next start of a container.
+/// When the container or a mount may be left.
 pub fn run(folder: &Path) -> Result<(), HoldError> {
     let parse = |text: String| {
         serde_json::from_str::<Release>(&text).map_err(failed("read the clean-up's specification"))
     };
-    let Release { engine, container, instance } =
-        std::env::var(VARIABLE).ok().map(parse).transpose()?.unwrap_or_default();
+    let release = std::env::var(VARIABLE).ok().map(parse).transpose()?;
     let work = async {
-        if let Some(name) = container {
-            kill(engine, &name).await?;
+        if let Some(Release { engine, container }) = release {
+            kill(engine, &container).await?;
         }
         bind_mount::take_back(folder).map_err(failed("remove its temporary bind mounts"))?;
-        if let Some(instance) = instance {
-            let removal = async { group::release(&Engine::find(engine.into()).await?, &instance).await };
-            let _left = tokio::time::timeout(NETWORK_TIME, removal).await;
-        }
         Ok(0)
     };
     in_runtime(work).map(drop)
@@ -101,10 +91,8 @@ async fn kill(engine: order::Engine, name: &str) -> Result<(), HoldError> {
     };
     match text.split_once(' ').and_then(|(pid, start)| Some((pid.parse().ok()?, start))) {
         Some((pid, start)) => kill_process(pid, start).map_err(failed("kill the container"))?,
-        None => match kill_with_engine(engine, name).await {
-            Ok(()) | Err(EngineError::Absent) => {}
-            Err(error) => return Err(error.into()),
-        },
+        // An engine that is not listening may have left the container running, so that is a failure too.
+        None => kill_with_engine(engine, name).await?,
     }
     file.remove().map_err(failed("remove the container's PID file"))
 }

@@ -34,6 +34,16 @@ fn users_suffix(engine: Kind) -> String {
     format!("+{}.users", engine.name())
 }
 
+fn users_file(engine: Kind, instance: &str) -> PathBuf {
+    // No name has a '+'.
+    Path::new(RUN_DIRECTORY).join(instance.replace('/', "+") + &users_suffix(engine))
+}
+
+/// Whether an instance is among the [`known`] ones.
+pub(super) fn is_known(engine: Kind, instance: &str) -> bool {
+    users_file(engine, instance).exists()
+}
+
 /// The instances whose networks have been used since the boot, and not removed.
 pub(super) fn known(engine: Kind) -> BTreeSet<String> {
     let suffix = users_suffix(engine);
@@ -67,8 +77,8 @@ impl Setup {
     }
 
     pub fn try_acquire(engine: Kind, instance: &str) -> io::Result<Option<Self>> {
-        // No name has a '+'.
-        let users = run_directory()?.join(instance.replace('/', "+") + &users_suffix(engine));
+        run_directory()?;
+        let users = users_file(engine, instance);
         let path = users.with_extension("setup");
         let Some(held) = try_lock(&path, FlockArg::LockExclusiveNonblock)? else { return Ok(None) };
         // Its previous owner may have deleted the file since it was opened.

@@ -50,6 +50,11 @@ impl Subnet {
         fixed.iter().map(|address| address.or_else(|| free.next())).collect()
     }
 
+    fn overlaps(self, other: Self) -> bool {
+        let mask = self.host_mask() | other.host_mask();
+        u32::from(self.base) | mask == u32::from(other.base) | mask
+    }
+
     fn is_valid(self) -> bool {
         PREFIXES.contains(&self.prefix) && u32::from(self.base) & self.host_mask() == 0
     }
@@ -167,11 +172,19 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
         let remedy = "give each container its own address with networks = [\"default\"]";
         return Err(wrong(at(task, key), "cannot be set for a container that shares its network", remedy));
     }
-    for (count, (name, network)) in of_service(spec).into_iter().enumerate() {
+    let all = of_service(spec);
+    for (count, (name, network)) in all.iter().enumerate() {
+        let overlap = || {
+            let shares_addresses =
+                |other: &Network<'_>| other.subnet.zip(network.subnet).is_some_and(|(a, b)| a.overlaps(b));
+            let (other, _) = all.iter().take(count).find(|(_, other)| shares_addresses(other))?;
+            Some((format!("its subnet overlaps that of network {other}"), "use separate subnets"))
+        };
         for (position, (task, _, _)) in network.members.iter().enumerate() {
             let too_many = (count >= MAX_NETWORKS)
                 .then(|| ("exceeds the service's limit".to_owned(), "use at most 16 networks"));
-            if let Some((problem, remedy)) = too_many.or_else(|| conflict(&network, position)) {
+            if let Some((problem, remedy)) = too_many.or_else(|| conflict(network, position)).or_else(overlap)
+            {
                 return Err(wrong(at(task, &format!("networks.{name}")), problem, remedy));
             }
         }
@@ -202,10 +215,10 @@ fn conflict(network: &Network<'_>, position: usize) -> Option<(String, &'static 
     let Some(subnet) = network.subnet else {
         return own
             .address
-            .map(|_| ("has an address but no subnet".to_owned(), "add subnet, as in \"172.20.0.0/24\""));
+            .map(|_| ("has an address but no subnet".to_owned(), "add subnet, as in \"10.201.0.0/24\""));
     };
     if !subnet.is_valid() {
-        return Some((format!("{subnet} is not a valid subnet"), "write it as \"172.20.0.0/24\""));
+        return Some((format!("{subnet} is not a valid subnet"), "write it as \"10.201.0.0/24\""));
     }
     if own.subnet.is_some_and(|own| own != subnet) {
         return Some((format!("an earlier task declares the subnet {subnet}"), "declare the subnet once"));
@@ -230,6 +243,14 @@ mod tests {
         assert_eq!(subnet.assign(&[None, Some(host(2)), None]).unwrap(), [host(3), host(2), host(4)]);
         assert_eq!(subnet.assign(&[None; 5]).unwrap().last(), Some(&host(6)));
         assert_eq!(subnet.assign(&[None; 6]), None);
+    }
+
+    #[test]
+    fn a_subnet_overlaps_those_that_it_contains() {
+        let [wide, inside, beside] =
+            ["10.1.0.0/16", "10.1.7.0/24", "10.1.8.0/24"].map(|text| text.parse::<Subnet>().unwrap());
+        assert!(wide.overlaps(inside) && inside.overlaps(wide) && inside.overlaps(inside));
+        assert!(!inside.overlaps(beside));
     }
 
     #[test]

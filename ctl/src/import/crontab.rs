@@ -28,7 +28,7 @@ const DIFFERENCES: [&str; 4] = [
      restrict it with placement.require",
     "changed: cron starts a command while its previous run continues, but a job skips that time; to delay the run \
      instead, set overlap = \"queue\"",
-    "changed: output is not mailed; read it with 'musterctl service logs', and add a hook for the event job_failed",
+    "changed: output is not mailed; read it with 'musterctl job logs', and add a hook for the event job_failed",
     "changed: /etc/environment and the limits of PAM do not apply; set env and limits",
 ];
 

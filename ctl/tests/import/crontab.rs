@@ -43,6 +43,20 @@ fn the_user_comes_from_the_location_the_content_or_the_options() {
 }
 
 #[test]
+fn the_user_column_of_a_system_crontab_never_becomes_a_command() {
+    let sources = Sources::new(&[("cron.d/shop", "@daily root report\n")]);
+    assert!(
+        sources.try_import(&["--run-as", "bob", "cron.d/shop"]).err().unwrap().contains("system crontab")
+    );
+}
+
+#[test]
+fn lock_files_and_double_backslashes_are_noted() {
+    import("cron.d/shop", "@daily root flock /run/a.lock echo 'a\\\\b'\n", &[])
+        .assert_comments(&["flock locks a file on one host", "cronie passes both"]);
+}
+
+#[test]
 fn variables_apply_to_the_following_entries() {
     let text = b"# caf\xe9\r\nA = ' x '\r\n@hourly root one\r\nSHELL=/bin/bash\r\nA=\"$HOME\" # y\r\nCRON_TZ=Asia/Tokyo\r\n\
                  TZ=Asia/Seoul\r\nMAILTO=ops\r\n5\t4  * * sun\troot  B=1 two";

@@ -113,14 +113,26 @@ impl Member {
             .any(|network| network.external)
     }
 
-    /// Whether its health check names the other container.
+    /// Whether its health check connects to the other container.
     pub fn checks(&self, other: &Self) -> bool {
         let aliases = || other.task.container.iter().flat_map(|container| &container.aliases);
         let command = self.task.health.iter().flat_map(|health| &health.exec).flat_map(|command| &command.0);
-        command
-            .flat_map(|word| word.split(['/', ':', ' ', '=', '@']))
-            .any(|word| word == other.name || aliases().any(|alias| alias == word))
+        let words: Vec<_> = command.flat_map(|word| word.split_whitespace()).collect();
+        host_names(&words).any(|host| host == other.name || aliases().any(|alias| alias == host))
     }
+}
+
+/// The words of a command that are likely to be host names. A user or a database often has the name of a container too.
+fn host_names<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
+    const CLIENTS: [&str; 4] = ["curl", "wget", "nc", "ping"];
+    let is_client = words.iter().any(|word| CLIENTS.contains(&word.rsplit('/').next().unwrap_or_default()));
+    let previous = std::iter::once(&"").chain(words);
+    words.iter().zip(previous).filter_map(move |(word, previous)| {
+        let word = word.trim_matches(['"', '\'']);
+        let in_url = word.split_once("://").and_then(|(_, rest)| rest.split('/').next()?.rsplit('@').next());
+        let is_host = is_client || ["-h", "--host"].contains(previous) || word.contains(':');
+        in_url.or(word.strip_prefix("--host=")).or(is_host.then_some(word))?.split([':', '/']).next()
+    })
 }
 
 fn mode(table: &mut Table, deploy: &mut Table) -> (ModeName, Option<u32>) {

@@ -42,11 +42,16 @@ impl Networks {
         if joined.is_empty() {
             joined.push((DEFAULT.to_owned(), Value::Null));
         }
+        let has_several = joined.len() > 1;
         for (key, settings) in joined {
             let mut settings = Table::of(&settings).unwrap_or_default();
             let (network, mut entry) =
                 self.0.get(&key).cloned().unwrap_or_else(|| (key.clone(), AttachmentEntry::default()));
-            container.aliases.extend(settings.convert("aliases", items).unwrap_or_default());
+            let aliases = settings.convert("aliases", items).unwrap_or_default();
+            if has_several && !aliases.is_empty() {
+                notes.tell(format!("its aliases on network {key} also resolve on its other networks"));
+            }
+            container.aliases.extend(aliases);
             if entry.subnet.is_some() || entry.external {
                 entry.address = settings.convert("ipv4_address", |value| {
                     text(value).filter(|text| text.parse::<Ipv4Addr>().is_ok())

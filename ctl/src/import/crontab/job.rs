@@ -42,6 +42,12 @@ impl Entry<'_> {
         let mut draft = Draft { notes: vec![format!("From {}", self.place)], ..Draft::default() };
         let mut command = Command::parse(self.command);
         review(&command, &mut draft);
+        if self.command.contains(r"\\") {
+            draft.notes.push(
+                r"note: as in Debian's cron, \\ became one backslash; cronie passes both to the shell"
+                    .to_owned(),
+            );
+        }
         let mut identity = self.command;
         if self.has_credential() {
             draft.blockers.push(format!(
@@ -156,6 +162,11 @@ fn review(command: &Command, draft: &mut Draft) {
         draft.notes.push(format!(
             "changed: a job cannot see or signal the host's other processes, which {tool} may need"
         ));
+    }
+    if uses("flock") {
+        draft.notes.push(
+            "changed: flock locks a file on one host, so it does not exclude other jobs that run on other nodes".to_owned(),
+        );
     }
     if script.trim_end().ends_with('&') {
         draft

@@ -58,7 +58,8 @@ impl Origin {
     ) -> Result<Self, String> {
         let path = absolute(path);
         let located = format_by_location(&path);
-        let chosen = options.crontab.or(options.run_as.as_ref().map(|_| CrontabFormat::User));
+        let implied = options.run_as.as_ref().map(|_| located.unwrap_or(CrontabFormat::User));
+        let chosen = options.crontab.or(implied);
         let format = chosen.or(located).unwrap_or_else(|| format_by_content(lines));
         if chosen.is_none() {
             notes.push(

@@ -57,7 +57,7 @@ struct Timer {
     agenda: Agenda,
     loaded: Instant,
     reading: Option<Reading>,
-    /// Whether the latest reading in this term reached a majority.
+    /// Whether the latest reading, or else the election, reached a majority.
     has_majority: bool,
     /// Nothing is fired before this instant.
     resumes: Instant,
@@ -75,7 +75,7 @@ impl Timer {
             agenda: Agenda::default(),
             loaded: clock::monotonic(),
             reading: None,
-            has_majority: false,
+            has_majority: true,
             resumes: clock::monotonic(),
             blocked_since: None,
             proposing: BTreeSet::new(),
@@ -86,6 +86,8 @@ impl Timer {
     /// Returns only when the agent stops.
     async fn lead(mut self) {
         let mut changes = self.handles.published.structural_changes.clone();
+        // The election may have ended an outage.
+        self.delay_after_outage(&changes.borrow());
         loop {
             let state = changes.borrow_and_update().clone();
             self.follow(&state);
@@ -136,16 +138,12 @@ impl Timer {
         self.proposing.len() < MAX_PROPOSALS && clock::monotonic() >= self.resumes
     }
 
-    /// An outage that outlasts the lease ends all leases, but their sessions stay open for a moment after it. A run that is placed
-    /// under such a session would be lost without having started, so the missed ticks wait until those sessions are closed.
-    fn delay_after_outage(&mut self, state: &State, now: Option<Timestamp>) {
-        let had_majority = std::mem::replace(&mut self.has_majority, now.is_some());
+    /// An outage can end all leases, but their sessions stay open for a moment after it. A run that is placed under such a session
+    /// would be lost without having started, so ticks wait until those sessions are closed.
+    fn delay_after_outage(&mut self, state: &State) {
         let Some(timing) = state.cluster.as_ref().map(|cluster| cluster.timing) else { return };
-        let lateness = now.zip(self.agenda.upcoming().next()).map(|(now, (at, _))| now.since(*at));
-        if !had_majority && lateness.is_some_and(|lateness| lateness > timing.ttl()) {
-            let closing_age = Duration::from_millis(closing_age_ms(timing.lease_ttl_ms));
-            self.resumes = clock::monotonic() + (closing_age + CLOSING_MARGIN).min(MAX_RECOVERY_DELAY);
-        }
+        let closing_age = Duration::from_millis(closing_age_ms(timing.lease_ttl_ms));
+        self.resumes = clock::monotonic() + (closing_age + CLOSING_MARGIN).min(MAX_RECOVERY_DELAY);
     }
 
     fn until_next_reading(&self) -> Duration {
@@ -157,7 +155,10 @@ impl Timer {
     async fn fire_due(&mut self, state: &State) {
         if self.until_next_reading().is_zero() {
             let reading = Reading::take(&self.handles).await;
-            self.delay_after_outage(state, reading.passed());
+            let has_majority = reading.passed().is_some();
+            if !std::mem::replace(&mut self.has_majority, has_majority) && has_majority {
+                self.delay_after_outage(state);
+            }
             self.reading = Some(reading);
         }
         if !self.may_propose() {

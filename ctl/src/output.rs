@@ -57,13 +57,21 @@ pub struct Printer {
     format: Format,
     quiet: bool,
     colour: bool,
+    /// Whether the command continues when the reader of stdout has gone.
+    outlasts_reader: bool,
 }
 
 impl Printer {
     /// A printer that uses colours only on a terminal, without `NO_COLOR`.
     pub fn new(format: Format, quiet: bool, no_color: bool) -> Self {
         let refused = no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self { format, quiet, colour: !refused && io::stdout().is_terminal() }
+        Self { format, quiet, colour: !refused && io::stdout().is_terminal(), outlasts_reader: false }
+    }
+
+    /// A printer that discards output after a broken pipe, for a command whose exit status is still to be determined.
+    #[must_use]
+    pub fn outlasting_reader(self) -> Self {
+        Self { outlasts_reader: true, ..self }
     }
 
     /// Whether output is for programs.
@@ -142,6 +150,7 @@ impl Printer {
     pub fn put(&self, text: &str) -> Result<(), Failure> {
         match console::write(text.as_bytes()) {
             Ok(()) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && self.outlasts_reader => Ok(()),
             // The reader has seen enough ('| head'): that is no failure.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
             Err(source) => Err(Failure::Io { doing: "writing to stdout", source }),

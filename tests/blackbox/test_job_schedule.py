@@ -13,6 +13,7 @@ from support import LONG, TIMEOUT, binary, missing, wait_for
 
 EVERY_OTHER_SECOND = "*/2 * * * * *"
 GRACE_PERIOD = 60
+KEPT_HISTORY = 100
 
 
 def create(cluster, name, schedule, extra=""):
@@ -49,10 +50,14 @@ def assert_each_tick_is_settled_once(cluster, name):
         covered = range(int(seconds(skipped["first"])), int(seconds(skipped["last"])) + 1, 2)
         assert len(covered) == skipped["count"]
         ticks.extend(covered)
-    assert sorted(ticks) == list(range(min(ticks), max(ticks) + 1, 2)), entries
-    assert max(ticks) <= time.time()
     executed = [int(line) for line in (cluster.dir / f"{name}.runs").read_text().split()]
     assert executed == sorted(set(executed))
+    if len(entries) >= KEPT_HISTORY:
+        # A run is listed when it ends, so later ticks may have left the history before it.
+        ticks = [tick for tick in ticks if tick > seconds(runs[0]["ended"])]
+        executed = [each for each in executed if each >= runs[0]["id"]]
+    assert sorted(ticks) == list(range(min(ticks), max(ticks) + 1, 2)), entries
+    assert max(ticks) <= time.time()
     assert {run["id"] for run in runs if run["state"] == "succeeded"} <= set(executed) <= {run["id"] for run in runs}
     cluster.ctl("service", "remove", name)
 
@@ -155,7 +160,7 @@ def test_clocks_that_stop_a_schedule_are_reported():
 def test_ticks_during_a_loss_of_quorum_follow_the_policy():
     with Cluster() as cluster:
         # Three ticks in one minute, which recur only after an hour.
-        first = int(time.time()) + 15
+        first = int(time.time()) + 25
         first += 3 if first % 60 > 57 else 0
         ticks = [first, first + 1, first + 2]
         for policy in ("last", "skip", "all"):

@@ -7,6 +7,7 @@ mod tail;
 mod task_log;
 mod time;
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -226,8 +227,12 @@ impl Reader {
         for ((slot, task), log) in tasks.iter_mut() {
             let path = log.path().to_owned();
             match query.after.get(&(slot.index, task.clone())) {
-                // The reader has gone on to a later attempt, so it has all of this one.
-                Some(behind) if query.attempt.is_some() && log.is_before(task, *behind)? => log.skip(),
+                Some(behind) if query.attempt.is_some() => match log.compare_attempt(task, *behind)? {
+                    // The reader has gone on to a later attempt, so it has all of this one.
+                    Some(Ordering::Greater) => log.skip(),
+                    Some(Ordering::Less) => *log = TaskLog::open(path, query.tail)?,
+                    Some(Ordering::Equal) | None => *log = TaskLog::resume(path, *behind)?,
+                },
                 Some(behind) => *log = TaskLog::resume(path, *behind)?,
                 None if past.is_told_of(slot.index) => *log = TaskLog::open(path, query.tail)?,
                 None => {}

@@ -35,7 +35,7 @@ const LAST_OUTPUT: Duration = Duration::from_secs(10);
 
 /// Waits for a run, and fails with its exit status unless it succeeds.
 pub(super) async fn until_finished(run: &mut Run, mut requested: RequestedRun) -> Result<Exit, Failure> {
-    let (out, job, id) = (run.out, requested.job.clone(), requested.id);
+    let (out, job, id) = (run.out.outlasting_reader(), requested.job.clone(), requested.id);
     out.note(&requested.message);
     let lines = Cell::new(0);
     let mut output = pin!(show_output(run.client.another(), out, &job, id, &lines));
@@ -146,6 +146,7 @@ fn progress(run: &JobRun) -> String {
     let cause =
         |message: &Option<String>| message.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
     match (run.state.as_str(), run.attempts.as_slice()) {
+        ("running", _) if run.message.is_some() => format!("starting{}", cause(&run.message)),
         ("running", [.., before, last]) => format!(
             "attempt {} {} on {}{}; attempt {} is running on {}",
             before.number,

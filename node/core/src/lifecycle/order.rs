@@ -55,11 +55,9 @@ fn depends_directly(tasks: &[TaskSpec], task: usize, earlier: usize) -> bool {
     // A holder waits for the same tasks as the first user of its mount, which follows it.
     let user = tasks[task..].iter().find(|task| !is_holder(task)).unwrap_or(own);
     let is_named = user.after.as_ref().is_none_or(|names| names.contains(&other.name));
-    let holds_for_it = match &other.driver {
-        // Each holder mounts in the namespace of the previous one.
-        Driver::Mount(held) => is_holder(own) || own.mounts.contains(&held.mount),
-        _ => false,
-    };
+    // Each holder mounts in the namespace of the previous one.
+    let holds_for_it =
+        matches!(&other.driver, Driver::Mount(held) if is_holder(own) || own.mounts.contains(&held.mount));
     // A standby is complete when only the tasks of the primary are left to start.
     is_named || holds_for_it || (own.only_primary && !other.only_primary)
 }

@@ -249,9 +249,7 @@ impl State {
             Command::ApplyPlan(plan) => self.apply_plan(plan, events),
             Command::Stopped(stopped) => self.stopped(stopped, events),
             Command::Observe(observation) => self.observe(observation, events),
-            Command::PutServices { services, if_revision } => {
-                self.put_services(services, *if_revision, events)
-            }
+            Command::PutServices { services, if_revision: at } => self.put_services(services, *at, events),
             Command::KeepServices { services } => Ok(Effect::NONE.with(ReplyValue::unchanged(services))),
             Command::RemoveService { service } => self.remove_service(service, events),
             Command::SetServiceWanted { service, wanted } => self.set_wanted(service, *wanted, events),

@@ -1,5 +1,6 @@
 //! Reads one task's log across its rotated files.
 
+use std::cmp::Ordering;
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
@@ -88,11 +89,11 @@ impl TaskLog {
         Ok(Self { path, current, partial: Vec::new(), began, is_skipped: false })
     }
 
-    /// Whether this log of an attempt precedes the attempt in which a position of the same task lies.
-    pub fn is_before(&self, task: &TaskName, position: Position) -> io::Result<bool> {
+    /// Compares the attempt in which a position of the same task lies with the attempt of this log. `None` if it is in no file.
+    pub fn compare_attempt(&self, task: &TaskName, position: Position) -> io::Result<Option<Ordering>> {
         let own = attempts::attempt_of(&self.path);
         let all = files(&self.path.with_file_name(attempts::file_name(task, None)))?;
-        Ok(all.iter().any(|file| attempts::attempt_of(file) > own && holds(file, position)))
+        Ok(all.iter().find(|file| holds(file, position)).map(|file| attempts::attempt_of(file).cmp(&own)))
     }
 
     /// Reads nothing from now on.

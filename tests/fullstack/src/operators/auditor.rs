@@ -85,6 +85,7 @@ fn what_is_missing(state: &State) -> Option<String> {
     for (name, service) in &state.services {
         let wanted = match service.spec.mode {
             Mode::Exclusive => 1,
+            Mode::Job => usize::from(service.wants_run()),
             Mode::Replicated { count } => usize::try_from(count).unwrap_or(usize::MAX),
             Mode::Everywhere => state.nodes.len(),
             Mode::Promotable(_) => state.replica_sets.get(name).map_or(0, |set| set.members.len()),

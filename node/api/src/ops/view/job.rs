@@ -9,6 +9,7 @@ use muster_core::problem::kind;
 use muster_core::refusal::Refusal;
 use muster_core::state::job::{Attempt, HistoryEntry, Job, Run, RunEnd, RunOutcome};
 use muster_core::state::service::Service;
+use muster_core::state::slot::InstanceState;
 use muster_proto::v1;
 use muster_proto::v1::job_history_entry::{Entry, Skipped, Unknown};
 
@@ -35,6 +36,9 @@ impl View<'_> {
             match job.current().filter(|_| shown.state == "queued") {
                 Some(first) if first.id == run.id => shown.message.clone_from(&status.reason),
                 Some(first) => shown.message = format!("run {} has not finished", first.id),
+                None if shown.state == "running" && status.state == "starting" => {
+                    shown.message.clone_from(&status.reason);
+                }
                 None => {}
             }
             Entry::Run(shown)
@@ -64,6 +68,11 @@ impl View<'_> {
         let state = match job.current() {
             None => "idle",
             Some(run) if run.open_attempt().is_some() => {
+                if let Some(obstacle) = self.obstacle(&service.spec.name) {
+                    (status.wanted, status.running, status.healthy) = (1, 0, 0);
+                    (status.state, status.reason) = ("starting".to_owned(), obstacle);
+                    return;
+                }
                 (status.wanted, status.running, status.healthy) = (1, 1, 1);
                 "running"
             }
@@ -72,6 +81,16 @@ impl View<'_> {
         };
         state.clone_into(&mut status.state);
         status.reason.clear();
+    }
+
+    /// The reason why the current attempt has not started, once that has lasted.
+    fn obstacle(&self, name: &ServiceName) -> Option<String> {
+        let placement = self.state.slots_of(name).find_map(|(_, slot)| slot.current())?;
+        let observed = &placement.observed;
+        let is_held_up = !matches!(observed.state, InstanceState::Running | InstanceState::Stopping)
+            && self.live_status.now.since(observed.since) >= UNPLACED_AFTER;
+        let message = observed.message.as_ref().filter(|_| is_held_up)?;
+        Some(format!("on {}: {message}", self.state.name_of(placement.node)))
     }
 
     /// How long the current run has been ready for a node.

@@ -26,8 +26,9 @@ use crate::agent::view::GuardView;
 use crate::driver::DriverError;
 use crate::guard_link::GuardError;
 
-/// How often the guard is asked whether a mount is ready. It sends no event for that.
-const MOUNT_POLL: Duration = Duration::from_millis(20);
+/// The guard sends no event when a mount is ready. It is asked after a tenth of the wait so far, but within these bounds.
+const MOUNT_POLL_SHORTEST: Duration = Duration::from_millis(20);
+const MOUNT_POLL_LONGEST: Duration = Duration::from_secs(1);
 /// How often the record is read in any case. The failure of a start is told only to the connection that asked for it.
 const RECORD_POLL: Duration = Duration::from_secs(5);
 
@@ -44,6 +45,8 @@ pub(super) struct Attempt {
     start_failure: Option<Verdict>,
     /// Since when starts have been waiting for a path or a secret.
     waits_since: Option<Instant>,
+    /// Since when a mount has been in progress.
+    mounts_since: Option<Instant>,
     /// Whether the cause of a failed start has been read from the log.
     is_explained: bool,
     /// Whether the guard has confirmed the revocation (R10).
@@ -119,7 +122,9 @@ impl Instance {
         let is_mounting =
             |task: &TaskSpec| is_holder(task) && record.started.contains(&task.name) && !is_up(task, record);
         if spec.tasks.iter().any(is_mounting) {
-            life.attempt.read_at = life.attempt.read_at.into_iter().chain([now + MOUNT_POLL]).min();
+            let waited = now - *life.attempt.mounts_since.get_or_insert(now);
+            let pause = (waited / 10).clamp(MOUNT_POLL_SHORTEST, MOUNT_POLL_LONGEST);
+            life.attempt.read_at = life.attempt.read_at.into_iter().chain([now + pause]).min();
         }
         self.wake = life.attempt.read_at;
         // A task that waits for its host must not keep the others from their turn.

@@ -163,13 +163,13 @@ def test_a_failed_run_is_reported_until_one_succeeds(cluster):
 def test_a_closed_pipe_does_not_hide_a_failure(cluster):
     cluster.apply(job_file("noisy", "seq 100000; exit 3"))
     for options in ([], ["-o", "json"]):
-        command = [binary("musterctl"), "--context", cluster.context, *options, "job", "run", "noisy", "--wait"]
+        command = cluster.command(*options, "job", "run", "noisy", "--wait")
         assert run("bash", "-c", '"$@" | true; echo "${PIPESTATUS[0]}"', "-", *command).stdout == "3\n"
     cluster.ctl("service", "remove", "noisy")
 
 
 def test_the_tail_applies_to_each_attempt(cluster):
-    cluster.apply(job_file("twice", "seq 5; exit 1", 'attempts = 2\nplacement.require = ["node == n1"]'))
+    cluster.apply(job_file("twice", "seq 5; exit 1", 'attempts = 2\nplacement.require = ["zone == n1"]'))
     cluster.run("job", "run", "twice", "--wait", check=False)
     assert [it["line"] for it in cluster.ctl_lines("job", "logs", "twice", "--tail", "1")] == ["5", "5"]
     cluster.ctl("service", "remove", "twice")

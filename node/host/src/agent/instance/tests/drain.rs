@@ -90,7 +90,7 @@ impl Scene {
         match stopped.why {
             StopCause::Revoked => None,
             StopCause::Killed { message } => Some(message),
-            StopCause::Failed { message } => panic!("{message}"),
+            other @ (StopCause::Failed { .. } | StopCause::Finished(_)) => panic!("{other:?}"),
         }
     }
 }

@@ -75,7 +75,7 @@ soak MINUTES="60" *ARGS:
     just real-long
     just real-postgres
     MUSTER_LONG=1 just blackbox
-    MUSTER_LONG=1 cargo test --workspace --test promotion --test balancer --test import
+    MUSTER_LONG=1 cargo test --workspace --test promotion --test balancer --test import --test firing --test schedule
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
 

@@ -246,6 +246,11 @@ def test_further_projects(tmp_path, subtests):
             APP + "    healthcheck: {test: 'wget http://db:81'}\n  db: {image: d, depends_on: [app]}",
             "together with app",
         ),
+        (
+            APP + "    healthcheck: {test: 'pg_isready -U web'}\n  web: {image: w, depends_on: [app]}",
+            'after = ["app"]',
+        ),
+        (APP + "    networks: {a: {aliases: [x]}, b: {}}\nnetworks: {a: {}, b: {}}", "aliases on network a also"),
         (APP + "    user: $FROM_SHELL", "variables taken from the environment of musterctl: FROM_SHELL"),
         (APP, "all settings were converted"),
     ],

@@ -1,7 +1,7 @@
 //! The engine objects that the containers of an instance use together: its networks, or the holder of its shared network.
 //!
 //! The first container that starts creates them. Each runner keeps a shared lock while it lives, so they can be removed as soon as
-//! nobody has that lock: by the agent when the instance is gone, or else by the next container that starts (decision 42).
+//! nobody has that lock: by the agent when the instance is gone, or else by the next container that starts (decision 41).
 
 mod holder;
 mod locks;

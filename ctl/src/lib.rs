@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_verb_without_its_group_is_found() {
-        assert_eq!(groups_with("logs"), ["'musterctl service logs'"]);
+        assert_eq!(groups_with("logs"), ["'musterctl service logs'", "'musterctl job logs'"]);
         assert_eq!(groups_with("cordon"), ["'musterctl node cordon'"]);
         assert_eq!(groups_with("move"), ["'musterctl move'"]);
         assert!(groups_with("nonsense").is_empty());

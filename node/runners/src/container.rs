@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 use crate::engine::{Engine, EngineError, EngineRequest, Kind};
 use bind_mount::{Lent, Taken, TemporaryBindMount};
 use group::Membership;
-pub use group::release as release_networks;
+pub use group::{known_instances as instances_with_networks, release as release_networks};
 pub use inside::{Inside, run as run_inside};
 use leftovers::remove;
 use namespace::Namespace;

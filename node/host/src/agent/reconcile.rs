@@ -74,6 +74,7 @@ pub(super) struct Reconciler {
 impl Reconciler {
     /// Runs until the state or the link has no more writer.
     pub async fn run(mut self) {
+        networks::remove_unused();
         let mut concerned = self.take_state();
         loop {
             self.advance(&concerned);
@@ -236,7 +237,7 @@ impl Reconciler {
                 Next::Do(generation, step) => self.begin(slot.clone(), generation, step),
                 Next::Gone => {
                     self.instances.remove(slot);
-                    tokio::spawn(networks::remove(slot.clone()));
+                    tokio::spawn(networks::remove(slot.to_string()));
                 }
             }
         }

@@ -51,6 +51,7 @@ impl Membership {
 
 /// Creates the missing networks of the container's instance, and adds them to its description.
 pub(super) async fn join(engine: &Engine, order: &mut Order) -> Result<Membership, HoldError> {
+    locks::wait_for_removals().await;
     let Some(Group { instance, holder, networks }) = order.group.take() else {
         // An abandoned holder may have a port that this container needs.
         remove_abandoned(engine, locks::known(engine.kind)).await;
@@ -82,6 +83,12 @@ pub(super) async fn join(engine: &Engine, order: &mut Order) -> Result<Membershi
     Ok(Membership { _user: Some(user), further, holder })
 }
 
+/// The instances that have had networks on this host since the boot, unless those were removed.
+#[must_use]
+pub fn known_instances() -> BTreeSet<String> {
+    [Kind::Podman, Kind::Docker].into_iter().flat_map(locks::known).collect()
+}
+
 /// Removes the networks of an instance unless one of its containers uses them. An instance without networks costs no call to an
 /// engine.
 ///
@@ -97,10 +104,12 @@ pub async fn release(instance: &str) -> Result<(), HoldError> {
             Err(EngineError::Absent) => Engine::find(Wanted::Docker).await?,
             found => found?,
         };
-        if engine.kind == kind {
-            let setup = Setup::acquire(kind, instance).await;
-            remove_if_unused(&engine, instance, &setup.map_err(failed("lock its networks"))?).await?;
+        if engine.kind != kind {
+            return Err(EngineError::Absent.into());
         }
+        let _announced = locks::announce_removal();
+        let setup = Setup::acquire(kind, instance).await.map_err(failed("lock its networks"))?;
+        remove_if_unused(&engine, instance, &setup).await?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_base::clock;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
@@ -16,6 +17,10 @@ use crate::engine::Kind;
 /// How long a runner waits while another one creates or removes the networks.
 const WAIT_TIME: Duration = Duration::from_secs(120);
 const WAIT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a start waits for the agent's removals, which may free a port or a subnet that it needs.
+const REMOVAL_WAIT_TIME: Duration = Duration::from_secs(5);
+/// The agent has a shared lock on this file while it removes networks.
+const REMOVAL_FILE: &str = "removal";
 
 /// The exclusive right to create and remove the networks of an instance.
 pub(super) struct Setup {
@@ -58,6 +63,21 @@ fn try_lock(path: &Path, kind: FlockArg) -> io::Result<Option<Flock<File>>> {
         Ok(held) => Ok(Some(held)),
         Err((_, Errno::EWOULDBLOCK)) => Ok(None),
         Err((_, errno)) => Err(errno.into()),
+    }
+}
+
+/// Makes starts wait while the result exists. Returns `None` in the moment in which one of them tests the lock.
+pub(super) fn announce_removal() -> Option<Flock<File>> {
+    try_lock(&Path::new(RUN_DIRECTORY).join(REMOVAL_FILE), FlockArg::LockSharedNonblock).ok()?
+}
+
+/// Waits, for a limited time, until the agent is removing no networks.
+pub(super) async fn wait_for_removals() {
+    let (path, begin) = (Path::new(RUN_DIRECTORY).join(REMOVAL_FILE), clock::monotonic());
+    while matches!(try_lock(&path, FlockArg::LockExclusiveNonblock), Ok(None))
+        && begin.elapsed() < REMOVAL_WAIT_TIME
+    {
+        tokio::time::sleep(WAIT_PAUSE).await;
     }
 }
 

@@ -57,8 +57,6 @@ struct Timer {
     agenda: Agenda,
     loaded: Instant,
     reading: Option<Reading>,
-    /// Whether the latest reading, or else the election, reached a majority.
-    has_majority: bool,
     /// Nothing is fired before this instant.
     resumes: Instant,
     /// Since when a tick has seemed due without a majority time that confirms it.
@@ -75,7 +73,6 @@ impl Timer {
             agenda: Agenda::default(),
             loaded: clock::monotonic(),
             reading: None,
-            has_majority: true,
             resumes: clock::monotonic(),
             blocked_since: None,
             proposing: BTreeSet::new(),
@@ -152,14 +149,19 @@ impl Timer {
             .map_or(Duration::ZERO, |reading| reading.remaining(&self.handles, self.next_tick()))
     }
 
+    /// Whether the voters have been silent for so long that leases may expire. A leader without a quorum does not step down.
+    fn is_in_outage(&self, state: &State) -> bool {
+        let election = Duration::from_millis(self.handles.raft.election_max_ms().into());
+        let limit = state.cluster.as_ref().map_or(election, |cluster| election.max(cluster.timing.ttl() / 2));
+        self.handles.raft.since_leader_contact().is_some_and(|silence| silence > limit)
+    }
+
     async fn fire_due(&mut self, state: &State) {
+        if self.is_in_outage(state) {
+            self.delay_after_outage(state);
+        }
         if self.until_next_reading().is_zero() {
-            let reading = Reading::take(&self.handles).await;
-            let has_majority = reading.passed().is_some();
-            if !std::mem::replace(&mut self.has_majority, has_majority) && has_majority {
-                self.delay_after_outage(state);
-            }
-            self.reading = Some(reading);
+            self.reading = Some(Reading::take(&self.handles).await);
         }
         if !self.may_propose() {
             return;

@@ -90,7 +90,7 @@ impl View<'_> {
         let is_held_up = !matches!(observed.state, InstanceState::Running | InstanceState::Stopping)
             && self.live_status.now.since(observed.since) >= UNPLACED_AFTER;
         let message = observed.message.as_ref().filter(|_| is_held_up)?;
-        Some(format!("on {}: {message}", self.state.name_of(placement.node)))
+        Some(format!("{name}/0 on {}: {message}", self.state.name_of(placement.node)))
     }
 
     /// How long the current run has been ready for a node.

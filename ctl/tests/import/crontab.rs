@@ -76,7 +76,7 @@ fn a_percent_sign_starts_the_input() {
 
 #[test]
 fn names_are_unique_and_survive_edits_of_other_lines_and_of_the_schedule() {
-    let entry = "root cd /srv && flock -n /run/a.lock php bin/report.php >/dev/null";
+    let entry = "root cd /srv && flock -n /run/lock/shop php bin/report.php >/dev/null";
     let first = import("cron.d/shop", format!("@daily {entry}\n"), &[]);
     let second =
         import("cron.d/shop", format!("@daily root report\n@hourly {entry}\n@weekly {entry}\n"), &[]);

@@ -125,13 +125,17 @@ impl Member {
 /// The words of a command that are likely to be host names. A user or a database often has the name of a container too.
 fn host_names<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     const CLIENTS: [&str; 4] = ["curl", "wget", "nc", "ping"];
-    let is_client = words.iter().any(|word| CLIENTS.contains(&word.rsplit('/').next().unwrap_or_default()));
-    let previous = std::iter::once(&"").chain(words);
-    words.iter().zip(previous).filter_map(move |(word, previous)| {
+    const BEFORE_COMMAND: [&str; 6] = ["", "-c", "&&", "||", ";", "|"];
+    let pairs = || words.iter().zip(std::iter::once(&"").chain(words));
+    let is_client = pairs().any(|(word, previous)| {
+        BEFORE_COMMAND.contains(previous) && CLIENTS.contains(&word.rsplit('/').next().unwrap_or_default())
+    });
+    pairs().filter_map(move |(word, previous)| {
         let word = word.trim_matches(['"', '\'']);
-        let in_url = word.split_once("://").and_then(|(_, rest)| rest.split('/').next()?.rsplit('@').next());
-        let is_host = is_client || ["-h", "--host"].contains(previous) || word.contains(':');
-        in_url.or(word.strip_prefix("--host=")).or(is_host.then_some(word))?.split([':', '/']).next()
+        let marked = ["://", "/dev/tcp/", "host="].iter().find_map(|mark| Some(word.split_once(mark)?.1));
+        let is_host = is_client || ["-h", "--host"].contains(previous) || word.contains([':', '@']);
+        let address = marked.or(is_host.then_some(word))?.split('/').next()?;
+        address.rsplit(['@', '=']).next()?.split(':').next()
     })
 }
 

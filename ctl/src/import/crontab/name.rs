@@ -31,14 +31,17 @@ pub fn base_name(word: &str) -> &str {
 
 /// The program that most likely does the work, without its extension.
 fn program(script: &str) -> Option<&str> {
-    let is_program = |name: &&str| {
-        name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && !WRAPPERS.contains(name)
-            && !name.ends_with(".lock")
-    };
+    let is_program =
+        |name: &&str| name.starts_with(|c: char| c.is_ascii_alphabetic()) && !WRAPPERS.contains(name);
     let name = commands(script)
         .filter(|words| words.first().is_some_and(|first| !PREAMBLES.contains(first)))
-        .find_map(|words| {
+        .find_map(|mut words| {
+            // The first path after `flock` is its lock file.
+            let mut after_flock =
+                words.iter().enumerate().skip_while(|(_, word)| base_name(word) != "flock").skip(1);
+            if let Some((index, _)) = after_flock.find(|(_, word)| word.contains(['/', '.'])) {
+                words.remove(index);
+            }
             words.into_iter().filter(|word| !word.contains(['=', '>'])).map(base_name).find(is_program)
         })?;
     name.split('.').next()

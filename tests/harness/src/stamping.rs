@@ -45,10 +45,10 @@ pub fn shell(script: &str) -> String {
 ///
 /// # Errors
 /// When its file can't be written.
-pub fn unit(cluster: &Cluster) -> Result<String, HarnessError> {
+pub fn unit(cluster: &Cluster, settings: &str) -> Result<String, HarnessError> {
     let text = format!(
         "[Service]\nEnvironment=\"WHAT=it begins\"\nExecStartPre=-/bin/false\nExecStart=/bin/sh -c 'echo $$WHAT; {}'\n\
-         PrivateTmp=yes\n",
+         {settings}",
         command(cluster)
     );
     let path = cluster.dir().join("driver.service");

@@ -97,7 +97,7 @@ pub fn measure(
     let (cluster, mut agent) = (Cluster::start(HOSTS)?, None);
     let (table, keys) = match driver {
         Driver::Exec => ("exec", stamping::exec(&cluster)),
-        Driver::Unit => ("unit", stamping::unit(&cluster)?),
+        Driver::Unit => ("unit", stamping::unit(&cluster, "")?),
         Driver::Ocf => ("ocf", agent.insert(stamping::Agent).install(&cluster)?),
         Driver::Vip => ("vip", format!("address = \"{ADDRESS}\"\n")),
         Driver::Container(brand) => ("container", stamping::container(brand, &cluster)),

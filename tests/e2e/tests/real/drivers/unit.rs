@@ -28,7 +28,7 @@ impl Actor for Unit {
     }
 
     fn keys(&self, cluster: &Cluster) -> String {
-        stamping::unit(cluster).expect("the unit can be written")
+        stamping::unit(cluster, "NoNewPrivileges=yes\nProtectSystem=yes\n").expect("the unit can be written")
     }
 
     fn program(&self) -> &'static str {

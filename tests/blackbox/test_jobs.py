@@ -199,6 +199,15 @@ def test_a_run_without_a_node_says_why_and_starts_when_it_has_one(cluster):
         assert (waiting.status(), waiting.output()) == (0, "n2\n")
 
 
+def test_a_stalled_attempt_is_reported(cluster):
+    second = '[[service.task]]\nname = "second"\nrequires_path = "/nonexistent"\nexec.command = ["true"]\n'
+    cluster.apply(job_file("stalled") + second)
+    with Waiting(cluster, "stalled") as waiting:
+        wait_for(lambda: "/nonexistent" in waiting.progress(), "the reason")
+        assert "/nonexistent" in findings(cluster, "stalled")[0]
+    cluster.ctl("service", "remove", "stalled")
+
+
 def test_a_drain_waits_for_a_run(cluster):
     release = cluster.dir / "release-drain"
     cluster.apply(job_file("report", f"echo started; {until_exists(release)}"))

@@ -56,7 +56,7 @@ def test_clusters_that_start_together_use_different_ports():
         names = [f"c{number}" for number in range(8 if LONG else 3)]
         processes = []
         for name in names:
-            command = [binary("muster"), "dev", "--nodes", "1", "--dir", root / name]
+            command = [binary("muster"), "dev", "--nodes", "1", "--timing", "cloud", "--dir", root / name]
             process = stack.enter_context(background(command, root / f"{name}.log", env=environment()))
             stack.callback(process.wait, TIMEOUT)
             processes.append(process)

@@ -247,10 +247,10 @@ def test_further_projects(tmp_path, subtests):
             "together with app",
         ),
         (
-            APP + "    healthcheck: {test: 'mysqladmin ping -h localhost -u web'}\n  web: {image: w, depends_on: [app]}",
+            APP + "    healthcheck: {test: 'mysqladmin ping -h ::1 -u web'}\n  web: {image: w, depends_on: [app]}",
             'after = ["app"]',
         ),
-        (APP + "    healthcheck: {test: ': </dev/tcp/db/80'}\n  db: {image: d, depends_on: [app]}", "together with app"),
+        (APP + "    healthcheck: {test: ': </dev/tcp/db/8'}\n  db: {image: d, depends_on: [app]}", "together with app"),
         (APP + "    networks: {a: {aliases: [x]}, b: {}}\nnetworks: {a: {}, b: {}}", "aliases on network a also"),
         (APP + "    user: $FROM_SHELL", "variables taken from the environment of musterctl: FROM_SHELL"),
         (APP, "all settings were converted"),

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use libtest_mimic::Trial;
+use muster_auth::store::Store;
 use muster_harness::campaign::fault::clock;
 use muster_harness::disk::Disk;
 use muster_harness::{Cluster, HarnessError, wait};
@@ -133,7 +134,12 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
             .annotate("db", "at", &muster_base::clock::wall_now().0.to_string())
             .map_err(|e| e.to_string())?;
         let status = cluster.api().status().map_err(|error| error.to_string())?;
-        let ends = Vec::from_iter(status.nodes.iter().map(|node| node.certificate_ends_ms));
+        let mut ends = Vec::from_iter(status.nodes.iter().map(|node| node.certificate_ends_ms));
+        // The cluster records a certificate before its host has stored it.
+        for node in &nodes {
+            let store = Store::new(&cluster.host(node).map_err(|error| error.to_string())?.data_dir());
+            ends.push(Some(store.load().map_err(|error| error.to_string())?.identity().ends.0));
+        }
         ends.iter()
             .all(|ends| *ends > Some(now_ms + 45 * DAY_S * 1000))
             .then_some(())

@@ -9,8 +9,7 @@ mod owner;
 mod render;
 mod validate;
 
-use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,8 +22,6 @@ pub use render::{Rendering, Results, Template};
 
 /// The time limit for all validation commands of a job together.
 pub const VALIDATION_TIME: Duration = Duration::from_secs(30);
-/// The time limit for reading the job and for sending the result.
-const SOCKET_TIME: Duration = Duration::from_secs(10);
 
 /// The work of one run.
 #[derive(Debug, Serialize, Deserialize)]
@@ -126,13 +123,7 @@ impl Failure {
 /// # Errors
 /// If the agent cannot be reached. The job's own result goes to the agent.
 pub fn run(socket: &Path) -> io::Result<()> {
-    // A core dump would contain secrets.
-    nix::sys::prctl::set_dumpable(false)?;
-    let mut agent = UnixStream::connect(socket)?;
-    agent.set_read_timeout(Some(SOCKET_TIME))?;
-    agent.set_write_timeout(Some(SOCKET_TIME))?;
-    let mut request = Vec::new();
-    agent.read_to_end(&mut request)?;
+    let (mut agent, request) = crate::exchange::receive(socket)?;
     let answer = match serde_json::from_slice(&request)? {
         Request::Render(rendering) => serde_json::to_vec(&render::run(*rendering)?),
         Request::Write(job) => serde_json::to_vec(&perform(*job)),

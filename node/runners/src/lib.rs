@@ -5,6 +5,7 @@
 
 pub mod container;
 pub mod engine;
+mod exchange;
 pub mod files;
 pub mod foreground;
 pub mod mount;

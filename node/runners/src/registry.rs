@@ -8,10 +8,8 @@
 mod config;
 mod helper;
 
-use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
@@ -29,8 +27,6 @@ pub const CONFIG_VARIABLE: &str = "DOCKER_CONFIG";
 pub const DOCKER_HUB: &str = "docker.io";
 /// The name under which Docker stores the credentials for [`DOCKER_HUB`].
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
-/// The time limit for reading the request and for sending the answer.
-const SOCKET_TIME: Duration = Duration::from_secs(10);
 
 /// A request for credentials. The answer is an [`Answer`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,13 +93,7 @@ fn canonical(host: &str) -> &str {
 /// # Errors
 /// If the agent cannot be reached. The result of the lookup goes to the agent.
 pub fn run(socket: &Path) -> io::Result<()> {
-    // A core dump would contain credentials.
-    nix::sys::prctl::set_dumpable(false)?;
-    let mut agent = UnixStream::connect(socket)?;
-    agent.set_read_timeout(Some(SOCKET_TIME))?;
-    agent.set_write_timeout(Some(SOCKET_TIME))?;
-    let mut request = Vec::new();
-    agent.read_to_end(&mut request)?;
+    let (mut agent, request) = crate::exchange::receive(socket)?;
     agent.write_all(&serde_json::to_vec(&find(serde_json::from_slice(&request)?))?)
 }
 

@@ -6,9 +6,10 @@ use std::fs::File;
 use caps::{CapSet, Capability, CapsHashSet};
 use muster_core::spec::SandboxSpec;
 use muster_core::spec::driver::sandbox::{Selection, capability_number};
+use muster_guard::account::{HostUser, find_group};
 use muster_guard::protocol::TaskSpec;
 use nix::sched::{CloneFlags, setns};
-use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Uid, getgrouplist, setgid, setgroups, setuid};
 
 use super::{cannot, needs_root};
 
@@ -16,12 +17,14 @@ use super::{cannot, needs_root};
 pub(crate) struct Identity(Option<(Uid, Gid, Vec<Gid>)>);
 
 impl Identity {
-    /// Follows the guard's rules: a number needs no entry in the user database.
     pub fn find(task: &TaskSpec, more_groups: &[String]) -> Result<Self, String> {
         let (uid, user) = match &task.user {
             None if task.group.is_none() && more_groups.is_empty() => return Ok(Self(None)),
             None => (Uid::effective(), None),
-            Some(name) => find_user(name).map_err(cannot(format!("find the user {name}")))?,
+            Some(name) => {
+                let user = HostUser::find(name).map_err(cannot(format!("find the user {name}")))?;
+                (user.uid, user.entry)
+            }
         };
         let gid = match &task.group {
             Some(name) => find_group(name).map_err(cannot(format!("find the group {name}")))?,
@@ -77,19 +80,6 @@ impl Identity {
             caps::raise(None, CapSet::Ambient, *capability).map_err(cannot(format!("grant {capability}")))
         })
     }
-}
-
-fn find_user(name: &str) -> nix::Result<(Uid, Option<User>)> {
-    if let Some(user) = User::from_name(name)? {
-        return Ok((user.uid, Some(user)));
-    }
-    let uid = Uid::from_raw(name.parse().map_err(|_| nix::Error::ENOENT)?);
-    Ok((uid, User::from_uid(uid)?))
-}
-
-fn find_group(name: &str) -> nix::Result<Gid> {
-    let group = Group::from_name(name)?.map(|group| group.gid);
-    group.or_else(|| name.parse().ok().map(Gid::from_raw)).ok_or(nix::Error::ENOENT)
 }
 
 /// Whether the sandbox allows a capability.

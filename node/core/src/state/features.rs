@@ -19,6 +19,7 @@
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
+//! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`] |
 
 use super::State;
 use crate::command::Command;
@@ -27,7 +28,7 @@ use crate::refusal::Refusal;
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version speaks.
-pub const HIGHEST: u32 = 13;
+pub const HIGHEST: u32 = 14;
 /// Agents know [`Command::NoteAgent`]; one that does not would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` counts only from the guard that holds the session; an assignment keeps to `apart`, `with` and the room of its
@@ -89,6 +90,12 @@ pub const LEVEL_13_MONITOR_TIMEOUT: u32 = 13;
 pub const LEVEL_13_CONTAINER_GROUPS: u32 = 13;
 /// Batch and scheduled jobs (LEASES.md R23, R24).
 pub const LEVEL_13_JOBS: u32 = 13;
+/// Elections ignore positions outside the recorded history (PROMOTION.md P12), and each primary has its own fencing token.
+pub const LEVEL_14_VERIFIED_POSITIONS: u32 = 14;
+/// Nothing is placed on a host that is not known to be running, and a failback needs a host that has recovered.
+pub const LEVEL_14_SAFE_PLACEMENT: u32 = 14;
+/// A node that a fence holds is removed only with an administrator's confirmation, and a retried write gets its original result.
+pub const LEVEL_14_SAFE_OPERATIONS: u32 = 14;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

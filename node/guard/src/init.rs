@@ -6,6 +6,7 @@
 //! disk, and no lock that a fork takes.
 
 mod alarm;
+mod backstop;
 mod calls;
 mod checks;
 pub(crate) mod child;
@@ -240,6 +241,7 @@ impl Init {
         if let Some(file) = message.fds.first() {
             self.timer = TimerView::map(file).ok();
         }
+        self.checks.note_deadline(message.fds.first());
         self.timer.as_ref().map(drop)
     }
 

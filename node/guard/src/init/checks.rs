@@ -1,6 +1,6 @@
 //! A task's health checks, and the commands of operators, run by a process beside the init: an init that forked them itself
 //! could be kept from killing. The same process hears whether the task says that it is ready, and keeps its file systems
-//! mounted.
+//! mounted. It also kills the task at its deadline if the init cannot run ([`super::backstop`]).
 //!
 //! To fork, a process takes a lock of each file that it maps, libc's among them, and whoever holds one of these may
 //! wait long for a processor (`docs/decisions/0022`). An init has to be awake when its deadline comes.
@@ -14,6 +14,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, pipe2};
 
+use super::backstop::Backstop;
 use super::child::Command;
 use super::exec_session;
 use super::readiness::{self, Readiness};
@@ -47,6 +48,8 @@ pub(super) struct Checks {
     is_ready: bool,
     /// When a process is started in the place of one that ended while the task needs it.
     again_at_ns: Option<u64>,
+    /// The page that holds the task's deadline, which each new process receives.
+    timer_page: Option<OwnedFd>,
 }
 
 /// The process that runs them.
@@ -61,7 +64,23 @@ impl Checks {
         if self.process.is_none() {
             // What fails now is tried again by the next check.
             self.process = start(launch).ok();
+            self.send_deadline();
         }
+    }
+
+    /// Tells the process that the deadline is on this page or, without one, that it has come nearer.
+    pub(super) fn note_deadline(&mut self, page: Option<&OwnedFd>) {
+        if let Some(page) = page {
+            self.timer_page = page.try_clone().ok();
+        }
+        self.send_deadline();
+    }
+
+    fn send_deadline(&self) {
+        let (Some(process), Some(page)) = (&self.process, &self.timer_page) else { return };
+        let Ok(message) = serde_json::to_vec(&ToInit::Deadline) else { return };
+        // A process that cannot be told has ended, or has unread messages that wake it.
+        let _awake = link::send_fds(process.wire.as_fd(), &message, &[page.as_fd()]);
     }
 
     /// Whether the task needs the process, whoever asks for checks.
@@ -208,8 +227,15 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
     let hold = |path: &String| open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
     let _mounted: Vec<OwnedFd> = launch.spec.mounts.iter().filter_map(hold).collect();
     let wire = kernel::inherited(WIRE_FD);
-    let mut runner =
-        Runner { launch, wire, signals, readiness, running: Vec::new(), exec_sessions: Vec::new() };
+    let mut runner = Runner {
+        launch,
+        wire,
+        signals,
+        readiness,
+        running: Vec::new(),
+        exec_sessions: Vec::new(),
+        backstop: None,
+    };
     while runner.turn()? {}
     Ok(())
 }
@@ -228,22 +254,31 @@ struct Runner<'a> {
     running: Vec<Running>,
     /// Who watches over the commands of operators.
     exec_sessions: Vec<Pid>,
+    backstop: Option<Backstop>,
 }
 
 impl Runner<'_> {
-    /// False when the init is gone.
+    /// False when the init is gone, or the task was killed at its deadline.
     fn turn(&mut self) -> nix::Result<bool> {
         let ready = self.readiness.as_ref().map_or(-1, Readiness::fd);
-        let fds = [self.signals.as_fd().as_raw_fd(), self.wire.as_raw_fd(), ready];
+        let deadline = self.backstop.as_mut().map_or(Ok(-1), Backstop::arm)?;
+        let fds = [self.signals.as_fd().as_raw_fd(), self.wire.as_raw_fd(), ready, deadline];
         let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
         let now = clock::now();
         let next = self.running.iter().map(|check| clock::until(now, check.deadline_ns)).min();
         kernel::poll_for(&mut entries, next).map_err(|_| Errno::EIO)?;
-        let [signals, wire, ready] = entries.map(|entry| entry.revents != 0);
+        if self.backstop.as_ref().is_some_and(Backstop::kill_if_due) {
+            return Ok(false);
+        }
+        let [signals, wire, ready, _] = entries.map(|entry| entry.revents != 0);
         if wire {
             match link::receive(&self.wire, false) {
                 Ok(Some(message)) => match message.parse() {
                     Some(ToInit::Check { id, argv, timeout_ms }) => self.start(id, &argv, timeout_ms),
+                    Some(ToInit::Deadline) if self.backstop.is_none() => {
+                        let page = message.fds.first();
+                        self.backstop = page.and_then(|page| Backstop::new(self.launch.isolation, page));
+                    }
                     Some(ToInit::Run { socket }) => {
                         // Who can't be forked is missed by the agent.
                         self.exec_sessions.extend(exec_session::start(
@@ -318,8 +353,28 @@ impl Runner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{SOON_MS, apart, ends_within, idle, launch};
+    use crate::fixture::{A_MOMENT_MS, SOON_MS, apart, as_init, as_root, ends_within, idle, launch};
+    use crate::launch::Isolation;
     use crate::protocol::TaskSpec;
+    use crate::timer_page::TimerPage;
+
+    /// The test takes the place of an init that gets no CPU time: it kills nothing itself.
+    #[test]
+    fn the_process_kills_the_task_at_its_deadline_when_the_init_does_not() {
+        as_root(|| {
+            as_init(|| {
+                let launch = Launch { isolation: Isolation::Namespaces, ..launch(TaskSpec::default()) };
+                let (mut checks, page, task) = (Checks::default(), TimerPage::new().unwrap(), idle(0));
+                page.set(u64::MAX / 4);
+                checks.note_deadline(Some(&page.file().try_clone_to_owned().unwrap()));
+                checks.prepare(&launch);
+                assert!(!ends_within(task, A_MOMENT_MS), "the lease is valid");
+                page.set(clock::now().boottime_ns + 50_000_000);
+                checks.note_deadline(None);
+                assert!(ends_within(task, SOON_MS));
+            })
+        });
+    }
 
     #[test]
     fn a_process_that_the_task_needs_is_replaced_after_a_pause() {
@@ -350,8 +405,15 @@ mod tests {
             let (ends, stays, signals) = (idle(0), idle(0), SignalFd::new(&SigSet::empty()).unwrap());
             let running =
                 vec![Running { id: 1, pid: ends, deadline_ns: clock::now().boottime_ns + 20_000_000 }];
-            let mut runner =
-                Runner { launch, wire, signals, readiness: None, running, exec_sessions: vec![ends, stays] };
+            let mut runner = Runner {
+                launch,
+                wire,
+                signals,
+                readiness: None,
+                running,
+                exec_sessions: vec![ends, stays],
+                backstop: None,
+            };
             assert!(runner.turn().unwrap() && runner.running.is_empty() && ends_within(ends, SOON_MS));
             runner.reap().unwrap();
             assert_eq!(runner.exec_sessions, [stays]);

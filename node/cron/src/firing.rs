@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::clock_skew::SKEW_TOLERANCE;
 use muster_core::spec::job::Missed;
-use muster_core::state::job::{Firing, Job, MAX_QUEUED_RUNS, Tick, TickRange};
+use muster_core::state::job::{Cursor, Firing, Job, MAX_QUEUED_RUNS, Run, Tick, TickRange};
 use muster_core::state::service::Service;
 use muster_core::time::Timestamp;
 
@@ -36,7 +36,12 @@ pub fn next_firing(service: &Service, schedule: &Schedule, now: Timestamp) -> Op
     };
     let tick = due.nth(count);
     let is_catching_up = policy == Missed::All
-        && tick.is_some_and(|tick| due.count > 1 || is_late(tick) || ends_backlog(job, tick, now));
+        && tick.is_some_and(|tick| {
+            due.count > 1
+                || is_late(tick)
+                || ends_backlog(job, tick, now)
+                || joins_backlog(job, schedule, tick, now)
+        });
     Some(Firing { epoch: job.epoch, missed, tick, is_catching_up })
 }
 
@@ -45,4 +50,30 @@ fn ends_backlog(job: &Job, tick: Tick, now: Timestamp) -> bool {
     // A queuing time in the future comes from a wrong clock.
     let since_due = tick.at..=now.plus(SKEW_TOLERANCE);
     job.queue.back().is_some_and(|run| run.tick.is_some() && since_due.contains(&run.queued))
+}
+
+/// Whether `tick` is on time, but would overlap with runs that an outage has delayed. The `overlap` policy would skip it, or cancel
+/// those runs.
+fn joins_backlog(job: &Job, schedule: &Schedule, tick: Tick, now: Timestamp) -> bool {
+    let was_missed = |run: &Run| {
+        let Some(own) = run.tick.filter(|_| run.queued <= now.plus(SKEW_TOLERANCE)) else { return false };
+        let next = schedule.ticks_after(Cursor::After(own)).next();
+        run.queued.since(own.at) > GRACE_PERIOD || next.is_some_and(|next| next.at <= run.queued)
+    };
+    let unfinished: Vec<_> = job.queue.iter().filter(|run| run.cancelled.is_none()).collect();
+    let Some(current) = unfinished.first() else { return false };
+    if unfinished.iter().any(|run| run.attempts.is_empty() && was_missed(run)) {
+        return true;
+    }
+    let previous = job.last_run.as_deref();
+    let has_waited = previous.and_then(|run| run.end.as_ref()).is_some_and(|end| end.at > current.queued);
+    // A job that is slower than its schedule would never catch up, so its policy applies again.
+    let interval = tick.at.since(job.cursor.at());
+    let is_fast = |run: &Run| {
+        let end = run.end.as_ref().map_or(now, |end| end.at);
+        run.attempts.first().is_none_or(|first| end.since(first.started) <= interval)
+    };
+    (unfinished.len() > 1 || has_waited || was_missed(current))
+        && is_fast(current)
+        && previous.is_none_or(is_fast)
 }

@@ -21,7 +21,7 @@ fn created(cron: &str, missed: Missed, time: &str) -> State {
 }
 
 /// Applies firings until no tick is due, and returns their number.
-fn settle(state: &mut State, now: Timestamp) -> usize {
+pub fn settle(state: &mut State, now: Timestamp) -> usize {
     let spec = state.services[&name()].spec.job.as_ref().and_then(|job| job.schedule.as_ref());
     let schedule = Schedule::new(spec.expect("a schedule")).expect("a valid schedule");
     let fire = || {

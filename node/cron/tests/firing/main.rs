@@ -1,5 +1,6 @@
 //! The decision which ticks to fire, alone and together with the replicated state (LEASES.md R24).
 
+mod catch_up;
 mod decision;
 mod ledger;
 mod simulation;

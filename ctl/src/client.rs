@@ -7,6 +7,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
+use muster_proto::outcome;
 use muster_proto::v1::RequestId;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_tls::{DisconnectWatch, Expected, ReloadableCredentials, SecureConnector};
@@ -16,7 +17,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::context::Endpoint;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, WriteOutcome};
 
 mod apply;
 mod calls;
@@ -61,7 +62,7 @@ const MAX_MESSAGE_BYTES: usize = 64 * 1024 * 1024;
 pub enum WriteState {
     /// Nothing was sent that changes anything.
     None,
-    /// Sent, not yet answered.
+    /// Sent, and not known to be applied or refused.
     Sent,
     /// A command runs beside a task, and ends with this one.
     Exec,
@@ -89,6 +90,8 @@ pub struct Client {
     answered: bool,
     /// Whether an agent that is not there yet is worth waiting for.
     patient: bool,
+    /// Whether an attempt of the current call may have been carried out.
+    in_doubt: bool,
     limit: Duration,
     deadline: Instant,
     request: RequestId,
@@ -120,6 +123,7 @@ impl Client {
             disconnect: DisconnectWatch::default(),
             answered: false,
             patient: false,
+            in_doubt: false,
             limit,
             deadline,
             request,
@@ -182,9 +186,19 @@ impl Client {
         self.writes.get() == WriteState::Acknowledged
     }
 
-    /// Derives the IDs of writes from an idempotency key.
-    pub fn set_idempotency(&mut self, idempotency: Option<Idempotency>) {
-        self.idempotency = idempotency;
+    /// Adds to the error of a command that its writes were or may have been applied.
+    pub fn with_outcome(&self, failure: Failure) -> Failure {
+        let outcome = match self.writes.get() {
+            WriteState::Sent => WriteOutcome::Unknown,
+            WriteState::Acknowledged => WriteOutcome::Applied,
+            WriteState::None | WriteState::Exec | WriteState::Editing => return failure,
+        };
+        Failure::AfterWrite { failure: Box::new(failure), outcome }
+    }
+
+    /// Derives the IDs of writes from an idempotency key. Returns the previous key.
+    pub fn set_idempotency(&mut self, idempotency: Option<Idempotency>) -> Option<Idempotency> {
+        std::mem::replace(&mut self.idempotency, idempotency)
     }
 
     /// The id of the next write. Retries of one write share it.
@@ -203,14 +217,29 @@ impl Client {
         F: Fn(Grpc, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Rep>, Status>>,
     {
-        self.writes.set(WriteState::Sent);
+        self.write_or_plan(false, request, rpc).await
+    }
+
+    /// The same for a request that has its own field `dry_run`.
+    async fn write_or_plan<Req, Rep, F, Fut>(
+        &mut self,
+        dry_run: bool,
+        request: Req,
+        rpc: F,
+    ) -> Result<Rep, Failure>
+    where
+        Req: Clone,
+        F: Fn(Grpc, Request<Req>) -> Fut,
+        Fut: Future<Output = Result<Response<Rep>, Status>>,
+    {
+        let before = self.writes.replace(WriteState::Sent);
         let result = self.call(request, rpc).await;
-        // A refused write changed nothing; one without an answer may still be applied.
-        match &result {
-            Ok(_) => self.writes.set(WriteState::Acknowledged),
-            Err(Failure::Remote { .. }) => self.writes.set(WriteState::None),
-            Err(_) => {}
-        }
+        self.writes.set(match &result {
+            _ if dry_run || self.is_dry_run() => before,
+            Ok(_) => WriteState::Acknowledged,
+            Err(_) if self.in_doubt => WriteState::Sent,
+            Err(_) => before,
+        });
         result
     }
 
@@ -222,6 +251,7 @@ impl Client {
         Fut: Future<Output = Result<Response<Rep>, Status>>,
     {
         let mut round = RetryRound::new(self.endpoints.len());
+        self.in_doubt = false;
         loop {
             let failed = match self.connect(&round).await {
                 Ok(grpc) => match self.try_once(grpc, request.clone(), &rpc).await {
@@ -237,10 +267,12 @@ impl Client {
             self.next = (self.next + 1) % self.endpoints.len();
             let round_is_over = round.add(endpoint, failed);
             if round_is_over {
+                // Only a retry can tell the result of a write whose response was lost.
+                let needs_result = self.in_doubt && self.writes.get() == WriteState::Sent;
                 if round.is_unsupported_everywhere()
                     || round.is_rejected()
                     || round.has_no_quorum()
-                    || (!round.worth_waiting() && !self.is_worth_waiting())
+                    || (!round.worth_waiting() && !self.is_worth_waiting() && !needs_result)
                 {
                     return Err(round.into_failure());
                 }
@@ -305,7 +337,9 @@ impl Client {
             }
             rpc(grpc, request).await
         };
-        match timeout_at(self.deadline, attempt).await {
+        let result = timeout_at(self.deadline, attempt).await;
+        self.in_doubt |= result.is_err();
+        match result {
             Err(_) if is_fair => Err(Try::Final(self.no_answer())),
             Err(_) => Err(Try::CutShort),
             Ok(Ok(reply)) => {
@@ -318,8 +352,13 @@ impl Client {
 
     fn classify(&mut self, status: &Status) -> Try {
         if is_transport(status) {
-            return Try::Again(self.unreachable(innermost(status)));
+            let why = self.unreachable(innermost(status));
+            // An agent that rejects the certificate in the handshake has read no request.
+            self.in_doubt |= self.answered || !matches!(why, Again::Rejected(_));
+            return Try::Again(why);
         }
+        self.in_doubt =
+            (self.in_doubt || outcome::may_be_applied(status)) && !outcome::is_recorded_refusal(status);
         self.answered = true;
         let failure = told(status);
         if metadata(status, "muster-code") == Some(WORKER_CODE) {

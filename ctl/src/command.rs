@@ -80,7 +80,7 @@ fn interrupted(writes: WriteState) -> &'static str {
     match writes {
         WriteState::None | WriteState::Editing => "nothing was changed",
         WriteState::Sent => {
-            "the request was sent but no response has arrived; run 'musterctl status' to see whether it was applied"
+            "the request was sent but no response has arrived, so it may have been applied; check with 'musterctl status'"
         }
         WriteState::Exec => "the remote command was terminated",
         WriteState::Acknowledged => {
@@ -105,7 +105,17 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if let Verb::Man { directory } = &cli.verb {
         return man::write(directory);
     }
-    let global = cli.global;
+    match (connect(cli.global, out, writes).await, cli.verb) {
+        (Ok(mut run), verb) => with_cluster(&mut run, verb).await,
+        (Err(failure), verb) => service::without_context(&verb, out).unwrap_or(Err(failure)),
+    }
+}
+
+async fn connect(
+    global: crate::cli::Global,
+    out: Printer,
+    writes: Rc<Cell<WriteState>>,
+) -> Result<Run, Failure> {
     let target = context::target(&global.endpoint, global.context.as_deref(), &Environment::read())?;
     if let Some(endpoint) = target.lacks_credentials() {
         let nobody = context::nobody_listens(&target.endpoints).await;
@@ -120,14 +130,19 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         live.map_err(|error| Failure::Usage(format!("cannot use the context's certificate: {error}")))?;
     let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);
     let (stale, timeout, yes) = (global.stale, global.timeout, global.yes);
-    let mut run = Run { client, out, own, stale, timeout, yes };
+    let run = Run { client, out, own, stale, timeout, yes };
     run.note_expiry();
-    with_cluster(&mut run, cli.verb).await
+    Ok(run)
 }
 
 /// Runs a subcommand that needs a cluster.
 pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
     run.client.set_conditions(verb.conditions());
+    let result = run_verb(run, verb).await;
+    result.map_err(|failure| run.client.with_outcome(failure))
+}
+
+async fn run_verb(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::Status { check } => status::status(run, check).await,
         Verb::Cluster { verb } => cluster::cluster(run, verb).await,

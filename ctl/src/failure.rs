@@ -8,6 +8,26 @@ use crate::file::FileError;
 use crate::import::ImportError;
 use crate::time_format;
 
+/// The effect of the writes of a command that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteOutcome {
+    /// A write may have reached the log, and may take effect even later.
+    Unknown,
+    /// A write was applied before a later step failed.
+    Applied,
+}
+
+impl WriteOutcome {
+    /// The value of the field `outcome` of a JSON error.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Applied => "applied",
+        }
+    }
+}
+
 /// Why a command did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -112,6 +132,14 @@ pub enum Failure {
         /// Where the text is.
         kept: std::path::PathBuf,
     },
+    /// The command failed after a write that was or may have been applied. It has the code and exit status of its cause.
+    #[error("{failure}{}", outcome_text(.failure, *.outcome))]
+    AfterWrite {
+        /// The cause.
+        failure: Box<Failure>,
+        /// The effect of the write.
+        outcome: WriteOutcome,
+    },
     /// A backup or a key file cannot be read or written.
     #[error("{message}")]
     Backup {
@@ -128,6 +156,17 @@ pub enum Failure {
         /// Why it failed.
         source: std::io::Error,
     },
+}
+
+fn outcome_text(failure: &Failure, outcome: WriteOutcome) -> &'static str {
+    // These errors already describe the result of an applied change.
+    let is_result = failure.code() == "MU9008"
+        || matches!(failure, Failure::TimedOut { goes_on: true, .. } | Failure::Backup { .. });
+    match outcome {
+        WriteOutcome::Unknown => "; the change may have been applied, or may still be applied",
+        WriteOutcome::Applied if is_result => "",
+        WriteOutcome::Applied => "; the command had already applied a change",
+    }
 }
 
 fn tried_list(tried: &[(String, String)]) -> String {
@@ -152,7 +191,7 @@ impl Failure {
             }
             Self::Interrupted(_) => Exit::Interrupted,
             Self::Unconfirmed { .. } => Exit::Refused,
-            Self::Edited { failure, .. } => failure.exit(),
+            Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.exit(),
             Self::File(error) => error.exit(),
             Self::Context(_) | Self::Import(_) => Exit::BadFile,
             Self::Usage(_) => Exit::Usage,
@@ -179,7 +218,7 @@ impl Failure {
             Self::NoQuorum(_) => "MU9009",
             Self::Unreadable(_) => "MU9010",
             Self::Editor(_) => "MU9011",
-            Self::Edited { failure, .. } => failure.code(),
+            Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.code(),
             Self::Io { .. } => "MU9012",
             Self::NoCertificate { .. } => "MU9013",
             Self::Rejected { .. } => "MU9014",
@@ -194,6 +233,11 @@ impl Failure {
             Self::Edited { failure, kept } => {
                 let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
                 Some(format!("{before}your edits are saved in {}", kept.display()))
+            }
+            Self::AfterWrite { failure, outcome: WriteOutcome::Applied } => failure.hint(),
+            Self::AfterWrite { failure, outcome: WriteOutcome::Unknown } => {
+                let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
+                Some(format!("{before}before you repeat the command, look for the change in 'musterctl audit'"))
             }
             Self::NoAgent { .. } => Some(
                 "start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
@@ -243,6 +287,14 @@ impl Failure {
             ),
             Self::Unreadable(_) => Some("use the same version of musterctl as the agents".to_owned()),
             Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } | Self::Backup { .. } => None,
+        }
+    }
+
+    /// The effect of the command's writes, if it may have had one.
+    pub fn outcome(&self) -> Option<WriteOutcome> {
+        match self {
+            Self::AfterWrite { outcome, .. } => Some(*outcome),
+            _ => None,
         }
     }
 

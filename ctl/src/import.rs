@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use muster_core::id::{ServiceName, TaskName};
+use muster_core::id::{NodeName, ServiceName, TaskName};
 use muster_core::spec::file::{
     Choice, ExecEntry, HealthEntry, ModeName, ServiceEntry, ServiceFile, TaskEntry,
 };
@@ -83,11 +83,15 @@ pub enum ImportError {
     },
 }
 
-/// Reads them all, for one file: no two services of it may have the same name.
+/// Reads them all, for one file: no two services of it may have the same name. `node` is the name of this host's node.
 ///
 /// # Errors
 /// As [`read`]; when two have, which.
-pub fn read_all(sources: &[String], options: &CrontabOptions) -> Result<Vec<Imported>, ImportError> {
+pub fn read_all(
+    sources: &[String],
+    options: &CrontabOptions,
+    node: &str,
+) -> Result<Vec<Imported>, ImportError> {
     let (crontabs, others): (Vec<_>, Vec<_>) =
         sources.iter().cloned().partition(|source| options.crontab.is_some() || crontab::is_crontab(source));
     if crontabs.is_empty() && (options.run_as.is_some() || options.zone.is_some()) {
@@ -98,7 +102,7 @@ pub fn read_all(sources: &[String], options: &CrontabOptions) -> Result<Vec<Impo
     // The keepalived files of several hosts describe the same services.
     let hosts: Vec<_> = sources.iter().filter_map(|source| keepalived::Source::parse(source)).collect();
     let others = sources.iter().filter(|source| keepalived::Source::parse(source).is_none());
-    let mut all = others.map(|source| read(source)).collect::<Result<Vec<_>, _>>()?;
+    let mut all = others.map(|source| read(source, node)).collect::<Result<Vec<_>, _>>()?;
     if !hosts.is_empty() {
         all.push(keepalived::import(&hosts)?);
     }
@@ -117,11 +121,29 @@ pub fn read_all(sources: &[String], options: &CrontabOptions) -> Result<Vec<Impo
     Ok(all)
 }
 
-/// Reads a systemd unit by its name or file, a Compose file, a Procfile or a Pacemaker CIB.
+/// Whether a source is a Compose file without a `NODE=` prefix, so that its data is taken to be on this host.
+pub fn needs_local_node(source: &str) -> bool {
+    is_compose(source) && with_node(source).is_none()
+}
+
+/// Splits `NODE=compose.yaml`, unless a file has that name.
+fn with_node(source: &str) -> Option<(&str, &str)> {
+    let is_split = is_compose(source) && !Path::new(source).exists();
+    source.split_once('=').filter(|(node, _)| is_split && NodeName::new(node).is_ok())
+}
+
+fn is_compose(source: &str) -> bool {
+    let ending = Path::new(source).extension();
+    ending.is_some_and(|ending| ending.eq_ignore_ascii_case("yaml") || ending.eq_ignore_ascii_case("yml"))
+}
+
+/// Reads a systemd unit by its name or file, a Compose file, a Procfile or a Pacemaker CIB. The data of a Compose project is on
+/// `node`, unless the source has the form `NODE=FILE`.
 ///
 /// # Errors
 /// When there is nothing of that name, or it is none of these.
-pub fn read(source: &str) -> Result<Imported, ImportError> {
+pub fn read(source: &str, node: &str) -> Result<Imported, ImportError> {
+    let (node, source) = with_node(source).unwrap_or((node, source));
     let path = Path::new(source);
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
@@ -131,9 +153,9 @@ pub fn read(source: &str) -> Result<Imported, ImportError> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         folder.canonicalize().map_err(unread)
     };
-    if matches!(ending.as_deref(), Some("yaml" | "yml")) {
+    if is_compose(source) {
         let text = std::fs::read_to_string(path).map_err(unread)?;
-        return compose::import(source, &text, &folder()?).map_err(wrong);
+        return compose::import(source, &text, &folder()?, node).map_err(wrong);
     }
     if matches!(ending.as_deref(), Some("xml" | "cib")) {
         return pacemaker::import(source, &source::read(path).map_err(unread)?);

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, WriteOutcome};
 use crate::{clock, console};
 
 pub mod plain;
@@ -173,16 +173,28 @@ impl Printer {
 
     /// Prints an error, as JSON if the data would be.
     pub fn error(&self, failure: &Failure) {
-        let json = self.format == Format::Json;
-        tell(&error_text(&failure.to_string(), failure.code(), failure.hint().as_deref(), json));
+        let (message, code, hint) = (failure.to_string(), failure.code(), failure.hint());
+        tell(&if self.format == Format::Json {
+            error_json(&message, code, hint.as_deref(), failure.outcome())
+        } else {
+            error_text(&message, code, hint.as_deref(), false)
+        });
     }
+}
+
+/// An error as one line of JSON.
+pub fn error_json(message: &str, code: &str, hint: Option<&str>, outcome: Option<WriteOutcome>) -> String {
+    let mut error = serde_json::json!({ "error": { "code": code, "message": message, "hint": hint } });
+    if let Some(outcome) = outcome {
+        error["error"]["outcome"] = outcome.as_str().into();
+    }
+    format!("{}\n", plain::json(&error.to_string()))
 }
 
 /// An error as it is printed on stderr.
 pub fn error_text(message: &str, code: &str, hint: Option<&str>, as_json: bool) -> String {
     if as_json {
-        let error = serde_json::json!({ "error": { "code": code, "message": message, "hint": hint } });
-        return format!("{}\n", plain::json(&error.to_string()));
+        return error_json(message, code, hint, None);
     }
     let hint = hint.map(|hint| format!("hint: {}\n", plain::one_line(hint))).unwrap_or_default();
     // What users wrote may be part of the message: only ours begins a line.

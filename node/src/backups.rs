@@ -36,10 +36,11 @@ type Scheduled = Arc<BackupSchedule>;
 
 /// Runs until `stop`.
 pub async fn run(handles: Handles, stop: CancellationToken) {
-    let mut task = BackupTask { handles, threads: Threads::default(), pace: None };
+    let mut task = BackupTask { handles, threads: Threads::default(), pace: None, examined: None };
     let running = async {
         loop {
             sleep(POLL).await;
+            task.examine_directory().await;
             task.back_up_if_due().await;
         }
     };
@@ -50,6 +51,8 @@ struct BackupTask {
     handles: Handles,
     threads: Threads,
     pace: Option<Pace>,
+    /// The schedule whose directory this node has found to be persistent.
+    examined: Option<Scheduled>,
 }
 
 /// This node's own limit on the rate of attempts. It holds even if their results cannot be recorded, when retention would
@@ -69,6 +72,33 @@ struct Stored {
 }
 
 impl BackupTask {
+    /// Reports a schedule that counts as working although its backups do not last, without waiting for the next one. An older
+    /// version, or a leader with other mounts, may have written them.
+    async fn examine_directory(&mut self) {
+        let state = self.handles.published.state.borrow().clone();
+        let Some((scheduled, _)) = &state.backups.schedule else { return };
+        let BackupDestination::Directory(path) = &scheduled.destination else { return };
+        let counts_as_working =
+            state.backups.last_scheduled.is_some() && state.backups.last_failure.is_none();
+        if !counts_as_working
+            || self.handles.raft.leader() != Some(self.handles.me.0)
+            || self.examined.as_ref().is_some_and(|examined| Arc::ptr_eq(examined, scheduled))
+        {
+            return;
+        }
+        let mut states = self.handles.published.state.clone();
+        let replaced = async { drop(states.wait_for(|state| !is_current(state, scheduled)).await) };
+        let finding = tokio::select! {
+            biased;
+            () = replaced => return,
+            finding = directory::examine(&mut self.threads, path) => finding,
+        };
+        match finding {
+            Some(why) => self.record_failure(why).await,
+            None => self.examined = Some(Arc::clone(scheduled)),
+        }
+    }
+
     async fn back_up_if_due(&mut self) {
         if self.due().is_none() {
             return;

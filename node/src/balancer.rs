@@ -17,6 +17,7 @@ use muster_core::command::Role;
 use muster_core::id::Revision;
 use muster_core::problem::{Problem, kind};
 use muster_core::state::State;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +25,7 @@ use self::launcher::Launcher;
 use self::processes::{Goal, Processes, REPORT_INTERVAL};
 use self::status::Inspector;
 use self::table::Tables;
+use crate::freshness;
 
 /// The shortest pause between two rounds. While something fails, the pause doubles up to [`REPORT_INTERVAL`].
 const MIN_PAUSE: Duration = Duration::from_millis(5);
@@ -40,7 +42,10 @@ pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToke
     }
     handles.balancer.send_modify(|status| status.revision = Some(Revision(0)));
     let launcher = Launcher::new(&config, handles.agent.clone());
+    let (deadline, current_until) = watch::channel(None);
+    let tracking = track_freshness(handles.clone(), deadline);
     let supervisor = Supervisor {
+        current_until,
         is_enabled: config.balancer.enabled,
         tables: Tables::new(&config),
         processes: Processes { label: launcher.label(), ..Processes::default() },
@@ -51,12 +56,27 @@ pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToke
         has_caught_up: false,
         failing_since: None,
     };
-    stop.run_until_cancelled(supervisor.run()).await;
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = supervisor.run() => {}
+        () = tracking => {}
+    }
+}
+
+/// Publishes until when this node's state counts as current, while a port is published.
+async fn track_freshness(handles: Handles, deadline: watch::Sender<Option<Instant>>) {
+    let mut status = handles.balancer.subscribe();
+    while status.wait_for(|status| status.is_up.is_some()).await.is_ok() {
+        let previous = *deadline.borrow();
+        deadline.send_replace(freshness::current_until(&handles, previous).await);
+        sleep(freshness::interval(&handles)).await;
+    }
 }
 
 struct Supervisor {
     handles: Handles,
     is_enabled: bool,
+    current_until: watch::Receiver<Option<Instant>>,
     tables: Tables,
     launcher: Launcher,
     processes: Processes,
@@ -73,6 +93,8 @@ impl Supervisor {
         let mut states = self.handles.published.state.clone();
         let mut retry_pause = MIN_PAUSE;
         loop {
+            // The deadline holds only for a state that is read after it.
+            let current_until = *self.current_until.borrow();
             let state = Arc::clone(&states.borrow_and_update());
             let node = state.nodes.get(&self.handles.me);
             if node.is_some_and(|node| node.role == Role::Witness) {
@@ -80,7 +102,7 @@ impl Supervisor {
                 return;
             }
             let started = clock::monotonic();
-            let goal = self.goal(&state);
+            let goal = self.goal(&state, current_until);
             let pause = MIN_PAUSE.max((clock::monotonic() - started) * BUILD_PAUSE_FACTOR);
             let Some(is_settled) = self.round(&goal).await else { return };
             self.publish(&goal, is_settled);
@@ -101,7 +123,7 @@ impl Supervisor {
         }
     }
 
-    fn goal(&mut self, state: &Arc<State>) -> Goal {
+    fn goal(&mut self, state: &Arc<State>, current_until: Option<Instant>) -> Goal {
         let me = self.handles.me;
         // A member's state includes the announcement of this start only if it is newer than the start.
         self.has_caught_up |= state.nodes.get(&me).is_some_and(|node| {
@@ -115,7 +137,7 @@ impl Supervisor {
         let table = if is_used { self.tables.of(state) } else { Arc::default() };
         let incarnation = state.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);
         let is_needed = self.is_enabled && !table.ports.is_empty();
-        Goal { version: Version { incarnation, revision: state.revision.0 }, table, is_needed }
+        Goal { version: Version { incarnation, revision: state.revision.0 }, table, is_needed, current_until }
     }
 
     /// Takes one step towards the goal, and returns whether it is reached. `None`: the agent is stopping.

@@ -2,8 +2,6 @@
 //!
 //! The server is optional, so a failure here never stops the agent: it is reported as a problem of the node, and retried.
 
-mod freshness;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -22,6 +20,8 @@ use muster_dns::{Freshness, NameIndex, Outcome, Transport, View, Zone};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use crate::freshness;
+
 /// The interval at which a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,17 @@ pub(crate) async fn run(config: Config, handles: Handles, stop: CancellationToke
         );
     };
     let server = Arc::new(Server::new(handles, zone, config.dns.listen));
-    tokio::join!(stop.run_until_cancelled(freshness::track(&server.handles)), run_thread(&server, &stop));
+    tokio::join!(stop.run_until_cancelled(track_freshness(&server.handles)), run_thread(&server, &stop));
+}
+
+/// Keeps `current_until` of the DNS status up to date.
+async fn track_freshness(handles: &Handles) {
+    loop {
+        let previous = handles.dns.lock().current_until;
+        let deadline = freshness::current_until(handles, previous).await;
+        handles.dns.lock().current_until = deadline;
+        tokio::time::sleep(freshness::interval(handles)).await;
+    }
 }
 
 /// Queries come from unauthenticated clients. On a thread of their own, they use at most one CPU and do not delay the controller.

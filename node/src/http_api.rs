@@ -78,7 +78,8 @@ pub fn refusal(error: &ApiError) -> Response {
     };
     let hint = Some(facts.hint).filter(|hint| !hint.is_empty());
     let mut response =
-        ApiFailure { status, code: facts.code, message: error.to_string(), hint }.into_response();
+        ApiFailure { status, code: facts.code, message: error.to_string(), hint, outcome: None }
+            .into_response();
     if status == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"muster\""));
     }

@@ -8,6 +8,7 @@ mod balancer;
 pub mod command;
 mod dns;
 mod fencer;
+mod freshness;
 mod guard_session;
 mod hooks;
 pub mod http_api;

@@ -15,7 +15,7 @@ mod restarts;
 mod services;
 mod timing;
 mod traces;
-mod witness;
+mod voter_links;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -83,6 +83,7 @@ enum Probe {
     Restarts,
     Services,
     Mounts,
+    Paths,
     Failover,
     Timing,
     Traces,
@@ -92,8 +93,13 @@ enum Probe {
 }
 
 type Findings = watch::Sender<BTreeMap<Probe, Vec<Problem>>>;
-/// The value of [`HostReport::down_links`].
-type DownLinks = watch::Sender<Option<BTreeSet<SocketAddr>>>;
+
+/// The fields of a [`HostReport`] that describe this host's links.
+#[derive(Clone, Debug, Default)]
+struct LinkReport {
+    down_links: Option<BTreeSet<SocketAddr>>,
+    slow_voters: BTreeSet<NodeId>,
+}
 
 fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
     findings.send_if_modified(|all| all.insert(probe, problems.clone()) != Some(problems));
@@ -102,7 +108,7 @@ fn record(findings: &Findings, probe: Probe, problems: Vec<Problem>) {
 impl Monitor {
     /// Runs until `stop`.
     pub async fn run(self, stop: CancellationToken) {
-        let (findings, down_links) = (Findings::default(), DownLinks::default());
+        let (findings, links) = (Findings::default(), watch::Sender::new(LinkReport::default()));
         let all = async {
             tokio::join!(
                 self.watch_disk(&findings),
@@ -111,12 +117,13 @@ impl Monitor {
                 self.watch_failover_targets(&findings),
                 self.watch_restarts(&findings),
                 self.watch_services(&findings),
+                self.watch_paths(&findings),
                 self.watch_timing(&findings),
                 self.watch_traces(&findings),
-                self.watch_guard(&findings, &down_links),
+                self.watch_guard(&findings, &links),
                 self.watch_dashboard(&findings),
                 self.watch_components(&findings),
-                self.assemble(&findings, &down_links),
+                self.assemble(&findings, &links),
                 self.submit(),
             )
         };
@@ -128,15 +135,17 @@ impl Monitor {
     }
 
     /// Builds the report from the findings, and logs each new problem.
-    async fn assemble(&self, findings: &Findings, down_links: &DownLinks) {
+    async fn assemble(&self, findings: &Findings, links: &watch::Sender<LinkReport>) {
         let mut changes = findings.subscribe();
         loop {
             let problems =
                 limited(&self.name, changes.borrow_and_update().values().flatten().cloned().collect());
+            let LinkReport { down_links, slow_voters } = links.borrow().clone();
             let report = Arc::new(HostReport {
                 guard_version: self.agent.guard_view().program,
                 problems,
-                down_links: down_links.borrow().clone(),
+                down_links,
+                slow_voters,
             });
             let before = self.report.send_replace(Arc::clone(&report));
             for problem in report.problems.difference(&before.problems) {

@@ -31,6 +31,8 @@ mod pair;
 mod promotion;
 #[path = "api/renewal.rs"]
 mod renewal;
+#[path = "api/retries.rs"]
+mod retries;
 #[path = "api/roles.rs"]
 mod roles;
 #[path = "api/running.rs"]

@@ -4,6 +4,7 @@
 
 /// Protobuf package `muster.v1`: messages, clients and servers.
 pub mod codec;
+pub mod outcome;
 
 #[expect(missing_docs, reason = "generated code; the .proto files carry the comments")]
 #[allow(clippy::all, clippy::pedantic, reason = "generated code")]

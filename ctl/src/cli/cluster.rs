@@ -14,7 +14,7 @@ pub enum ClusterVerb {
     Show,
     /// Change the number of voters or the timing, while services keep running
     #[command(
-        after_help = "Keys: voters (auto, 1, 3, 5, 7), timing.profile (fastest, fast, lan, cloud, wan),
+        after_help = "Keys: voters (auto, 1, 3, 5, 7), timing.profile (fastest, fast, lan, cloud, sites, wan),
 timing.heartbeat_ms, timing.lease_ttl_ms, timing.kill_budget_ms, timing.raft_heartbeat_ms,
 timing.raft_election_ms (MIN-MAX).
 

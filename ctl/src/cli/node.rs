@@ -74,6 +74,9 @@ Example:
         after_help = "A partitioned host may still be running non-exclusive instances. The command lists them and asks
 whether the host is powered off; either --yes or --host-is-off confirms that it is.
 
+If instances wait for a fence of the node, --yes is not sufficient. With --host-is-off, which then needs the role admin,
+the command first confirms the fence, as 'musterctl node fence --confirm' does. A false confirmation can corrupt shared data.
+
 Examples:
   musterctl node remove n1
   musterctl node remove n1 --host-is-off --yes"

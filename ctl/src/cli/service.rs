@@ -73,7 +73,8 @@ command that stops the original service. No cluster is required.
 Examples:
   musterctl service import nginx.service > nginx.toml      import an installed unit and its drop-ins, or a file
   musterctl service import app.service worker.service > app.toml
-  musterctl service import compose.yaml > shop.toml        import containers
+  musterctl service import compose.yaml > shop.toml        import containers, and keep them on this host if their data is here
+  musterctl service import n3=compose.yaml > shop.toml     the same for a project whose data is on node n3
   musterctl service import ./Procfile > app.toml
   musterctl service import /etc/cron.d/shop > jobs.toml    import each entry of a crontab as a job
   crontab -l | musterctl service import --crontab user /dev/stdin > jobs.toml
@@ -81,7 +82,7 @@ Examples:
   musterctl service import cib.xml > cluster.toml          import the output of 'cibadmin --query'"
     )]
     Import {
-        /// UNIT, compose.yaml, Procfile, crontab, keepalived.conf, NODE=keepalived.conf or cib.xml
+        /// UNIT, compose.yaml, NODE=compose.yaml, Procfile, crontab, keepalived.conf, NODE=keepalived.conf or cib.xml
         #[arg(required = true, value_name = "SOURCE", value_hint = ValueHint::AnyPath)]
         sources: Vec<String>,
         /// For crontabs.

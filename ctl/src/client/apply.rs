@@ -15,7 +15,7 @@ impl Client {
     pub async fn apply(&mut self, request: pb::ApplyRequest, level: u32) -> Result<pb::ApplyReply, Failure> {
         let request = pb::ApplyRequest { request: self.next_request(&request), ..request };
         // Every attempt asks again, because a retry may reach another agent.
-        self.write(request, |mut grpc, request| async move {
+        self.write_or_plan(request.dry_run, request, |mut grpc, request| async move {
             if level > features::LEVEL_2_AGENT_NOTES {
                 let known = feature_level(&mut grpc).await?;
                 if known < level {

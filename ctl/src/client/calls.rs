@@ -15,12 +15,14 @@ macro_rules! reads {
     )* } };
 }
 
+/// A write whose request has a flag for dry runs names that field.
 macro_rules! writes {
-    ($($(#[$doc:meta])* $name:ident($request:ident) -> $reply:ident;)*) => { impl Client { $(
+    ($($(#[$doc:meta])* $name:ident($request:ident $(, $dry_run:ident)?) -> $reply:ident;)*) => { impl Client { $(
         $(#[$doc])*
         pub async fn $name(&mut self, request: pb::$request) -> Result<pb::$reply, Failure> {
             let request = pb::$request { request: self.next_request(&request), ..request };
-            self.write(request, |mut grpc, request| async move { grpc.$name(request).await }).await
+            let dry_run = [$(request.$dry_run)?].contains(&true);
+            self.write_or_plan(dry_run, request, |mut grpc, request| async move { grpc.$name(request).await }).await
         }
     )* } };
 }
@@ -78,7 +80,7 @@ writes! {
     /// Cordon, maintenance, labels, undrain, removal.
     act_on_node(ActOnNodeRequest) -> ActReply;
     /// Empties a node.
-    drain(DrainRequest) -> PlanReply;
+    drain(DrainRequest, dry_run) -> PlanReply;
     /// Makes a join token.
     create_token(CreateTokenRequest) -> CreateTokenReply;
     /// Ends a join token.
@@ -110,7 +112,7 @@ writes! {
     /// Confirms hosts as off, and ends the hold of a disaster recovery.
     finish_restore(FinishRestoreRequest) -> ActReply;
     /// Causes a failover, or returns the plan for a dry run.
-    drill(DrillRequest) -> DrillReply;
+    drill(DrillRequest, dry_run) -> DrillReply;
     /// Adds or replaces a fence device.
     put_fence_device(PutFenceDeviceRequest) -> ActReply;
     /// Removes a fence device.
@@ -128,7 +130,7 @@ writes! {
     /// Removes a hook.
     remove_hook(RemoveHookRequest) -> ActReply;
     /// Evens out placements.
-    rebalance(RebalanceRequest) -> PlanReply;
+    rebalance(RebalanceRequest, dry_run) -> PlanReply;
 }
 
 impl Client {

@@ -51,7 +51,10 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
     }
     let (changes, revision) = (!items.is_empty(), status.cluster.revision);
     run.out.show(&Plan { items, summary, changes, revision, incomplete, ..Plan::default() })?;
-    for problem in status.cluster.problems.iter().filter(|problem| problem.kind == kind::PENDING_RESTART) {
+    let advice = status.cluster.problems.iter().filter(|problem| problem.advisory);
+    for problem in
+        advice.filter(|problem| [kind::PENDING_RESTART, kind::LOCAL_DATA].contains(&problem.kind.as_str()))
+    {
         run.out.note(&one_line(&problem.message));
     }
     if !status.has_quorum() {
@@ -185,7 +188,11 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
     // The result must not depend on whether a job happens to be running.
     let jobs: BTreeSet<&str> =
         status.services.iter().filter(|service| service.job.is_some()).map(|job| job.name.as_str()).collect();
+    // A service that is pinned to its data is not expected to fail over.
+    let pinned = status.cluster.problems.iter().filter(|it| it.advisory && it.kind == kind::LOCAL_DATA);
+    let pinned: BTreeSet<&str> = pinned.filter_map(|problem| problem.service.as_deref()).collect();
     homeless
+        .filter(|item| !pinned.contains(item.service.as_str()))
         .filter(|item| !jobs.contains(item.service.as_str()))
         .filter(|item| !is_reported(status, &item.service, &known))
         .map(Item::from)

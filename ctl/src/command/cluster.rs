@@ -80,7 +80,7 @@ fn set(timing: Timing, text: &str) -> Result<Timing, Failure> {
     Ok(match full.as_str() {
         "timing.profile" => Timing::named(value).ok_or_else(|| {
             Failure::Usage(format!(
-                "{full}: there is no profile '{value}'; use fastest, fast, lan, cloud or wan"
+                "{full}: there is no profile '{value}'; use fastest, fast, lan, cloud, sites or wan"
             ))
         })?,
         "timing.heartbeat_ms" => Timing { heartbeat_ms: ms()?, ..timing },

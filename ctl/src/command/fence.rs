@@ -1,6 +1,7 @@
 //! `fence add`, `fence list`, `fence remove` and `fence history`.
 
 mod node;
+mod removal;
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,7 @@ use muster_proto::v1 as pb;
 use muster_view::fence::{FenceHistory, FenceList};
 
 pub use self::node::{fence_node, unfence_node};
+pub use self::removal::release_for_removal;
 use super::{Run, find_node, listed};
 use crate::cli::fence::{AddDeviceArgs, FenceVerb};
 use crate::exit::Exit;

@@ -183,8 +183,11 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
 /// Asks for the removal, after the operator has confirmed it.
 async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::ActReply, Failure> {
     let left = if host_is_off { Vec::new() } else { left_behind(&run.status().await?, node) };
+    let is_confirmed = super::fence::release_for_removal(run, node, host_is_off).await?;
     if left.is_empty() {
-        run.confirm(format!("node {node} will be permanently removed from the cluster"))?;
+        if !is_confirmed {
+            run.confirm(format!("node {node} will be permanently removed from the cluster"))?;
+        }
     } else {
         let left = left.join(", ");
         if run.yes {
@@ -225,8 +228,9 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     let kept_away = if args.dry_run { Vec::new() } else { keep_away(run, &nodes).await? };
     let mut plan = Plan::default();
     // The warning is optional, and the agent's own copy of the state is available without a leader.
-    plan.warnings
-        .extend(run.client.get_status(true).await.ok().and_then(|status| quorum_warning(&status, &nodes)));
+    let before = run.client.get_status(true).await.ok();
+    plan.warnings.extend(before.as_ref().and_then(|status| quorum_warning(status, &nodes)));
+    let moving = before.map(|status| wait::node::exclusive_services_on(&status, &nodes)).unwrap_or_default();
     plan.warnings.iter().for_each(|warning| run.out.warn(warning));
     for node in &nodes {
         let request = pb::DrainRequest {
@@ -253,7 +257,11 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     let result = if args.while_moving {
         while_moving(run, &nodes).await
     } else {
-        wait::until(run, |status, _| all_drained(status, &nodes)).await.map(|_| Vec::new())
+        let verdict = |status: &pb::ClusterStatus| match all_drained(status, &nodes) {
+            Verdict::Done => wait::node::running_again(status, &moving, args.deadline.is_some()),
+            verdict @ (Verdict::Waiting(_) | Verdict::Over(_)) => verdict,
+        };
+        wait::until(run, |status, _| verdict(status)).await.map(|_| Vec::new())
     };
     if run.out.is_structured() {
         run.out.show(&plan)?;

@@ -28,6 +28,7 @@ use crate::wait::service::Instance;
 mod endpoints;
 pub mod files;
 pub mod lifecycle;
+mod local_node;
 pub mod promotion;
 pub mod specs;
 
@@ -35,12 +36,20 @@ pub mod specs;
 pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
     match verb {
         Verb::Service { verb: ServiceVerb::Init { driver, name } } => Some(init(driver, name, out)),
-        Verb::Service { verb: ServiceVerb::Import { sources, crontab } } => {
-            Some(import(sources, crontab, out))
+        Verb::Service { verb: ServiceVerb::Import { sources, crontab } }
+            if !sources.iter().any(|source| crate::import::needs_local_node(source)) =>
+        {
+            Some(import(sources, crontab, "", out))
         }
         Verb::Service { verb: ServiceVerb::Validate(args) } => Some(validate(&args.files, out)),
         _ => None,
     }
+}
+
+/// Runs a subcommand that asks an agent only if the context is usable.
+pub fn without_context(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
+    let Verb::Service { verb: ServiceVerb::Import { sources, crontab } } = verb else { return None };
+    Some(import(sources, crontab, &local_node::default_name(), out))
 }
 
 fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
@@ -58,8 +67,8 @@ fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
 }
 
 /// JSON and YAML have no place for remarks: they go to stderr then.
-fn import(sources: &[String], crontab: &CrontabOptions, out: Printer) -> Result<Exit, Failure> {
-    let all = crate::import::read_all(sources, crontab)?;
+fn import(sources: &[String], crontab: &CrontabOptions, node: &str, out: Printer) -> Result<Exit, Failure> {
+    let all = crate::import::read_all(sources, crontab, node)?;
     if out.is_structured() {
         for imported in &all {
             let notes = imported.services.iter().flat_map(|part| &part.notes);
@@ -140,8 +149,12 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Explain { instances } => explain(run, &instances).await,
         ServiceVerb::History { services, limit } => history::history(run, &services, limit).await,
         ServiceVerb::Annotate { service, annotations } => annotate(run, &service, &annotations).await,
+        ServiceVerb::Import { sources, crontab } => {
+            let node = local_node::name(run).await;
+            import(&sources, &crontab, &node, run.out)
+        }
         // Done before a cluster was looked for.
-        ServiceVerb::Init { .. } | ServiceVerb::Import { .. } | ServiceVerb::Validate(_) => Ok(Exit::Done),
+        ServiceVerb::Init { .. } | ServiceVerb::Validate(_) => Ok(Exit::Done),
     }
 }
 

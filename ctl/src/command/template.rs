@@ -50,7 +50,7 @@ mode = "exclusive"              # at most one instance; or: replicated (with cou
 [[service.task]]                # started in order, stopped in reverse order
 name = "server"
 # requires_mount = "/srv/NAME"  # waits until a file system is mounted there
-# mounts = [{ device = "/dev/vg0/NAME", path = "/srv/NAME-data", type = "ext4", local = true }]   # moves with the service
+# mounts = [{ device = "/dev/vg0/NAME", path = "/srv/NAME-data", type = "ext4", local = true }]   # each host has its own
 [service.task.exec]
 command = ["/usr/bin/python3", "-m", "http.server", "8080"]
 # user = "www-data"

@@ -54,8 +54,14 @@ pub fn combine(public: Router, pages: Router, private: Router) -> Router {
 /// Returns an error response.
 #[must_use]
 pub fn refusal(status: StatusCode, code: &str, message: &str, hint: &str) -> Response {
-    ApiFailure { status, code: code.to_owned(), message: message.to_owned(), hint: Some(hint.to_owned()) }
-        .into_response()
+    ApiFailure {
+        status,
+        code: code.to_owned(),
+        message: message.to_owned(),
+        hint: Some(hint.to_owned()),
+        outcome: None,
+    }
+    .into_response()
 }
 
 fn content_security_policy(peers: &[String]) -> HeaderValue {

@@ -52,6 +52,7 @@ fn require(session: Option<Extension<Session>>) -> Result<Session, ApiFailure> {
         code: "MU2042".to_owned(),
         message: "the dashboard requires a login".to_owned(),
         hint: Some("open the link that 'musterctl ui' prints".to_owned()),
+        outcome: None,
     })
 }
 

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
 use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::error_text;
+use crate::failure::{Failure, WriteOutcome};
+use crate::output::error_json;
 
 const USAGE_HINT: &str = "/v1/openapi.json describes every route and its parameters";
 
@@ -22,11 +22,13 @@ pub struct ApiFailure {
     pub message: String,
     /// The remedy.
     pub hint: Option<String>,
+    /// The effect of the request's writes, if it may have had one.
+    pub outcome: Option<WriteOutcome>,
 }
 
 impl ApiFailure {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
-        Self { status, code: code.to_owned(), message: message.into(), hint: None }
+        Self { status, code: code.to_owned(), message: message.into(), hint: None, outcome: None }
     }
 
     /// A request whose path, method, headers or body is invalid.
@@ -66,7 +68,7 @@ impl ApiFailure {
     /// The JSON body, on one line.
     #[must_use]
     pub fn body(&self) -> String {
-        error_text(&self.message, &self.code, self.hint.as_deref(), true)
+        error_json(&self.message, &self.code, self.hint.as_deref(), self.outcome)
     }
 
     /// A JSON body that also has the field `result`, whose value is the JSON document `result`.
@@ -115,8 +117,11 @@ fn status_of(failure: &Failure) -> StatusCode {
 
 impl From<Failure> for ApiFailure {
     fn from(failure: Failure) -> Self {
+        let cause =
+            if let Failure::AfterWrite { failure, .. } = &failure { failure.as_ref() } else { &failure };
+        let outcome = failure.outcome();
         // The command line's hints for these name its flags.
-        let hint = match &failure {
+        let hint = match cause {
             Failure::Usage(_) => Some(USAGE_HINT.to_owned()),
             Failure::Unconfirmed { .. } => Some("add confirm=true to the query".to_owned()),
             Failure::TimedOut { goes_on: true, .. } => Some(
@@ -129,7 +134,15 @@ impl From<Failure> for ApiFailure {
             other if is_too_large(other) => Some("request fewer items, or use musterctl".to_owned()),
             other => other.hint(),
         };
-        Self { hint, ..Self::new(status_of(&failure), failure.code(), failure.to_string()) }
+        let hint = if outcome == Some(WriteOutcome::Unknown) {
+            let before = hint.map(|hint| hint + "; ").unwrap_or_default();
+            Some(format!(
+                "{before}unless the request has an Idempotency-Key, look for the change in GET /v1/audit first"
+            ))
+        } else {
+            hint
+        };
+        Self { hint, outcome, ..Self::new(status_of(cause), failure.code(), failure.to_string()) }
     }
 }
 

@@ -79,9 +79,10 @@ pub async fn command(session: &Session, invocation: Invocation) -> Output {
         Some(Err(error)) => failed(Failure::Io { doing: "running the command", source: error.into() }),
         None => failed(Failure::Remote {
             code: "MU9006".to_owned(),
-            message: "the request was interrupted: its credential has ended, or the server is stopping"
+            message: "the request was interrupted: its credential has ended, or the server is stopping; if it is a write, \
+                      it may have been applied"
                 .to_owned(),
-            hint: Some("a change may have been applied; check the status before you repeat it".to_owned()),
+            hint: Some("check the status before you repeat a write".to_owned()),
             exit: Exit::TryAgain,
         }),
     }

@@ -10,6 +10,7 @@ mod merge;
 mod networks;
 mod normalize;
 mod notes;
+mod pin;
 mod services;
 mod storage;
 #[cfg(test)]
@@ -34,8 +35,8 @@ use values::{Table, items};
 /// The maximum number of services in a project.
 const MAX_CONTAINERS: usize = 256;
 
-/// Converts the project of the file `source`, which is in `folder` and has the content `file`.
-pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, String> {
+/// Converts the project of the file `source`, which is in `folder` and has the content `file`. `node` has its data.
+pub fn import(source: &str, file: &str, folder: &Path, node: &str) -> Result<Imported, String> {
     let path = folder.join(Path::new(source).file_name().unwrap_or_default());
     let mut project = load::project(&path, file, Variables::of_shell())?;
     let mut notes = Notes::default();
@@ -45,17 +46,15 @@ pub fn import(source: &str, file: &str, folder: &Path) -> Result<Imported, Strin
     let networks = Networks::read(&mut project.model, &mut notes);
     let mut members = members(&mut project, &storage, &networks, &mut notes)?;
     if storage.has_named_volumes() {
-        notes.tell(
-            "named volumes are local to each host: keep the service on its host with placement.require, or use mounts for \
-             its data; the existing volumes belong to Docker, so engine = \"docker\"",
-        );
+        notes.tell("the existing named volumes belong to Docker, so engine = \"docker\"");
     }
     if storage.has_named_volumes() || members.iter().any(Member::joins_external_network) {
         // Containers on the same network need the same engine.
         let containers = members.iter_mut().flat_map(|member| &mut member.task.container);
         containers.for_each(|container| container.engine = Some(Choice(Engine::Docker)));
     }
-    let services = services::group(members, &project.name)?;
+    let mut services = services::group(members, &project.name)?;
+    services.iter_mut().for_each(|part| pin::to_data(part, node));
     let disable = match project.files.as_slice() {
         [_] => format!("docker compose -f {} down", shell_quoted(source)),
         _ => format!("cd {} && docker compose down", shell_quoted(&folder.display().to_string())),

@@ -183,6 +183,13 @@ fn place(draft: &mut Draft, peers: &Peers<'_>, preempts: bool) {
             .push(format!("changed: priority {priority} became the preference for the node named {node}"));
     }
     draft.entry.failback = preempts.then_some(Choice(Failback::Auto));
+    if preempts && draft.entry.task.iter().any(|task| task.health.is_some()) {
+        draft.notes.push(
+            "changed: after a track script has failed on a host, the address does not return there by itself; repair the \
+             host, then use 'musterctl move'"
+                .to_owned(),
+        );
+    }
     if peers.iter().any(|(_, router)| router.preempts != preempts) {
         draft
             .notes

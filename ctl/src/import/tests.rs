@@ -196,12 +196,12 @@ fn no_two_services_of_a_file_have_the_same_name() {
         write("db.service", "[Service]\nExecStart=/bin/a\n"),
     );
     assert_eq!(
-        read_all(&[a.clone(), write("c.yml", "services: {web: {image: b}}\n")], &Default::default())
+        read_all(&[a.clone(), write("c.yml", "services: {web: {image: b}}\n")], &Default::default(), "n1")
             .unwrap()
             .len(),
         2
     );
-    let error = read_all(&[a.clone(), b.clone()], &Default::default()).unwrap_err().to_string();
+    let error = read_all(&[a.clone(), b.clone()], &Default::default(), "n1").unwrap_err().to_string();
     assert_eq!(error, format!("service db is defined twice: in {a} and in {b}"));
 }
 
@@ -283,10 +283,15 @@ fn a_source_is_known_by_its_name() {
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     };
-    assert!(read(&write("Procfile", "web: true\n")).unwrap().disable.contains("foreman"));
-    assert!(read(&write("shop.yml", "services: {a: {image: b}}\n")).unwrap().disable.contains("compose"));
+    assert!(read(&write("Procfile", "web: true\n"), "n1").unwrap().disable.contains("foreman"));
     assert!(
-        read(&write("a.service", "[Service]\nExecStart=/bin/a\n")).unwrap().disable.contains("systemctl")
+        read(&write("shop.yml", "services: {a: {image: b}}\n"), "n1").unwrap().disable.contains("compose")
     );
-    assert!(matches!(read("no-such-unit-anywhere"), Err(ImportError::Read { .. })));
+    assert!(
+        read(&write("a.service", "[Service]\nExecStart=/bin/a\n"), "n1")
+            .unwrap()
+            .disable
+            .contains("systemctl")
+    );
+    assert!(matches!(read("no-such-unit-anywhere", "n1"), Err(ImportError::Read { .. })));
 }

@@ -23,6 +23,30 @@ pub fn drained(status: &pb::ClusterStatus, name: &str, ours: bool) -> Verdict {
     }
 }
 
+/// The exclusive services that run on these nodes. A drain stops each of them before it starts elsewhere.
+pub fn exclusive_services_on(status: &pb::ClusterStatus, nodes: &[String]) -> Vec<String> {
+    let is_there = |service: &&pb::ServiceStatus| {
+        service.mode == "exclusive"
+            && service.running > 0
+            && service.instances.iter().any(|it| nodes.contains(&it.node))
+    };
+    status.services.iter().filter(is_there).map(|service| service.name.clone()).collect()
+}
+
+/// Each of these services runs, unless it has been stopped or removed. A drain with a deadline may leave one unplaced.
+pub fn running_again(status: &pb::ClusterStatus, names: &[String], has_deadline: bool) -> Verdict {
+    let is_down = |service: &&pb::ServiceStatus| {
+        let is_placed = service.instances.iter().any(|it| !it.node.is_empty() && it.state != "stopped");
+        service.running == 0
+            && !matches!(service.state.as_str(), "stopped" | "ended")
+            && (is_placed || !has_deadline)
+    };
+    let down = status.services.iter().filter(|service| names.contains(&service.name)).filter(is_down);
+    let down: Vec<String> =
+        down.map(|it| format!("service {} to run again ({})", it.name, it.state)).collect();
+    if down.is_empty() { Verdict::Done } else { Verdict::Waiting(down) }
+}
+
 /// Whether nothing of a drain moves: each instance that is left is blocked, or nobody may touch any.
 pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
     let node = status.nodes.iter().find(|node| node.name == name);
@@ -155,6 +179,24 @@ mod tests {
         assert!(!stands_still(&maintained, "n1"));
         maintained.nodes[0].maintenance = true;
         assert!(stands_still(&maintained, "n1"));
+    }
+
+    #[test]
+    fn a_drain_waits_until_its_exclusive_services_run_again() {
+        let with = |node: &str, state: &str, running| {
+            let instances = vec![pb::InstanceStatus { node: node.into(), ..Default::default() }];
+            let (name, mode, state) = ("db".into(), "exclusive".into(), state.into());
+            let service = pb::ServiceStatus { name, mode, state, running, instances, ..Default::default() };
+            pb::ClusterStatus { services: vec![service], ..Default::default() }
+        };
+        let moving = exclusive_services_on(&with("n1", "running", 1), &["n1".to_owned()]);
+        let is_done =
+            |status, has_deadline| matches!(running_again(&status, &moving, has_deadline), Verdict::Done);
+        assert!(!is_done(with("n2", "starting", 0), true));
+        assert!(!is_done(with("", "unplaced", 0), false));
+        assert!(is_done(with("", "unplaced", 0), true));
+        assert!(is_done(with("", "stopped", 0), false));
+        assert!(is_done(with("n2", "running", 1), false));
     }
 
     #[test]

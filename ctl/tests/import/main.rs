@@ -1,5 +1,6 @@
-//! `musterctl service import` for crontabs, keepalived and Pacemaker, run as a program.
+//! `musterctl service import` for Compose, crontabs, keepalived and Pacemaker, run as a program.
 
+mod compose;
 mod crontab;
 mod keepalived;
 mod pacemaker;

@@ -232,3 +232,59 @@ fn a_spec_is_not_sent_to_an_agent_that_would_drop_a_key() {
     assert_eq!(ended.error()["code"], "MU1035");
     assert!(fake.scene().writes.is_empty());
 }
+
+#[test]
+fn an_error_says_whether_a_write_may_have_been_applied() {
+    let fake = Fake::start();
+    let marked = |mut status: Status, key: &'static str, value: &str| {
+        status.metadata_mut().insert(key, value.parse().unwrap());
+        status
+    };
+    let no_quorum = || refusal(Code::Unavailable, "no quorum", "MU2002", "106");
+    let no_leader = || refusal(Code::Unavailable, "no leader", "MU2001", "75");
+    let missing = || refusal(Code::NotFound, "there is no node n1", "MU1003", "105");
+    for (answers, exit, is_unknown) in [
+        (vec![no_quorum()], 106, true),
+        (vec![marked(no_quorum(), "muster-outcome", "not-applied")], 106, false),
+        (vec![marked(missing(), "muster-outcome", "unknown")], 105, true),
+        (vec![no_leader(), marked(missing(), "muster-outcome", "not-applied")], 105, true),
+        (vec![no_leader(), marked(missing(), "muster-judged", "1")], 105, false),
+        (vec![missing()], 105, false),
+    ] {
+        let case = format!("{answers:?}");
+        fake.scene().refusals.extend(answers);
+        let error = fake.ctl(&["node", "cordon", "n1", "-o", "json"]).expect(exit).error();
+        assert_eq!(error["outcome"].as_str(), is_unknown.then_some("unknown"), "{case}");
+        assert_eq!(
+            error["message"].as_str().unwrap().contains("may have been applied"),
+            is_unknown,
+            "{case}"
+        );
+    }
+    for changes_nothing in [&["node", "list"][..], &["rebalance", "--dry-run"]] {
+        fake.scene().refusals.push_back(no_quorum());
+        let ended = fake.ctl(changes_nothing).expect(106);
+        assert!(!ended.stderr.contains("applied"), "{}", ended.stderr);
+    }
+}
+
+#[test]
+fn yes_does_not_release_an_instance_that_waits_for_a_fence() {
+    let fake = Fake::start();
+    let mut scene = fake.scene();
+    scene.status.nodes[0].state = "lost".to_owned();
+    let hold = |instance: &str| muster_proto::v1::FenceHoldView {
+        instance: instance.to_owned(),
+        node: "n1".to_owned(),
+        ..Default::default()
+    };
+    scene.holds = vec![hold("disk/0"), hold("mail/0")];
+    drop(scene);
+    for (flag, code) in [("--yes", "MU1034"), ("--host-is-off", "MU9007")] {
+        let error = fake.ctl(&["node", "remove", "n1", flag, "-o", "json"]).expect(107).error();
+        let message = error["message"].as_str().unwrap();
+        assert!(message.contains("disk/0, mail/0") && message.contains("corrupt shared data"), "{message}");
+        assert_eq!(error["code"], code);
+    }
+    assert!(fake.scene().writes.is_empty());
+}

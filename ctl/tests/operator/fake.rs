@@ -78,6 +78,8 @@ pub struct Scene {
     pub timing: Option<pb::Timing>,
     /// Secrets with the values that came in.
     pub secrets: std::collections::BTreeMap<String, Vec<u8>>,
+    /// The instances that wait for a fence.
+    pub holds: Vec<pb::FenceHoldView>,
     /// Who has not left the old CA.
     pub old_certificates: Vec<String>,
     /// The agent's feature level, if it is not the newest.

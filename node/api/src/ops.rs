@@ -37,6 +37,7 @@ mod quorum;
 mod recoveries;
 mod removal;
 pub mod restore;
+mod retry;
 mod routing;
 mod secrets;
 mod services;
@@ -64,6 +65,7 @@ pub(crate) use self::context::CallContext;
 use self::dry_run::DryRunQueue;
 pub(crate) use self::error::{OpError, OpResult};
 use crate::handles::Handles;
+use crate::subprocess::Threads;
 
 /// How many streams (watch, logs) this agent serves at once; each holds a task and a small queue.
 const MAX_STREAMS: usize = 1024;
@@ -87,6 +89,8 @@ pub(crate) struct Operations {
     dry_runs: DryRunQueue,
     /// Held exclusively to create a secrets key, and shared to write a value that is encrypted with the current key.
     secret_key_turn: tokio::sync::RwLock<()>,
+    /// Examines the directory of a new backup schedule, whose file system may hang.
+    backup_threads: tokio::sync::Mutex<Threads>,
     /// The latest probe of the voters.
     voter_probe: tokio::sync::Mutex<Option<quorum::VoterProbe>>,
     /// Since when this agent knows that no majority of the voters from before a disaster recovery exists.
@@ -107,6 +111,7 @@ impl Operations {
             followers,
             dry_runs,
             secret_key_turn,
+            backup_threads: tokio::sync::Mutex::default(),
             voter_probe,
             restore_wait,
             routing_rounds,

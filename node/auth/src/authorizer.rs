@@ -14,7 +14,7 @@ use muster_core::id::NodeId;
 use muster_core::state::State;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
@@ -261,7 +261,14 @@ where
                 let authorizer = self.authorizer.clone();
                 Box::pin(async move {
                     let _place = place;
-                    let answer = answer.await;
+                    let mut answer = answer.await;
+                    if let Ok(response) = &mut answer
+                        && response.headers().contains_key(CODE_KEY)
+                        && let Some(outcome) = note.outcome()
+                    {
+                        let value = HeaderValue::from_static(outcome);
+                        response.headers_mut().insert(muster_proto::outcome::OUTCOME_KEY, value);
+                    }
                     if is_watched && let Ok(response) = &answer {
                         authorizer.answered(&note, &path, response);
                     }

@@ -1,8 +1,10 @@
 //! Details of a call that are collected while it is handled, for the audit trail.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_core::audit::Actor;
+use muster_proto::outcome;
 
 /// Goes with a call from the authorizer to its handler. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +17,7 @@ pub struct CallNote {
     /// member of Raft.
     pub is_vouched_for: bool,
     summary: Arc<Mutex<Option<CallSummary>>>,
+    may_be_applied: Arc<AtomicBool>,
 }
 
 /// What a call asks for.
@@ -37,7 +40,21 @@ impl CallNote {
     /// A note of a call that begins.
     #[must_use]
     pub fn new(actor: Actor, via: String, is_vouched_for: bool) -> Self {
-        Self { actor, via, is_vouched_for, summary: Arc::default() }
+        Self { actor, via, is_vouched_for, summary: Arc::default(), may_be_applied: Arc::default() }
+    }
+
+    /// Notes whether a change of this call may have reached the log, and returns the previous value.
+    pub fn set_may_be_applied(&self, value: bool) -> bool {
+        self.may_be_applied.swap(value, Ordering::Relaxed)
+    }
+
+    /// The value of [`outcome::OUTCOME_KEY`] for an error of this call.
+    pub(crate) fn outcome(&self) -> Option<&'static str> {
+        if self.may_be_applied.load(Ordering::Relaxed) {
+            return Some(outcome::UNKNOWN);
+        }
+        // An older agent relays the value to its caller, even if it has also sent the request to another leader.
+        (!self.is_vouched_for).then_some(outcome::NOT_APPLIED)
     }
 
     /// The handler has read what is asked for.

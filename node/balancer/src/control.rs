@@ -29,6 +29,8 @@ pub(crate) enum Request {
     Report,
     /// Replaces the table, unless the current one is newer.
     SetTable { version: Version, table: Arc<Table> },
+    /// States that the table is current.
+    ConfirmTable,
     /// Asks for duplicates of the next listening sockets, in the order of their addresses.
     ShareListeners { after: Option<SocketAddr> },
     /// Comes with listening sockets, which the next table uses.

@@ -54,6 +54,8 @@ pub struct Member {
     is_unreachable: bool,
     connections: usize,
     failures: Option<Failures>,
+    /// From this time on its port may belong to another service. `None`: no limit has been set since it became eligible.
+    valid_until: Option<Instant>,
 }
 
 /// Consecutive failed connects.
@@ -83,12 +85,26 @@ impl Member {
         }
     }
 
+    /// Returns whether its port may belong to another service by now.
+    #[must_use]
+    pub fn is_expired(&self, now: Instant) -> bool {
+        self.valid_until.is_some_and(|until| until <= now)
+    }
+
+    /// Returns whether a connect is needed: to decide on its connections, or to renew a validity of which two fifths have passed.
+    #[must_use]
+    pub fn needs_probe(&self, now: Instant, validity: Option<Duration>) -> bool {
+        let expires_soon = validity.is_some_and(|validity| self.is_expired(now + validity * 3 / 5));
+        (self.connections > 0 && self.verdict() == Verdict::Probe)
+            || (self.is_eligible() && expires_soon && !self.is_expired(now))
+    }
+
     fn is_ready(&self) -> bool {
         self.backend.admission == Admission::Ready && !self.is_lost
     }
 
     fn is_set_aside(&self, now: Instant) -> bool {
-        self.failures.is_some_and(|failures| now < failures.aside_until)
+        self.failures.is_some_and(|failures| now < failures.aside_until) || self.is_expired(now)
     }
 }
 
@@ -118,7 +134,10 @@ impl Pool {
                 member.failures = None;
                 has_gained = true;
             }
-            has_gained |= member.is_eligible() && !was_eligible;
+            if member.is_eligible() && !was_eligible {
+                member.valid_until = None;
+                has_gained = true;
+            }
             member.is_listed || member.connections > 0
         });
         for backend in backends.iter().filter_map(|backend| listed.remove(&key(backend))) {
@@ -129,6 +148,7 @@ impl Pool {
                 is_unreachable: false,
                 connections: 0,
                 failures: None,
+                valid_until: None,
             };
             has_gained |= member.is_eligible();
             self.members.insert(member);
@@ -137,16 +157,40 @@ impl Pool {
         has_gained
     }
 
+    /// Limits the validity of the members that have just become eligible.
+    pub fn limit_validity(&mut self, until: Instant) {
+        for (_, member) in &mut self.members {
+            member.valid_until.get_or_insert(until);
+        }
+    }
+
+    /// Renews the validity of all members, because the table is current. Returns whether an eligible one had expired.
+    pub fn confirm(&mut self, now: Instant, until: Instant) -> bool {
+        let mut has_gained = false;
+        for (_, member) in &mut self.members {
+            has_gained |= member.is_eligible() && member.is_expired(now);
+            member.valid_until = Some(until);
+        }
+        has_gained
+    }
+
+    /// Renews a member's validity after a successful connect that began at `started`. A host keeps a port closed for longer
+    /// than the validity before another service opens it, so only a connect within the validity identifies the service.
+    pub fn renew(&mut self, id: MemberId, started: Instant, validity: Duration) {
+        if let Some(member) = self.members.get_mut(id).filter(|member| !member.is_expired(started)) {
+            member.valid_until = member.valid_until.max(Some(started + validity));
+        }
+    }
+
     /// Returns a member.
     #[must_use]
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.members.get(id)
     }
 
-    /// Returns the members whose connections depend on a probe.
-    pub fn suspects(&self) -> impl Iterator<Item = MemberId> {
-        let is_suspect = |member: &Member| member.connections > 0 && member.verdict() == Verdict::Probe;
-        self.members.iter().filter(move |(_, member)| is_suspect(member)).map(|(id, _)| id)
+    /// Returns the members that need a probe.
+    pub fn suspects(&self, now: Instant, validity: Option<Duration>) -> impl Iterator<Item = MemberId> {
+        self.members.iter().filter(move |(_, member)| member.needs_probe(now, validity)).map(|(id, _)| id)
     }
 
     /// Counts the ready members that are usable, and those that are set aside.
@@ -157,14 +201,15 @@ impl Pool {
     }
 
     /// Of two random members, returns the one with fewer connections. Members that are set aside or lost are considered only
-    /// if there are no others.
+    /// if there are no others, and expired ones never.
     fn choose(&self, now: Instant, excluded: &[MemberId], rng: &mut Rng) -> Option<MemberId> {
         let is_usable = |id: &MemberId| !self.members[*id].is_set_aside(now) && !excluded.contains(id);
         // The usual case takes constant time.
         let pair = two_of(&self.ready, rng).filter(|pair| pair.iter().all(is_usable)).or_else(|| {
             let rank = |member: &Member| (member.is_set_aside(now), !member.is_ready());
-            let eligible =
-                self.members.iter().filter(|(id, member)| member.is_eligible() && !excluded.contains(id));
+            let eligible = self.members.iter().filter(|(id, member)| {
+                member.is_eligible() && !member.is_expired(now) && !excluded.contains(id)
+            });
             let best = eligible.clone().map(|(_, member)| rank(member)).min()?;
             let ids: Vec<_> = eligible.filter(|(_, member)| rank(member) == best).map(|(id, _)| id).collect();
             two_of(&ids, rng)

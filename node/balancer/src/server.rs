@@ -31,7 +31,7 @@ use crate::report::Counters;
 use crate::table::Version;
 
 const EVENTS_PER_TURN: usize = 256;
-/// The interval at which ports are bound again and lost instances are probed.
+/// The interval at which ports are bound again and instances are probed.
 const TICK: Duration = Duration::from_secs(1);
 /// Open files that are not connections, probes or listening sockets.
 const RESERVED_FILES: usize = 24;
@@ -110,6 +110,8 @@ pub struct Server {
     version: Option<Version>,
     connect_timeout: Duration,
     wait: Duration,
+    /// See [`crate::table::Table::validity_ms`].
+    validity: Option<Duration>,
     ports: BTreeMap<u16, Port>,
     listeners: Listeners,
     connections: Slab<Connection>,
@@ -157,6 +159,7 @@ impl Server {
             version: None,
             connect_timeout: Duration::ZERO,
             wait: Duration::ZERO,
+            validity: None,
             ports: BTreeMap::new(),
             listeners: Listeners::default(),
             connections: Slab::new(),

@@ -23,6 +23,10 @@ pub struct Table {
     pub connect_timeout_ms: u32,
     /// How long a client waits for an instance.
     pub wait_ms: u32,
+    /// How long an instance gets connections after the agent has confirmed the table or a connect has succeeded. Agents of
+    /// earlier releases set no limit.
+    #[serde(default)]
+    pub validity_ms: Option<u32>,
     /// The open sessions. They distinguish an instance that was stopped from one that disappeared with its host.
     pub sessions: BTreeSet<u64>,
     /// The published ports.

@@ -23,3 +23,14 @@ impl Routers for NoRouters {
         Box::pin(async {})
     }
 }
+
+/// A load balancer uses an instance for this long after it last knew that the instance's port belongs to the service: from an
+/// agent whose state is current, or from a successful connect within that time. It covers three probes.
+pub const ROUTE_VALIDITY: Duration = Duration::from_secs(5);
+
+/// Returns the time for which the port of a published service stays closed before another service may open it. It outlasts
+/// every route to the port: an agent's state counts as current for one lease, and a connect may take a quarter of a lease.
+#[must_use]
+pub fn port_reuse_delay(lease: Duration) -> Duration {
+    ROUTE_VALIDITY + lease + lease / 4
+}

@@ -30,8 +30,10 @@ impl std::fmt::Display for TaskId {
 pub struct StartOrder {
     /// Which.
     pub id: TaskId,
-    /// The placement; the task sees it as `MUSTER_GENERATION`, its fencing token.
+    /// The placement.
     pub generation: Generation,
+    /// The fencing token; the task sees it as `MUSTER_GENERATION`. It differs from `generation` only for a task of a primary.
+    pub token: Generation,
     /// The session under which it was placed; the task sees it as `MUSTER_SESSION`.
     pub session: SessionId,
     /// The task sees it as `MUSTER_NODE`.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_core::id::NodeId;
 use muster_core::state::State;
+use muster_core::time::Timing;
 use tokio::sync::watch;
 
 /// The addresses of the other agents. Cheap to clone; all clones share their contents.
@@ -54,6 +55,11 @@ impl AddressBook {
             tracing::info!(%node, ?addresses, "found another agent at a new address");
         }
         found.insert(node, new);
+    }
+
+    /// The cluster's timing. Until this node has received it, the most patient profile is assumed.
+    pub(crate) fn timing(&self) -> Timing {
+        self.state.borrow().cluster.as_ref().map_or(Timing::WAN, |cluster| cluster.timing)
     }
 
     fn told(&self, node: NodeId) -> Vec<String> {

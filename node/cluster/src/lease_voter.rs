@@ -20,6 +20,7 @@ use muster_core::lease::voter::{
 };
 use muster_core::state::State;
 use muster_core::state::session::Session;
+use muster_core::time::HostInstant;
 use muster_guard::datagram::{self, Buffer, DATAGRAM_BYTES_MAX, FromGuard, Rejection};
 use muster_guard::key::SessionKey as DatagramKey;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -59,6 +60,8 @@ struct Inner {
     drilled: Option<SessionId>,
     /// The closed sessions for whose `Fenced` a slot still waits (R21).
     awaited: BTreeSet<SessionId>,
+    /// When a heartbeat of any session was last acknowledged.
+    last_ack: Option<HostInstant>,
 }
 
 /// What the datagram thread counted since its start.
@@ -97,6 +100,7 @@ impl LeaseVoter {
             applied: Revision::default(),
             drilled: None,
             awaited: BTreeSet::new(),
+            last_ack: None,
         };
         Self { identity, inner: Arc::new(Mutex::new(inner)), counters: Arc::default() }
     }
@@ -149,6 +153,12 @@ impl LeaseVoter {
     #[must_use]
     pub fn ages(&self) -> AgeReports {
         self.lock().lease.ages(clock::host_now())
+    }
+
+    /// The time since this voter last acknowledged a heartbeat of any session; `None` if it has not since its start.
+    #[must_use]
+    pub fn since_last_ack(&self) -> Option<Duration> {
+        self.lock().last_ack.map(|at| clock::host_now().longest_since(at))
     }
 
     /// R5.
@@ -208,8 +218,15 @@ impl LeaseVoter {
         };
         let answer = match datagram::open_from_guard(datagram, &key)? {
             FromGuard::Heartbeat(heartbeat) => {
-                match self.lock().lease.validate_heartbeat(clock::host_now(), &heartbeat) {
-                    Ok(answer) => Some(answer),
+                let mut inner = self.lock();
+                let now = clock::host_now();
+                match inner.lease.validate_heartbeat(now, &heartbeat) {
+                    Ok(answer) => {
+                        if matches!(answer, Answer::Ack(_)) {
+                            inner.last_ack = Some(now);
+                        }
+                        Some(answer)
+                    }
                     Err(NoAnswer::OtherCluster) => return Err(Rejection::Cluster),
                     Err(NoAnswer::OtherNode) => return Err(Rejection::Node),
                     Err(NoAnswer::Replayed) => return Err(Rejection::Replayed),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_core::id::NodeId;
 use muster_core::state::State;
+use muster_core::time::MIN_CONNECT_TIMEOUT;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::joining_client::JoiningClient;
@@ -16,8 +17,6 @@ use tonic::transport::{Channel, Endpoint};
 use crate::address_book::AddressBook;
 use muster_auth::dial::Dial;
 
-/// How long a connection attempt may take: a dead peer must not hold anything up.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The largest message that an agent accepts from another, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 
@@ -48,6 +47,8 @@ struct Connected {
     addresses: Vec<String>,
     /// Which of the addresses is in use; failures move on to the next.
     turn: usize,
+    /// The limit that the channel was made with. A change of the timing replaces the channel.
+    connect_timeout: Duration,
     channel: Channel,
 }
 
@@ -63,7 +64,7 @@ impl Peers {
     /// # Errors
     /// [`PeerError::BadAddress`].
     pub fn dial(&self, address: &str) -> Result<Channel, PeerError> {
-        Ok(self.dialer.dial(&settings(address)?, address, Expected::AnyNode))
+        Ok(self.dialer.dial(&self.settings(address)?, address, Expected::AnyNode))
     }
 
     /// A client of another agent's link.
@@ -105,14 +106,20 @@ impl Peers {
         Ok(JoiningClient::new(self.channel(node)?))
     }
 
+    /// The limit of a short call to a voter under the cluster's timing.
+    #[must_use]
+    pub fn call_timeout(&self) -> Duration {
+        self.address_book.timing().call_timeout()
+    }
+
     /// Tells that a call failed: the next one tries the node's next address.
     pub fn failed(&self, node: NodeId) {
         let mut channels = lock(&self.channels);
         if let Some(old) = channels.get(&node).filter(|c| c.addresses.len() > 1) {
             let turn = (old.turn + 1) % old.addresses.len();
-            let addresses = old.addresses.clone();
+            let (addresses, connect_timeout) = (old.addresses.clone(), old.connect_timeout);
             if let Ok(channel) = self.dial_node(node, &addresses[turn]) {
-                channels.insert(node, Connected { addresses, turn, channel });
+                channels.insert(node, Connected { addresses, turn, connect_timeout, channel });
             }
         }
     }
@@ -120,22 +127,28 @@ impl Peers {
     fn channel(&self, node: NodeId) -> Result<Channel, PeerError> {
         let addresses = self.address_book.of(node);
         let first = addresses.first().ok_or(PeerError::NoAddress(node))?;
+        let connect_timeout = self.address_book.timing().connect_timeout();
+        let is_current = |c: &&Connected| c.addresses == addresses && c.connect_timeout == connect_timeout;
         let mut channels = lock(&self.channels);
-        if let Some(known) = channels.get(&node).filter(|c| c.addresses == addresses) {
+        if let Some(known) = channels.get(&node).filter(is_current) {
             return Ok(known.channel.clone());
         }
         let channel = self.dial_node(node, first)?;
-        channels.insert(node, Connected { addresses, turn: 0, channel: channel.clone() });
+        channels.insert(node, Connected { addresses, turn: 0, connect_timeout, channel: channel.clone() });
         Ok(channel)
     }
 }
 
 impl Peers {
+    fn settings(&self, address: &str) -> Result<Endpoint, PeerError> {
+        Ok(settings(address)?.connect_timeout(self.address_book.timing().connect_timeout()))
+    }
+
     fn dial_node(&self, node: NodeId, address: &str) -> Result<Channel, PeerError> {
         // A channel's tasks stay where it was made, and all later calls share it.
         let general = muster_base::raft_thread::general();
         let _there = general.enter();
-        Ok(self.dialer.dial(&settings(address)?, address, Expected::Node(node)))
+        Ok(self.dialer.dial(&self.settings(address)?, address, Expected::Node(node)))
     }
 }
 
@@ -149,7 +162,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// The settings of a connection to HOST:PORT.
+/// The settings of a connection to HOST:PORT, with the connect timeout of a local network.
 ///
 /// # Errors
 /// [`PeerError::BadAddress`].
@@ -157,7 +170,7 @@ pub fn settings(address: &str) -> Result<Endpoint, PeerError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| PeerError::BadAddress(address.to_owned()))?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(MIN_CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(2)))
@@ -175,19 +188,36 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use muster_core::command::NodeDescription;
-    use muster_core::time::Timestamp;
+    use muster_core::time::{Timestamp, Timing};
     use tokio::sync::watch;
 
     use super::*;
 
     #[derive(Default)]
-    struct Counted(AtomicUsize);
+    struct Counted(AtomicUsize, Mutex<Vec<Option<Duration>>>);
 
     impl Dial for Counted {
         fn dial(&self, settings: &Endpoint, _: &str, _: Expected) -> Channel {
             self.0.fetch_add(1, Ordering::Relaxed);
+            lock(&self.1).push(settings.get_connect_timeout());
             settings.connect_lazy()
         }
+    }
+
+    #[tokio::test]
+    async fn the_connect_timeout_follows_the_timing() {
+        let description =
+            NodeDescription { addresses: vec!["10.0.0.1:1".to_owned()], ..NodeDescription::default() };
+        let mut state = muster_fixtures::founded(Timestamp(0), description);
+        let (tell, states) = watch::channel(Arc::new(state.clone()));
+        let dialed = Arc::new(Counted::default());
+        let peers = Peers::new(states, dialed.clone());
+        for timing in [Timing::LAN, Timing::CLOUD, Timing::SITES] {
+            state.cluster.as_mut().unwrap().timing = timing;
+            tell.send_replace(Arc::new(state.clone()));
+            peers.link(NodeId(1)).unwrap();
+        }
+        assert_eq!(*lock(&dialed.1), [300, 750].map(|ms| Some(Duration::from_millis(ms))));
     }
 
     #[tokio::test]

@@ -179,7 +179,7 @@ impl Default for HttpSection {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingSection {
-    /// fastest, fast, lan, cloud or wan; default: lan.
+    /// fastest, fast, lan, cloud, sites or wan; default: lan.
     pub profile: Option<String>,
     /// Overrides one value of the profile.
     pub heartbeat_ms: Option<u32>,
@@ -342,7 +342,7 @@ impl Config {
         let mut timing = Timing::named(profile).ok_or_else(|| ConfigError::Value {
             key: "timing.profile",
             value: profile.to_owned(),
-            problem: "use fastest, fast, lan, cloud or wan".to_owned(),
+            problem: "use fastest, fast, lan, cloud, sites or wan".to_owned(),
         })?;
         timing.heartbeat_ms = section.heartbeat_ms.unwrap_or(timing.heartbeat_ms);
         timing.lease_ttl_ms = section.lease_ttl_ms.unwrap_or(timing.lease_ttl_ms);

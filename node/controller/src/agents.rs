@@ -213,6 +213,7 @@ pub(super) mod tests {
     use muster_core::id::{BootId, NodeName, Reopens, Revision};
     use muster_core::spec::Enforcement;
     use muster_core::state::node::Lost;
+    use muster_core::state::session::Contact;
     use muster_core::time::{Timestamp, Timing};
 
     use super::*;
@@ -267,6 +268,7 @@ pub(super) mod tests {
                     enforcement: Enforcement::Kernel,
                     reopens: Reopens(0),
                     opened: Timestamp(0),
+                    contact: Contact::Heard,
                     agent_gone: None,
                     agent_not_replicating: false,
                     missing: BTreeSet::new(),

@@ -19,8 +19,6 @@ use muster_base::clock;
 use muster_cluster::peers::sender;
 use muster_cluster::session_health::Healths;
 
-/// How long a voter may take to answer. A dead one is asked again later; nobody waits for it.
-const ASK_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a voter may wait for a session's age to reach W before it refuses.
 const PROMISE_WAIT_MS: u32 = 60;
 
@@ -83,7 +81,7 @@ impl Controller {
         let request =
             v1::LeaseAgesRequest { sender: Some(sender(state, self.me)), sessions: Vec::new(), release };
         tokio::spawn(async move {
-            match tokio::time::timeout(ASK_TIMEOUT, link.lease_ages(request)).await {
+            match tokio::time::timeout(peers.call_timeout(), link.lease_ages(request)).await {
                 Ok(Ok(reply)) => {
                     let mut reply = reply.into_inner();
                     let followers = std::mem::take(&mut reply.followers).into_iter().map(NodeId).collect();
@@ -122,7 +120,7 @@ impl Controller {
             wait_ms: PROMISE_WAIT_MS,
         };
         tokio::spawn(async move {
-            match tokio::time::timeout(ASK_TIMEOUT, link.promise_close(message)).await {
+            match tokio::time::timeout(peers.call_timeout(), link.promise_close(message)).await {
                 Ok(Ok(reply)) => {
                     let answer = promise_answer(voter, request, &reply.into_inner());
                     let _told = news.send(News::Voter(answer)).await;
@@ -153,8 +151,9 @@ impl Controller {
         let Ok(mut link) = self.peers.link(leader) else { return };
         let state = self.state.borrow().clone();
         let request = v1::RelayFencedRequest { sender: Some(sender(&state, self.me)), session: session.0 };
+        let limit = self.peers.call_timeout();
         tokio::spawn(async move {
-            if let Ok(Err(status)) = tokio::time::timeout(ASK_TIMEOUT, link.relay_fenced(request)).await {
+            if let Ok(Err(status)) = tokio::time::timeout(limit, link.relay_fenced(request)).await {
                 tracing::debug!(%session, status = status.message(), "cannot forward a guard's proof");
             }
         });

@@ -90,6 +90,7 @@ impl Controller {
         if losses.is_empty() {
             return;
         }
+        self.await_hosts_after_outage(&state).await;
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
         let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
         let looking = blocking::run(move || Losses::new(&state, &lost, at).beside_silent(&silent));

@@ -13,7 +13,9 @@
 #![forbid(unsafe_code)]
 
 mod agents;
+mod awaited_hosts;
 mod close_round;
+mod contact;
 mod failover;
 mod features;
 mod followed;
@@ -105,10 +107,12 @@ enum Proposed {
     Fenced(SessionId),
     Reopen(SessionId),
     Agent(SessionId),
+    Contact,
     Features,
     Resume,
     Retime,
     Settle,
+    AwaitHosts,
     Advance(muster_core::id::ServiceName),
     Plan,
 }
@@ -145,6 +149,9 @@ struct Leading {
     handed_over: Throttle<()>,
     sets_checked: Throttle<()>,
     released: BTreeSet<SessionId>,
+    contacts: contact::Contacts,
+    /// When this leader first saw that hosts are awaited.
+    awaiting_since: Option<tokio::time::Instant>,
     noted: agents::Noted,
     out_of_reach: agents::OutOfReach,
     followed: followed::Followed,
@@ -215,7 +222,8 @@ impl Controller {
         fenced: &mut mpsc::Receiver<SessionId>,
         heard: &mut mpsc::Receiver<News>,
     ) {
-        let mut leading = Leading::new(&self.state.borrow(), self.start_failovers());
+        let contacts = self.start_contacts();
+        let mut leading = Leading::new(&self.state.borrow(), self.start_failovers(), contacts);
         loop {
             let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
@@ -245,7 +253,9 @@ impl Controller {
         leading.sync(state);
         self.run_detector(leading, state);
         self.raise_features(leading, state);
+        self.note_contacts(leading, state);
         self.look_after_leases(leading, state);
+        self.stop_awaiting_hosts(leading, state);
         self.advance_replica_sets(leading, state);
         if self.hands_over(leading, state) {
             // Its successor plans; unless there is none, and it goes on itself.
@@ -254,7 +264,9 @@ impl Controller {
             }
             return;
         }
-        self.place(leading, state);
+        if leading.contacts.allow_planning(clock::monotonic(), state, |id| leading.detector.is_heard(id)) {
+            self.place(leading, state);
+        }
         self.look_after_members(leading, state);
     }
 
@@ -319,7 +331,7 @@ impl Controller {
 }
 
 impl Leading {
-    fn new(state: &State, failovers: failover::Failovers) -> Self {
+    fn new(state: &State, failovers: failover::Failovers, contacts: contact::Contacts) -> Self {
         let timing = state.cluster.as_ref().map_or(muster_core::time::Timing::LAN, |c| c.timing);
         Self {
             detector: Detector::new(timing, state.membership.clone()),
@@ -335,6 +347,8 @@ impl Leading {
             proposed: Throttle::default(),
             handed_over: Throttle::default(),
             sets_checked: Throttle::default(),
+            contacts,
+            awaiting_since: None,
             noted: agents::Noted::default(),
             out_of_reach: agents::OutOfReach::default(),
             followed: followed::Followed::default(),
@@ -378,10 +392,12 @@ impl Leading {
             Proposed::Close(_)
             | Proposed::Reopen(_)
             | Proposed::Agent(_)
+            | Proposed::Contact
             | Proposed::Features
             | Proposed::Resume
             | Proposed::Retime
             | Proposed::Settle
+            | Proposed::AwaitHosts
             | Proposed::Advance(_) => {}
         }
     }

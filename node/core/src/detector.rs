@@ -247,6 +247,13 @@ impl Detector {
         watched.lease_age(&self.membership, now).is_some_and(|age| age >= watched.overdue_age())
     }
 
+    /// Whether a majority of the voters receives the session's heartbeats (R25); `None` while their reports show neither.
+    /// Unlike [`Detector::overdue`], it does not depend on how late the reports arrive.
+    #[must_use]
+    pub fn is_heard(&self, session: SessionId) -> Option<bool> {
+        self.sessions.get(&session)?.is_heard(&self.membership)
+    }
+
     /// Whether the leader may propose a membership change (R7): every session is known to be in time. A change
     /// restarts all ages and would delay a failover that is under way.
     #[must_use]

@@ -1,11 +1,12 @@
 //! Problems that an agent finds on its own host and reports to the cluster.
 
+pub mod local_data;
 pub mod replication;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::id::ServiceName;
+use crate::id::{NodeId, ServiceName};
 use crate::lease::message::{MAX_ADDRESSES, MAX_LISTED};
 
 /// The maximum number of problems in one report.
@@ -49,11 +50,15 @@ pub mod kind {
     pub const RESTART_LOOP: &str = "restart_loop";
     /// An instance could not be placed after the loss of one host.
     pub const NO_FAILOVER_TARGET: &str = "no_failover_target";
+    /// A service has data on its host that does not move with it.
+    pub const LOCAL_DATA: &str = "local_data";
     /// One of several links to a voter does not carry heartbeats.
     pub const LINK_DOWN: &str = "link_down";
     /// The voters are fewer or more than configured, or one zone holds too many of them.
     pub const VOTERS: &str = "voters";
-    /// The link to a witness is too slow for the lease.
+    /// The link between two voters is too slow or lossy for the timing.
+    pub const VOTER_SLOW: &str = "voter_slow";
+    /// The same as [`VOTER_SLOW`], where one of the two is a witness.
     pub const WITNESS_SLOW: &str = "witness_slow";
     /// The cluster is paused.
     pub const PAUSED: &str = "paused";
@@ -159,6 +164,8 @@ pub struct HostReport {
     /// The addresses of voters that do not answer this host's heartbeats although another address of the same voter does.
     /// `None`: not checked.
     pub down_links: Option<BTreeSet<SocketAddr>>,
+    /// The voters to which this voter's link is too slow or lossy for the timing. Stored from feature level 14.
+    pub slow_voters: BTreeSet<NodeId>,
 }
 
 impl HostReport {
@@ -169,6 +176,7 @@ impl HostReport {
         self.guard_version.len() <= MAX_WORD_BYTES
             && self.problems.len() <= MAX_PROBLEMS
             && self.problems.iter().all(fits)
+            && self.slow_voters.len() <= MAX_LISTED
             && self.down_links.as_ref().is_none_or(|links| links.len() <= MAX_LISTED * MAX_ADDRESSES)
     }
 

@@ -1,4 +1,4 @@
-//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P11 are in
+//! Promotable services: several copies of a database, of which one is the primary. The rules P1 to P13 are in
 //! `docs/internals/PROMOTION.md`.
 //!
 //! ```text
@@ -29,7 +29,7 @@ pub use history::{Fork, KEPT_FORKS, Position, is_prefix};
 pub use members::MAX_MEMBERS;
 pub use report::{Activity, Data, MAX_TEXT_BYTES, Report};
 
-use crate::id::{Generation, NodeId, SessionId};
+use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::spec::Replication;
 use crate::time::Timestamp;
 use rules::Rules;
@@ -153,6 +153,9 @@ pub struct Primary {
     pub run: u64,
     /// Its placement.
     pub generation: Generation,
+    /// The fencing token of its `only = "primary"` tasks: the revision at which it was elected. `None` if that was before
+    /// feature level 14.
+    pub token: Option<Generation>,
     /// The session whose lease bounds its life.
     pub session: SessionId,
     /// When it was elected.
@@ -173,6 +176,10 @@ pub struct Primary {
 pub struct Context {
     /// The cluster time.
     pub now: Timestamp,
+    /// The entry that is being applied.
+    pub revision: Revision,
+    /// Whether the rules of feature level 14 are active.
+    pub is_level_14: bool,
     /// From the service spec.
     pub policy: Replication,
     /// From the service spec.
@@ -196,6 +203,8 @@ pub struct Host {
     pub name: String,
     /// The member's placement, if the host has an open session for it.
     pub placement: Option<(Generation, SessionId)>,
+    /// When that placement was made.
+    pub placed_at: Timestamp,
     /// Whether that placement was revoked.
     pub is_stopping: bool,
     /// Since when the host has no session.

@@ -74,6 +74,17 @@ pub enum Refusal {
         /// What was left.
         instances: String,
     },
+    /// A node whose removal would release instances that wait for its fence.
+    #[error(
+        "node {node} cannot be removed while these instances wait for its fence: {instances}; if its host is not off, \
+         starting them elsewhere can corrupt shared data"
+    )]
+    AwaitsFence {
+        /// The node.
+        node: NodeName,
+        /// The held instances.
+        instances: String,
+    },
     /// An agent that does not know the rules in force.
     #[error(
         "the agent of node {node} speaks feature level {spoken}, and {needed} is needed; install the newer version"
@@ -409,7 +420,7 @@ impl Refusal {
             Self::ReopenRefused { .. } => ("MU1032", Conflict),
             Self::InvalidService { .. } => ("MU1031", Invalid),
             Self::ModeOfPlaced(_) => ("MU1033", Conflict),
-            Self::MayStillRun { .. } => ("MU1034", Conflict),
+            Self::MayStillRun { .. } | Self::AwaitsFence { .. } => ("MU1034", Conflict),
             Self::AgentTooOld { .. } => ("MU1035", Conflict),
             Self::NoSuchUser(_) => ("MU1040", NotFound),
             Self::RotationUnderWay => ("MU1041", Conflict),

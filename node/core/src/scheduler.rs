@@ -60,7 +60,9 @@ pub use placement_query::Candidate;
 pub use rebalance::rebalance;
 pub use refused::{Refused, Resource, ago, span};
 pub use simulate::preview::preview;
-pub use simulate::{drain_preview, keeps_quorum, plan_for_services, rebalance_items, reports, simulate};
+pub use simulate::{
+    drain_preview, keeps_majority, keeps_quorum, plan_for_services, rebalance_items, reports, simulate,
+};
 pub use survive::{MAX_COMBINATIONS, Survival, survive};
 
 /// A pass acts on what earlier ones did; the longest chains follow `with` from service to service.

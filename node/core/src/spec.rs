@@ -9,6 +9,7 @@ pub mod file;
 mod host_path;
 pub mod job;
 pub mod lint;
+pub mod local_data;
 pub mod mount;
 pub mod port;
 pub mod reload;
@@ -223,6 +224,8 @@ pub struct PlacementSpec {
     pub apart: Vec<ServiceName>,
     /// Placed only once these are running.
     pub after: Vec<ServiceName>,
+    /// The volume sources and mount paths whose data is shared by the hosts, or need not move with the service.
+    pub portable_data: Vec<String>,
 }
 
 /// A wish with a weight.
@@ -356,6 +359,7 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if !self.placement.portable_data.is_empty() => features::LEVEL_14_PORTABLE_DATA,
             _ if self.mode == Mode::Job => features::LEVEL_13_JOBS,
             _ if self.scale.is_some() => features::LEVEL_12_AUTOSCALING,
             _ if !self.named_ports.is_empty() => features::LEVEL_12_ENDPOINTS,

@@ -101,6 +101,8 @@ pub struct State {
     pub voting: voting::Voting,
     /// The pause in effect.
     pub pause: Option<pause::Pause>,
+    /// The nodes that had a session when the quorum returned, and have not opened a new one yet (LEASES.md R13).
+    pub awaited_hosts: imbl::OrdSet<NodeId>,
     /// The backup schedule and the latest results.
     pub backups: backup::Backups,
     /// The latest disaster recovery.

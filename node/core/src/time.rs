@@ -123,6 +123,14 @@ const LEAST_HEARTBEAT_MS: u32 = 10;
 const LEAST_ELECTION_MS: u32 = 50;
 /// A lease that one lost heartbeat may end ends all day. So many periods must fit into it before the kill.
 const LEAST_HEARTBEATS: u32 = 3;
+/// openraft gives a heartbeat three quarters of its interval: microseconds per millisecond of the interval.
+const ROUND_TRIP_US_PER_HEARTBEAT_MS: u64 = 750;
+/// A connection attempt may take this many round trips: one for a name lookup, one for TCP, and as many in reserve.
+const CONNECT_ROUND_TRIPS: u32 = 4;
+/// The shortest limit of a connection attempt, which allows for a busy host on a fast network.
+pub const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time that a peer may take to answer a request from its memory.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 impl Timing {
     /// A quiet network, and processors that nobody else gets.
@@ -133,15 +141,18 @@ impl Timing {
     pub const LAN: Self = Self::profile(50, 1000, 50, 100, 200, 400);
     /// Virtual machines.
     pub const CLOUD: Self = Self::profile(100, 3000, 100, 100, 500, 1000);
-    /// Sites.
+    /// Several sites with reliable links: the lease of `cloud`, with Raft timeouts for longer round trips.
+    pub const SITES: Self = Self::profile(100, 3000, 100, 250, 750, 1300);
+    /// Several sites with links that may stall for seconds.
     pub const WAN: Self = Self::profile(250, 10_000, 250, 250, 1500, 3000);
 
     /// All profiles by name, the fastest first.
-    pub const PROFILES: [(&str, Self); 5] = [
+    pub const PROFILES: [(&str, Self); 6] = [
         ("fastest", Self::FASTEST),
         ("fast", Self::FAST),
         ("lan", Self::LAN),
         ("cloud", Self::CLOUD),
+        ("sites", Self::SITES),
         ("wan", Self::WAN),
     ];
 
@@ -237,6 +248,24 @@ impl Timing {
         Self::PROFILES.into_iter().find(|(_, timing)| age < timing.ttl() / 2)
     }
 
+    /// The greatest round trip between two voters at which Raft's heartbeats are answered in time.
+    #[must_use]
+    pub fn max_round_trip(&self) -> Duration {
+        Duration::from_micros(u64::from(self.raft_heartbeat_ms) * ROUND_TRIP_US_PER_HEARTBEAT_MS)
+    }
+
+    /// The time after which a peer that has not accepted a connection counts as unreachable.
+    #[must_use]
+    pub fn connect_timeout(&self) -> Duration {
+        (self.max_round_trip() * CONNECT_ROUND_TRIPS).max(MIN_CONNECT_TIMEOUT)
+    }
+
+    /// The limit of a short call to a voter, including the three round trips that it takes on a new connection.
+    #[must_use]
+    pub fn call_timeout(&self) -> Duration {
+        self.connect_timeout() + ANSWER_TIME
+    }
+
     /// The lease time to live.
     #[must_use]
     pub fn ttl(&self) -> Duration {
@@ -330,9 +359,21 @@ mod tests {
 
     #[test]
     fn agents_that_know_fewer_profiles_take_the_others_as_single_values() {
-        let Timing { heartbeat_ms, lease_ttl_ms, kill_budget_ms, raft_election_max_ms, .. } = Timing::FASTEST;
-        let election_ms = u64::from(2 * raft_election_max_ms) + VOTE_AND_COMMIT_MS;
-        assert!(election_ms <= u64::from(lease_ttl_ms - kill_budget_ms - heartbeat_ms));
+        for timing in [Timing::FASTEST, Timing::SITES] {
+            let Timing { heartbeat_ms, lease_ttl_ms, kill_budget_ms, raft_election_max_ms, .. } = timing;
+            let election_ms = u64::from(2 * raft_election_max_ms) + VOTE_AND_COMMIT_MS;
+            assert!(election_ms <= u64::from(lease_ttl_ms - kill_budget_ms - heartbeat_ms));
+        }
+    }
+
+    #[test]
+    fn every_profile_can_connect_and_call_at_its_documented_round_trip() {
+        let limits_ms = Timing::PROFILES.map(|(_, timing)| timing.max_round_trip().as_millis());
+        assert_eq!(limits_ms, [7, 18, 75, 75, 187, 187]);
+        for (name, timing) in Timing::PROFILES {
+            assert!(timing.connect_timeout() > 2 * timing.max_round_trip(), "{name}");
+            assert!(timing.call_timeout() > 3 * timing.max_round_trip() + ANSWER_TIME, "{name}");
+        }
     }
 
     #[test]

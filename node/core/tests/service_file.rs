@@ -169,6 +169,7 @@ fn every_key_is_read() {
             prefer: vec![Preference { label: one_of("zone", &["a"]), weight: 50 }],
             spread: Some("zone".to_owned()),
             max_per_node: None,
+            portable_data: Vec::new(),
             with: vec![service("orders-cache")],
             apart: vec![service("reports-db")],
             after: vec![service("storage")],

@@ -24,8 +24,8 @@ fn is_there(path: &HostPath, mounts: &str) -> bool {
         HostPath::Exists(path) => Path::new(path).exists(),
         HostPath::Unit(name) => load::find(name).is_ok(),
         HostPath::FreeUnit(name) => !claim::is_claimed(name),
-        // Agents ask the engine, not the guard.
-        HostPath::Image(_) => false,
+        // Agents never ask the guard about these.
+        HostPath::Image(_) | HostPath::TimedOut(_) => false,
         HostPath::Vip(probe) => !GatewayProbe::finds_silence(probe),
         HostPath::Mounted(path) => {
             let Ok(path) = fs::canonicalize(path) else { return false };

@@ -11,6 +11,7 @@ pub mod balancer;
 mod calls;
 mod draining;
 pub mod files;
+mod guard_lock;
 pub mod health;
 mod images;
 mod instance;
@@ -187,7 +188,8 @@ fn session_keeper(
     submit: &Arc<dyn Submit>,
 ) -> SessionKeeper {
     let (guard, state, view, submit) = (guard.clone(), state.clone(), view.clone(), Arc::clone(submit));
-    SessionKeeper { node: options.node, guard, state, view, submit }
+    let lock = guard_lock::GuardLock::in_directory(&options.data_dir);
+    SessionKeeper { node: options.node, guard, lock, state, view, submit }
 }
 
 fn driver(options: &Options, guard: GuardLink) -> UnderGuard {
@@ -260,7 +262,7 @@ impl AgentHandle {
         self.watchdog.borrow().clone()
     }
 
-    /// Returns those of the directories that contain files or do not respond. The guard checks, because the agent has no
+    /// Returns those of the directories that are known to contain files. The guard checks, because the agent has no
     /// permission to read other users' directories.
     ///
     /// # Errors

@@ -86,6 +86,9 @@ pub enum LookError {
     /// The host does not have what it needs.
     #[error("it {0}")]
     Missing(HostPath),
+    /// The check of this path or unit has no result yet.
+    #[error("the check of {0} timed out")]
+    TimedOut(String),
     /// It can't look yet.
     #[error(
         "the guard is an older version that cannot probe paths; upgrade it in place: systemctl reload muster-guard"

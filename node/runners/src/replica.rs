@@ -4,8 +4,10 @@
 pub mod backend;
 pub mod channel;
 pub mod data_dir;
+mod disk;
 pub mod postgres;
 pub mod process;
+mod process_tree;
 pub mod role;
 mod supervisor;
 
@@ -72,7 +74,8 @@ pub fn run() -> Result<(), Error> {
         .map_err(|error| Error::Fatal(format!("{CONFIG_VARIABLE}: {error}")))?;
     let config: Config =
         serde_json::from_str(&text).map_err(|error| Error::Fatal(format!("{CONFIG_VARIABLE}: {error}")))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // This thread runs the supervisor, whose file operations block if the disk hangs. The worker then still serves the agent.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Error::Fatal(format!("cannot start: {error}")))?;
     let result = runtime.block_on(async {
         match &config.database {

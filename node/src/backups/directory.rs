@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_api::backup::volatility;
 use muster_api::subprocess::Threads;
 use muster_backup::{IfExists, final_name_of_partial};
 
@@ -28,8 +29,17 @@ pub(super) async fn store(threads: &mut Threads, job: Job) -> Result<Option<Stri
     threads.run(&destination, TIME_LIMIT, move || job.run()).await?
 }
 
+/// Returns the reason if the backups in `directory` do not last.
+pub(super) async fn examine(threads: &mut Threads, directory: &str) -> Option<String> {
+    let path = PathBuf::from(directory);
+    threads.run(directory, TIME_LIMIT, move || volatility(&path)).await.ok().flatten()
+}
+
 impl Job {
     fn run(&self) -> Result<Option<String>, String> {
+        if let Some(why) = volatility(&self.directory) {
+            return Err(why);
+        }
         let directory = self.directory.display();
         // The directory is not created: if its file system is not mounted, backups would go to the wrong disk unnoticed.
         let stored = muster_backup::store(&self.directory.join(&self.name), &self.file, IfExists::Fail);
@@ -94,7 +104,8 @@ mod tests {
 
     #[test]
     fn retention_goes_by_revision_and_removes_only_own_backups() {
-        let directory = tempfile::tempdir().unwrap();
+        // The system's temporary directory may be in memory, where backups are refused.
+        let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let names = BackupNames::new("a/b", 1);
         let own = |time, revision| names.name(Timestamp(time), Revision(revision));
         assert_eq!(own(1000, 7), format!("muster-a_b-{:032x}-19700101T000001Z-7.age", 1));
@@ -121,5 +132,14 @@ mod tests {
         assert_eq!(listed(), expected);
         assert!(Job { keep: 1, ..job }.run().is_err(), "the name exists");
         assert_eq!(listed(), expected, "a failed backup removes nothing");
+    }
+
+    #[test]
+    fn no_backup_is_written_to_memory() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (names, name) = (BackupNames::new("a", 1), "backup.age".to_owned());
+        let job = Job { directory: directory.path().to_owned(), names, name, keep: 1, file: Vec::new() };
+        assert!(job.run().unwrap_err().contains("in memory"));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -11,11 +11,14 @@ use std::time::Duration;
 use muster_balancer::control::Client;
 use muster_balancer::report::Report;
 use muster_balancer::table::{Table, Version};
+use muster_base::clock;
 use muster_core::id::TaskName;
 use tokio::time::Instant;
 
 /// The interval at which reports are read.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two confirmations of the table.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process counts as hung after this long without a response, and this many attempts. The count protects a process whose
 /// whole host was paused.
@@ -30,6 +33,8 @@ pub(super) struct Goal {
     pub table: Arc<Table>,
     /// Whether a process should listen.
     pub is_needed: bool,
+    /// Until when the state of this table counts as current.
+    pub current_until: Option<Instant>,
 }
 
 pub(super) struct Process {
@@ -39,6 +44,7 @@ pub(super) struct Process {
     /// The latest report; `None` while it does not respond.
     pub report: Option<Report>,
     report_due: Instant,
+    confirmation_due: Instant,
     /// The table that it has acknowledged to this agent.
     table: Option<Arc<Table>>,
     /// The start of its silence, and the attempts since then.
@@ -55,6 +61,7 @@ impl Process {
             client: None,
             report: None,
             report_due: now,
+            confirmation_due: now,
             table: None,
             silence: None,
             error: None,
@@ -117,6 +124,15 @@ impl Process {
         }
     }
 
+    /// Tells the process that its table is current, if it is.
+    fn confirm(&mut self, goal: &Goal) {
+        let now = clock::monotonic();
+        if self.has(&goal.table) && now >= self.confirmation_due && goal.current_until > Some(now) {
+            self.call(Client::confirm_table);
+            self.confirmation_due = now + CONFIRM_INTERVAL;
+        }
+    }
+
     fn retire(&mut self) {
         if self.is_active() && self.call(|client| client.retire(RETIRE_LIMIT)).is_some() {
             tracing::info!(pid = self.pid, "a load balancer process retires after its open connections");
@@ -164,6 +180,10 @@ impl Processes {
             self.all.insert(task, own);
         }
         self.all.values_mut().for_each(|process| process.send(goal));
+        // A predecessor may not know the request, and accepts no connections.
+        if let Some(own) = self.own().cloned().and_then(|task| self.all.get_mut(&task)) {
+            own.confirm(goal);
+        }
     }
 
     /// Whether a process has a table that is newer than this agent's state.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 use muster_balancer::table::{Admission, Backend, Port, Table};
+use muster_base::routing::ROUTE_VALIDITY;
 use muster_config::Config;
 use muster_core::id::ServiceName;
 use muster_core::spec::{Mode, PortSpec, ServedBy};
@@ -113,6 +114,7 @@ impl Tables {
             listen: self.listen.clone(),
             connect_timeout_ms: (lease_ms(state) / 4).max(MIN_CONNECT_TIMEOUT_MS),
             wait_ms: lease_ms(state).saturating_mul(2).max(MIN_WAIT_MS),
+            validity_ms: u32::try_from(ROUTE_VALIDITY.as_millis()).ok(),
             sessions: state.sessions.keys().map(|session| session.0).collect(),
             ports,
         }

@@ -27,6 +27,9 @@ use muster_storage::seed::Seed;
 
 /// How long one agent may take to answer; joining needs a quorum's commit.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an agent's host may take to accept the connection. The cluster's timing is not known yet, so this allows for a
+/// distant site and one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No line with a token is longer.
 const MAX_TOKEN_LINE: u64 = 4096;
@@ -203,6 +206,7 @@ where
     for agent in agents {
         let why = match settings(agent) {
             Ok(settings) => {
+                let settings = settings.connect_timeout(CONNECT_TIMEOUT);
                 let channel = muster_tls::channel(&settings, SecureConnector::pinned(pinned, agent));
                 match tokio::time::timeout(ASK_TIMEOUT, call(JoiningClient::new(channel))).await {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),

@@ -227,7 +227,12 @@ impl Job {
     }
 
     async fn verify_off(&self) -> Result<(), Failure> {
-        match evidence::observe(&self.handles, self.node, self.attempt.session).await {
+        let observation = if self.attempt.purpose == FencePurpose::Confirm {
+            evidence::observe_confirmed(&self.handles, self.node, self.attempt.session).await
+        } else {
+            evidence::observe(&self.handles, self.node, self.attempt.session).await
+        };
+        match observation {
             Observation::Silent => Ok(()),
             Observation::Heartbeat => Err(Failure::Refuted("the host still sends heartbeats")),
             Observation::AgentAnswers => Err(Failure::Refuted("the host's agent still answers")),

@@ -9,7 +9,7 @@ use muster_base::clock;
 use muster_cluster::peers::sender;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::state::State;
-use muster_core::state::session::Session;
+use muster_core::state::session::{Contact, Session};
 use muster_proto::v1;
 use tokio::time::{sleep, timeout};
 
@@ -58,6 +58,25 @@ pub(super) async fn observe(handles: &Handles, node: NodeId, session: Option<Ses
     }
 }
 
+/// Observes a host that an administrator says is off or was reset. An agent that has reported another guard is expected to
+/// answer, so only heartbeats refute the statement then (R26).
+pub(super) async fn observe_confirmed(
+    handles: &Handles,
+    node: NodeId,
+    session: Option<SessionId>,
+) -> Observation {
+    let has_restarted =
+        |id: &SessionId| handles.published.state.borrow().sessions.get(id).is_some_and(is_restarted);
+    match session.filter(has_restarted) {
+        Some(session) => listen(handles, session).await,
+        None => observe(handles, node, session).await,
+    }
+}
+
+fn is_restarted(session: &Session) -> bool {
+    session.contact == Contact::Restarted
+}
+
 /// Finds out whether the voters receive heartbeats of a session.
 pub(super) async fn listen(handles: &Handles, id: SessionId) -> Observation {
     let give_up = clock::monotonic() + EVIDENCE_TIMEOUT;
@@ -103,10 +122,15 @@ fn silent_voters(session: SessionId, before: &Samples, after: &Samples) -> Optio
 }
 
 /// Asks the other voters about the session, and for comparison about their own sessions.
+///
+/// After a power cut no session may have heartbeats. The sessions of restarted hosts are therefore not used for comparison,
+/// and need none. Such a host is also asked itself, because the majority may depend on it.
 async fn sample(handles: &Handles, state: &State, session: &Session) -> Samples {
+    let has_restarted = is_restarted(session);
     let voters: Vec<NodeId> =
-        state.membership.voters().into_iter().filter(|id| *id != session.node).collect();
-    let sessions = voters.iter().filter_map(|voter| state.session_of(*voter)).chain([session]);
+        state.membership.voters().into_iter().filter(|id| has_restarted || *id != session.node).collect();
+    let others = voters.iter().filter_map(|voter| state.session_of(*voter));
+    let sessions = others.filter(|other| !has_restarted && !is_restarted(other)).chain([session]);
     let request = v1::LeaseAgesRequest {
         sender: Some(sender(state, handles.me)),
         sessions: sessions.map(|session| session.id.0).collect(),

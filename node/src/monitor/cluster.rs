@@ -132,6 +132,7 @@ fn without_failover_target(state: &State, now: Timestamp) -> Vec<Problem> {
     // A run is on its node only briefly, and each change of a problem is a log entry.
     let services: BTreeMap<_, _> = unplaced
         .filter(|item| state.job(&item.service).is_none())
+        .filter(|item| !state.services.get(&item.service).is_some_and(|it| state.is_pinned_to_data(&it.spec)))
         .filter_map(|item| Some((&item.service, item.node.as_ref().filter(|node| is_up(node.as_str()))?)))
         .collect();
     let problem = |(service, node)| {

@@ -5,25 +5,32 @@ use muster_core::problem::{Problem, kind};
 use muster_core::state::features;
 use muster_guard::protocol::{LeasePhase, LeaseStatus};
 use muster_host::agent::WatchdogState;
+use tokio::sync::watch;
 
 use super::links::LinkProbe;
-use super::witness::WitnessProbe;
-use super::{DownLinks, Findings, Monitor, Probe, TICK, record};
+use super::voter_links::VoterLinkProbe;
+use super::{Findings, LinkReport, Monitor, Probe, TICK, record};
 
 /// The maximum number of unknown instances that are reported individually.
 const MAX_INSTANCES_NAMED: usize = 8;
 
 impl Monitor {
-    pub(super) async fn watch_guard(&self, findings: &Findings, down_links: &DownLinks) {
-        let (mut link_probe, mut witness_probe) = (LinkProbe::default(), WitnessProbe::default());
+    pub(super) async fn watch_guard(&self, findings: &Findings, report: &watch::Sender<LinkReport>) {
+        let (mut link_probe, mut voter_probe) =
+            (LinkProbe::default(), VoterLinkProbe::new(self.raft.heartbeat_ms()));
         loop {
             let (lease, state) = (self.agent.status().await.lease, self.state());
             // Without heartbeats nothing is measured. That is reported as the loss of the node.
             let sends_heartbeats = |lease: &&LeaseStatus| lease.phase == LeasePhase::Valid;
             let links = lease.as_ref().filter(sends_heartbeats).map_or(&[][..], |lease| &lease.links);
             let (down, mut problems) = link_probe.check(&state, self.me, links);
-            down_links.send_replace(down.filter(|_| state.has_features(features::LEVEL_9_LINK_REPORTS)));
-            problems.splice(0..0, witness_probe.check(&state, self.me, links));
+            let slow = voter_probe.check(&state, self.me, links);
+            let stores_slow_voters = state.has_features(features::LEVEL_14_SAFE_OPERATIONS);
+            report.send_replace(LinkReport {
+                down_links: down.filter(|_| state.has_features(features::LEVEL_9_LINK_REPORTS)),
+                slow_voters: slow.keys().copied().filter(|_| stores_slow_voters).collect(),
+            });
+            problems.splice(0..0, slow.into_values());
             record(findings, Probe::Links, problems);
             if let Some(lease) = &lease {
                 let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());

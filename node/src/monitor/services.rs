@@ -9,15 +9,32 @@ use muster_core::state::State;
 use muster_core::state::labels::suits;
 use muster_unit_ocf::unit::claim::{self, Claim};
 
-use super::{Findings, Monitor, Probe, off_thread, programs, record};
+use super::{Findings, Monitor, Probe, TICK, off_thread, programs, record};
 use muster_host::agent::LocalInstance;
 
 /// The interval between two inspections. A changed service spec starts one sooner.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between two inspections.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of paths that are reported individually. One hung file system can affect many.
+const MAX_PATHS_NAMED: usize = 4;
 
 impl Monitor {
+    pub(super) async fn watch_paths(&self, findings: &Findings) {
+        let problem = |path: String| {
+            let message = format!(
+                "the check of {path} on {} timed out, and is being retried; check the host's load and file systems",
+                self.name
+            );
+            Problem::new(kind::NOT_INSPECTED, message)
+        };
+        loop {
+            let paths = self.agent.unresponsive_paths().into_iter().take(MAX_PATHS_NAMED);
+            record(findings, Probe::Paths, paths.map(problem).collect());
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
     async fn hidden_data(&self, state: &State) -> Option<Vec<Problem>> {
         let specs = eligible(state, self.me).into_iter();
         let mounts: Vec<_> =

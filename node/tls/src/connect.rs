@@ -57,20 +57,22 @@ pub struct SecureConnector {
     source: Source,
     address: Arc<str>,
     expected: Expected,
+    /// The limit of the name lookup and the TCP connection, without the TLS handshake.
+    reach_timeout: Duration,
 }
 
 impl SecureConnector {
     /// To HOST:PORT, with credentials.
     #[must_use]
     pub fn new(live: ReloadableCredentials, address: &str, expected: Expected) -> Self {
-        Self { source: Source::Reloadable(live), address: address.into(), expected }
+        Self { source: Source::Reloadable(live), address: address.into(), expected, reach_timeout: LONGEST }
     }
 
     /// To HOST:PORT, knowing a pin only.
     #[must_use]
     pub fn pinned(pinned: &Pinned, address: &str) -> Self {
         let source = Source::Fixed(Arc::clone(&pinned.client));
-        Self { source, address: address.into(), expected: Expected::AnyNode }
+        Self { source, address: address.into(), expected: Expected::AnyNode, reach_timeout: LONGEST }
     }
 
     /// Connects.
@@ -79,8 +81,11 @@ impl SecureConnector {
     /// [`ConnectError`].
     pub async fn connect(&self) -> Result<ClientStream<TcpStream>, ConnectError> {
         let connecting = async {
-            let found = resolve(&self.address).await.map_err(ConnectError::Network)?;
-            let tcp = TcpStream::connect(&*found).await.map_err(ConnectError::Network)?;
+            let reaching = async { TcpStream::connect(&*resolve(&self.address).await?).await };
+            let reached = tokio::time::timeout(self.reach_timeout, reaching).await;
+            let tcp = reached
+                .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
+                .map_err(ConnectError::Network)?;
             tcp.set_nodelay(true).map_err(ConnectError::Network)?;
             if matches!(self.expected, Expected::Node(_)) {
                 setsockopt(&tcp, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MAX_MS)
@@ -186,7 +191,12 @@ impl tower::Service<Uri> for SecureConnector {
 }
 
 /// A lazy channel with an endpoint's settings. The endpoint's own address and scheme are not used.
+///
+/// The endpoint's connect timeout applies only until the peer's kernel has accepted the connection, which it does promptly
+/// even on an overloaded host. A dead host is therefore given up quickly, and a slow one has time for the TLS handshake.
 #[must_use]
 pub fn channel(settings: &Endpoint, connector: SecureConnector) -> Channel {
-    settings.connect_with_connector_lazy(connector)
+    let reach_timeout = settings.get_connect_timeout().unwrap_or(LONGEST);
+    let connector = SecureConnector { reach_timeout, ..connector };
+    settings.clone().connect_timeout(LONGEST).connect_with_connector_lazy(connector)
 }

@@ -135,7 +135,7 @@ pub struct Quorum {
 /// The cluster's timing settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Timing {
-    /// fastest, fast, lan, cloud, wan or custom.
+    /// fastest, fast, lan, cloud, sites, wan or custom.
     pub profile: &'static str,
     /// Interval between a host's heartbeats.
     pub heartbeat_ms: u32,

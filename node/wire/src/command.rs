@@ -194,6 +194,7 @@ fn note_to_proto(node: NodeId, session: SessionId, missing: &BTreeSet<HostPath>,
         systemd_units: missing.free_units,
         missing_images: missing.images,
         unusable_vips: missing.vips,
+        timed_out_paths: missing.timed_out,
     })
 }
 
@@ -374,6 +375,7 @@ fn note_from_proto(note: v1::NotePaths) -> Command {
             free_units: note.systemd_units,
             images: note.missing_images,
             vips: note.unusable_vips,
+            timed_out: note.timed_out_paths,
         }
         .into(),
         looked: Revision(note.looked),

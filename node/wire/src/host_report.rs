@@ -21,6 +21,7 @@ pub(crate) fn to_proto(report: &HostReport) -> Option<v1::HostReport> {
         problems: report.problems.iter().map(problem).collect(),
         links_checked: report.down_links.is_some(),
         down_links: report.down_links.iter().flatten().map(ToString::to_string).collect(),
+        slow_voters: report.slow_voters.iter().map(|id| id.0).collect(),
     })
 }
 
@@ -35,7 +36,8 @@ pub(crate) fn from_proto(report: Option<v1::HostReport>) -> Result<Arc<HostRepor
         |text: &String| text.parse().map_err(|_| DecodeError::Address { field: "host_report.down_links" });
     let down_links =
         report.links_checked.then(|| report.down_links.iter().map(address).collect()).transpose()?;
-    Ok(Arc::new(HostReport { guard_version: report.guard_version, problems, down_links }))
+    let slow_voters = report.slow_voters.into_iter().map(NodeId).collect();
+    Ok(Arc::new(HostReport { guard_version: report.guard_version, problems, down_links, slow_voters }))
 }
 
 pub(crate) fn command_to_proto(node: NodeId, report: &HostReport) -> v1::ReportHost {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::id::{Epoch, MembershipId, Reopens, SessionId};
+use muster_core::id::{Epoch, MembershipId, NodeId, Reopens, SessionId};
 use muster_core::lease::voter::{AgeReport, AgentHeard, GuardReport};
 use muster_core::lease::{LeaseReport, LeaseTiming, PauseWindow, Terms};
 use muster_core::state::pause::{LeaseCommand, Pause};
@@ -27,6 +27,16 @@ pub(crate) fn command_to_proto(command: &LeaseCommand) -> v1::LeaseCommand {
         LeaseCommand::Settle(confirmed) => Change::Settle(v1::SessionEpochs {
             sessions: confirmed.iter().map(|(id, epoch)| entry(*id, *epoch)).collect(),
         }),
+        LeaseCommand::NoteContact { overdue, heard } => Change::NoteContact(v1::NoteContact {
+            overdue: overdue.iter().map(|id| id.0).collect(),
+            heard: heard.iter().map(|id| id.0).collect(),
+        }),
+        LeaseCommand::NoteRestart { node, session, guard_exited } => Change::NoteRestart(v1::NoteRestart {
+            node: node.0,
+            session: session.0,
+            guard_exited: *guard_exited,
+        }),
+        LeaseCommand::AwaitHosts(is_waiting) => Change::AwaitHosts(*is_waiting),
     };
     v1::LeaseCommand { change: Some(change) }
 }
@@ -38,9 +48,19 @@ pub(crate) fn command_from_proto(command: v1::LeaseCommand) -> Result<LeaseComma
         Change::Retime(all) => {
             LeaseCommand::Retime(all.sessions.iter().map(|entry| SessionId(entry.session)).collect())
         }
+        Change::AwaitHosts(is_waiting) => LeaseCommand::AwaitHosts(is_waiting),
         Change::Settle(all) => LeaseCommand::Settle(
             all.sessions.iter().map(|entry| (SessionId(entry.session), Epoch(entry.epoch))).collect(),
         ),
+        Change::NoteContact(note) => LeaseCommand::NoteContact {
+            overdue: note.overdue.into_iter().map(SessionId).collect(),
+            heard: note.heard.into_iter().map(SessionId).collect(),
+        },
+        Change::NoteRestart(note) => LeaseCommand::NoteRestart {
+            node: NodeId(note.node),
+            session: SessionId(note.session),
+            guard_exited: note.guard_exited,
+        },
     })
 }
 

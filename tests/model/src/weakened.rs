@@ -107,6 +107,8 @@ weakened! {
     DeadLinkIsEvidence = "R20", "a dead link closes the session";
     NewKernelBootIsEvidence = "R20", "a new kernel boot under the node's identity closes the session";
     SealedFencedKeptOnDisk = "R20", "the guard keeps a sealed Fenced on disk, where a clone finds it";
+    SameKernelProvesAnExit = "R26", "a new guard in the same kernel boot proves an exit, whichever lock file it holds";
+    SameInodeProvesAnExit = "R26", "a new guard whose lock file has the same inode number proves an exit, in any kernel boot";
     SessionOpensDuringAFence = "R20", "a node opens a session while a fence attempt stands";
     PlugMovedAndHostCutOff = "R20", "the plug was moved after the test and the host is cut off: a limit of the guarantee";
     StorageFenceCloses = "R21", "a storage fence closes the session";

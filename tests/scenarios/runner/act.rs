@@ -6,6 +6,7 @@ use muster_core::command::{Command, DrainOptions, NodeChange, RolloutDecision, S
 use muster_core::id::NodeId;
 use muster_core::scheduler::{self, Budget};
 use muster_core::spec::{Enforcement, HostPath};
+use muster_core::state::pause::LeaseCommand;
 use muster_core::state::slot::InstanceState;
 
 use crate::cluster::{Cluster, service, slot};
@@ -38,6 +39,7 @@ pub fn run(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
         "settle" => settle(cluster),
         "lose" => rest.iter().flat_map(|name| lose(cluster, name)).collect(),
         "agent-gone" | "agent-deaf" | "agent-back" => note_agent(cluster, words),
+        "overdue" | "heard" => note_contact(cluster, words),
         "missing" => {
             note_paths(cluster, &rest[0], rest[1..].iter().cloned().map(HostPath::Mounted).collect())
         }
@@ -162,6 +164,12 @@ fn note_agent(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
             not_replicating: words[0] == "agent-deaf",
         },
     )
+}
+
+fn note_contact(cluster: &mut Cluster, words: &[String]) -> Vec<String> {
+    let session = vec![cluster.state.nodes[&cluster.node(&words[1])].session.expect("a session")];
+    let (overdue, heard) = if words[0] == "heard" { (Vec::new(), session) } else { (session, Vec::new()) };
+    answer(cluster, Command::Lease(LeaseCommand::NoteContact { overdue, heard }))
 }
 
 /// A host's report on an image. `<a>` stands for a digest that repeats the letter.

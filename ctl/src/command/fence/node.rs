@@ -31,9 +31,7 @@ pub async fn fence_node(run: &mut Run, args: FenceNodeArgs) -> Result<Exit, Fail
             "you state that the host of {node} is off, or was reset after it was lost; if that is wrong, its \
              exclusive instances can run twice and corrupt shared data"
         ))?;
-        let (reply, fence) = carry_out(run, request(node, FencePurpose::Confirm, None), None).await?;
-        require_success(&fence, "")?;
-        pb::ActReply { message: format!("the fence of {node} is confirmed; {}", effects(&fence)), ..reply }
+        confirm_off(run, node).await?
     } else if args.test {
         test(run, &args, choose(&list, node, args.device.as_deref())?).await?
     } else {
@@ -46,6 +44,13 @@ pub async fn fence_node(run: &mut Run, args: FenceNodeArgs) -> Result<Exit, Fail
     };
     reply.warnings.extend(still_held(run, node).await);
     run.acted(reply, node, "").map(|()| Exit::Done)
+}
+
+/// States that the host of a node is off, and waits until the voters have found it silent. It needs the role admin.
+pub(super) async fn confirm_off(run: &mut Run, node: &str) -> Result<pb::ActReply, Failure> {
+    let (reply, fence) = carry_out(run, request(node, FencePurpose::Confirm, None), None).await?;
+    require_success(&fence, "")?;
+    Ok(pb::ActReply { message: format!("the fence of {node} is confirmed; {}", effects(&fence)), ..reply })
 }
 
 /// Switches a node's power or storage access on, and waits for the result.

@@ -257,6 +257,10 @@ fn error_schema() -> Value {
             "code": { "type": "string", "pattern": "^MU[0-9]{4}$", "description": "The stable error code." },
             "message": { "type": "string", "description": "The object and the cause." },
             "hint": { "type": ["string", "null"], "description": "The remedy." },
+            "outcome": {
+                "enum": ["unknown", "applied"],
+                "description": "Present if a write may have been applied, or was applied before a later step failed.",
+            },
         },
     });
     let result = json!({ "description": "The output of the command before it failed, if any." });

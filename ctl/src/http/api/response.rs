@@ -30,6 +30,7 @@ pub(super) fn of(route: &Route, output: execute::Output, admitted: Admitted) -> 
             code: "MU9008".to_owned(),
             message: format!("'{}' failed for at least one target", route.command),
             hint: Some("the field 'result' gives the cause".to_owned()),
+            outcome: None,
         }),
         Err(failure) => Some(failure.into()),
     };

@@ -73,6 +73,7 @@ pub fn invalid_code(hint: &str) -> ApiFailure {
         code: refusal.code().to_owned(),
         message: refusal.to_string(),
         hint: Some(hint.to_owned()),
+        outcome: None,
     }
 }
 

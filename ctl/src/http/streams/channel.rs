@@ -122,12 +122,19 @@ pub(super) fn unauthenticated(message: &str) -> ApiFailure {
         code: "MU2042".to_owned(),
         message: message.to_owned(),
         hint,
+        outcome: None,
     }
 }
 
 fn too_many_streams(message: String) -> ApiFailure {
     let hint = Some("close other streams or dashboards, or use another agent".to_owned());
-    ApiFailure { status: StatusCode::TOO_MANY_REQUESTS, code: "MU2009".to_owned(), message, hint }
+    ApiFailure {
+        status: StatusCode::TOO_MANY_REQUESTS,
+        code: "MU2009".to_owned(),
+        message,
+        hint,
+        outcome: None,
+    }
 }
 
 fn ended(message: String) -> Failure {

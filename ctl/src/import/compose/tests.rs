@@ -9,7 +9,7 @@ use proptest::test_runner::RngSeed;
 
 fn import(text: &str) -> (String, Vec<ServiceSpec>) {
     let printed =
-        super::import("compose.yaml", text, Path::new("/nonexistent/shop")).unwrap().text().unwrap();
+        super::import("compose.yaml", text, Path::new("/nonexistent/shop"), "n1").unwrap().text().unwrap();
     let services = crate::file::parse("import.toml", &printed).unwrap_or_else(|e| panic!("{e}\n{printed}"));
     (printed, services.into_iter().map(|service| service.spec).collect())
 }
@@ -105,7 +105,7 @@ proptest! {
     #[test]
     fn any_project_gives_a_valid_file_or_says_why_not(a in yaml(), b in yaml(), volumes in yaml()) {
         let text = format!("services: {{a: {a}, b: {b}}}\nvolumes: {volumes}\n");
-        if let Ok(imported) = super::import("compose.yaml", &text, Path::new("/nonexistent/shop")) {
+        if let Ok(imported) = super::import("compose.yaml", &text, Path::new("/nonexistent/shop"), "n1") {
             let printed = imported.text().unwrap();
             let is_valid = crate::file::parse("import.toml", &printed).is_ok();
             prop_assert!(is_valid || printed.contains("will reject"), "{printed}");

@@ -95,7 +95,7 @@ impl Cluster for Service {
     }
 
     async fn get_fencing(&self, _: Request<pb::GetFencingRequest>) -> Reply<pb::FencingView> {
-        Err(Status::unimplemented(""))
+        Ok(tonic::Response::new(pb::FencingView { holds: self.scene()?.holds.clone(), ..Default::default() }))
     }
 
     async fn put_fence_device(&self, _: Request<pb::PutFenceDeviceRequest>) -> Reply<pb::ActReply> {

@@ -37,27 +37,37 @@ impl Cluster for Adapter {
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> GrpcResult<v1::ApplyReply> {
-        respond(self.0.apply(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.apply(&context_of(&request), request.into_inner()).await))
     }
 
     async fn act_on_service(&self, request: Request<v1::ActOnServiceRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.act_on_service(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.act_on_service(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn annotate(&self, request: Request<v1::AnnotateRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.annotate(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.annotate(&context_of(&request), request.into_inner()).await))
     }
 
     async fn r#move(&self, request: Request<v1::MoveRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.move_instance(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.move_instance(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn act_on_node(&self, request: Request<v1::ActOnNodeRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.act_on_node(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.act_on_node(&context_of(&request), request.into_inner()).await))
     }
 
     async fn drain(&self, request: Request<v1::DrainRequest>) -> GrpcResult<v1::PlanReply> {
-        respond(self.0.drain(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.drain(&context_of(&request), request.into_inner()).await))
     }
 
     async fn create_token(
@@ -68,7 +78,10 @@ impl Cluster for Adapter {
     }
 
     async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.revoke_token(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.revoke_token(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn transfer_leader(&self, request: Request<v1::HandOverRequest>) -> GrpcResult<v1::ActReply> {
@@ -76,23 +89,28 @@ impl Cluster for Adapter {
     }
 
     async fn set_timing(&self, request: Request<v1::SetTimingRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.set_timing(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.set_timing(&context_of(&request), request.into_inner()).await))
     }
 
     async fn set_voters(&self, request: Request<v1::SetVotersRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.set_voters(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.set_voters(&context_of(&request), request.into_inner()).await))
     }
 
     async fn pin_vote(&self, request: Request<v1::PinVoteRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.pin_vote(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.pin_vote(&context_of(&request), request.into_inner()).await))
     }
 
     async fn pause(&self, request: Request<v1::PauseRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.pause(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.pause(&context_of(&request), request.into_inner()).await))
     }
 
     async fn resume(&self, request: Request<v1::ResumeRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.resume(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.resume(&context_of(&request), request.into_inner()).await))
     }
 
     async fn get_backups(&self, request: Request<v1::GetBackupsRequest>) -> GrpcResult<v1::BackupsView> {
@@ -103,11 +121,20 @@ impl Cluster for Adapter {
         &self,
         request: Request<v1::SetBackupScheduleRequest>,
     ) -> GrpcResult<v1::ActReply> {
-        respond(self.0.set_backup_schedule(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(
+                id,
+                self.0.set_backup_schedule(&context_of(&request), request.into_inner()).await,
+            ),
+        )
     }
 
     async fn record_backup(&self, request: Request<v1::RecordBackupRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.record_backup(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.record_backup(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn get_restore(&self, request: Request<v1::GetRestoreRequest>) -> GrpcResult<v1::RestoreView> {
@@ -115,7 +142,10 @@ impl Cluster for Adapter {
     }
 
     async fn finish_restore(&self, request: Request<v1::FinishRestoreRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.finish_restore(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.finish_restore(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn list_recoveries(
@@ -134,7 +164,8 @@ impl Cluster for Adapter {
     }
 
     async fn act_on_job(&self, request: Request<v1::ActOnJobRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.act_on_job(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.act_on_job(&context_of(&request), request.into_inner()).await))
     }
 
     async fn get_fencing(&self, request: Request<v1::GetFencingRequest>) -> GrpcResult<v1::FencingView> {
@@ -145,14 +176,24 @@ impl Cluster for Adapter {
         &self,
         request: Request<v1::PutFenceDeviceRequest>,
     ) -> GrpcResult<v1::ActReply> {
-        respond(self.0.put_fence_device(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0
+                .or_recorded(id, self.0.put_fence_device(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn remove_fence_device(
         &self,
         request: Request<v1::RemoveFenceDeviceRequest>,
     ) -> GrpcResult<v1::ActReply> {
-        respond(self.0.remove_fence_device(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(
+                id,
+                self.0.remove_fence_device(&context_of(&request), request.into_inner()).await,
+            ),
+        )
     }
 
     async fn create_bearer_token(
@@ -173,7 +214,13 @@ impl Cluster for Adapter {
         &self,
         request: Request<v1::RevokeBearerTokenRequest>,
     ) -> GrpcResult<v1::ActReply> {
-        respond(self.0.revoke_bearer_token(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(
+                id,
+                self.0.revoke_bearer_token(&context_of(&request), request.into_inner()).await,
+            ),
+        )
     }
 
     async fn create_login(
@@ -192,11 +239,13 @@ impl Cluster for Adapter {
     }
 
     async fn put_hook(&self, request: Request<v1::PutHookRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.put_hook(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.put_hook(&context_of(&request), request.into_inner()).await))
     }
 
     async fn remove_hook(&self, request: Request<v1::RemoveHookRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.remove_hook(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.remove_hook(&context_of(&request), request.into_inner()).await))
     }
 
     async fn test_hook(&self, request: Request<v1::TestHookRequest>) -> GrpcResult<v1::TestHookReply> {
@@ -204,7 +253,8 @@ impl Cluster for Adapter {
     }
 
     async fn fence_node(&self, request: Request<v1::FenceNodeRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.fence_node(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.fence_node(&context_of(&request), request.into_inner()).await))
     }
 
     async fn save_snapshot(
@@ -233,14 +283,21 @@ impl Cluster for Adapter {
     }
 
     async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.remove_user(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(self.0.or_recorded(id, self.0.remove_user(&context_of(&request), request.into_inner()).await))
     }
 
     async fn revoke_certificates(
         &self,
         request: Request<v1::RevokeCertificatesRequest>,
     ) -> GrpcResult<v1::ActReply> {
-        respond(self.0.revoke_certificates(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(
+                id,
+                self.0.revoke_certificates(&context_of(&request), request.into_inner()).await,
+            ),
+        )
     }
 
     async fn rotate_authority(
@@ -262,7 +319,10 @@ impl Cluster for Adapter {
     }
 
     async fn remove_secret(&self, request: Request<v1::RemoveSecretRequest>) -> GrpcResult<v1::ActReply> {
-        respond(self.0.remove_secret(&context_of(&request), request.into_inner()).await)
+        let id = request.get_ref().request;
+        respond(
+            self.0.or_recorded(id, self.0.remove_secret(&context_of(&request), request.into_inner()).await),
+        )
     }
 
     async fn rotate_secret_key(

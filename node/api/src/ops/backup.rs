@@ -3,7 +3,9 @@
 mod condition;
 mod create;
 mod save;
+mod volatile;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,10 +25,13 @@ use muster_proto::v1;
 pub(super) use self::condition::problems;
 pub use self::condition::{FIRST_RETRY, next_due};
 pub use self::create::{Created, create};
+pub use self::volatile::volatility;
 use super::call_summary::Summarize;
 use super::forward::CallKind;
 use super::{CallContext, OpResult, Operations, convert};
 
+/// How long the examination of a backup directory may delay a new schedule. After that, the first backup examines it.
+const DIRECTORY_CHECK_LIMIT: Duration = Duration::from_secs(2);
 /// The longest interval between scheduled backups.
 const MAX_INTERVAL: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The length of a SHA-256 checksum in hexadecimal.
@@ -58,6 +63,9 @@ impl Operations {
         }
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             let schedule = request.schedule.map(|wire| self.checked_schedule(&state, wire)).transpose()?;
+            if let Some(BackupDestination::Directory(path)) = schedule.as_ref().map(|it| &it.destination) {
+                self.check_is_persistent(path).await?;
+            }
             let (done, unchanged) = match &schedule {
                 Some(schedule) => (
                     format!("backups are scheduled every {}", span(schedule.every)),
@@ -101,6 +109,18 @@ impl Operations {
         let leader = self.handles.leader_view.leader().filter(|leader| *leader != self.handles.me);
         let leader = leader.and_then(|leader| state.nodes.get(&leader));
         leader.is_some_and(|node| node.description.features.1 < features::LEVEL_9_BACKUPS)
+    }
+
+    /// Refuses a directory whose backups would be deleted. Each leader also examines its own view before it writes a backup.
+    async fn check_is_persistent(&self, path: &str) -> Result<(), Refusal> {
+        let directory = PathBuf::from(path);
+        let mut threads = self.backup_threads.lock().await;
+        match threads.run(path, DIRECTORY_CHECK_LIMIT, move || volatility(&directory)).await {
+            Ok(Some(why)) if path.starts_with('/') => {
+                Err(Refusal::InvalidSetting { object: "backup schedule", why })
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Fills in the recipients, and checks what `apply` cannot.

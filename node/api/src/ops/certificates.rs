@@ -249,14 +249,18 @@ impl Operations {
         state: &State,
         request: v1::RotateAuthorityRequest,
     ) -> Result<v1::RotateAuthorityReply, ApiError> {
-        let command = if request.finish {
-            Command::RetireAuthority { forced: request.force }
-        } else if state.authorities.len() > 1 {
-            return Err(Refusal::RotationUnderWay.into());
+        let reply = if let Some(reply) = super::retry::recorded(state, request.request)? {
+            reply
         } else {
-            Command::AddAuthority(next_authority(state, self.handles.proposer.now(state))?)
+            let command = if request.finish {
+                Command::RetireAuthority { forced: request.force }
+            } else if state.authorities.len() > 1 {
+                return Err(Refusal::RotationUnderWay.into());
+            } else {
+                Command::AddAuthority(next_authority(state, self.handles.proposer.now(state))?)
+            };
+            self.submit(context, convert::request_id(request.request), command).await?
         };
-        let reply = self.submit(context, convert::request_id(request.request), command).await?;
         let (old, message) = if request.finish {
             (Vec::new(), "the old CA is no longer trusted")
         } else {

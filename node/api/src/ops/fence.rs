@@ -14,6 +14,7 @@ use muster_core::id::SessionId;
 use muster_core::refusal::Refusal;
 use muster_core::state::fence::{DeviceKind, FenceCommand, FencePurpose};
 use muster_core::state::node::Node;
+use muster_core::state::session::Contact;
 use muster_core::state::{State, features};
 use muster_proto::v1;
 
@@ -137,8 +138,9 @@ impl Operations {
         let session = state.session_of(node.id)?;
         let ttl = Duration::from_millis(u64::from(session.current_terms().timing.ttl_ms));
         let age = self.handles.healths.borrow().get(&session.id).and_then(|health| health.lease_age);
-        let has_returned =
-            age.is_some_and(|age| age < ttl) && state.fencing.holds.values().any(|hold| hold.node == node.id);
+        let has_returned = session.contact != Contact::Restarted
+            && age.is_some_and(|age| age < ttl)
+            && state.fencing.holds.values().any(|hold| hold.node == node.id);
         (purpose != FencePurpose::Confirm || !has_returned).then_some(session.id)
     }
 }

@@ -85,6 +85,9 @@ impl Operations {
                 JobCommand::Rewind(time.map_err(|why| Refusal::Job { service: name.clone(), why })?)
             }
         };
+        if let Some(reply) = super::retry::recorded(&state, request.request)? {
+            return Ok(act_reply(&reply, describe(&name, command, reply.revision, reply.changed)));
+        }
         let spec = state.services.get(&name).and_then(|service| service.spec.job.as_ref());
         if matches!(command, JobCommand::Rewind(_)) && spec.is_some_and(|job| job.schedule.is_none()) {
             let why = format!("the job has no schedule; start a run with 'musterctl job run {name}'");

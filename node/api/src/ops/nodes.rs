@@ -12,7 +12,8 @@ use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act;
 
 use super::forward::CallKind;
-use super::{CallContext, OpResult, Operations, convert, plans};
+use super::submit::act_reply;
+use super::{CallContext, OpResult, Operations, convert, plans, retry};
 use muster_auth::api_error::ApiError;
 use muster_base::clock;
 use muster_cluster::raft::TransferError;
@@ -45,6 +46,12 @@ impl Operations {
         state: &State,
         request: v1::ActOnNodeRequest,
     ) -> Result<v1::ActReply, ApiError> {
+        // The name may now belong to a node that has joined since, which must not be taken out of the control plane.
+        if request.act == Some(Act::Remove(true))
+            && let Some(reply) = retry::recorded(state, request.request)?
+        {
+            return Ok(act_reply(&reply, format!("node {} was removed", request.node)));
+        }
         let node = convert::node(state, &request.node)?;
         context.check_may_touch(state, node.id)?;
         let name = node.name.clone();
@@ -140,7 +147,7 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
-            self.transfer_leader_on_leader(&state, &request).await
+            self.transfer_leader_on_leader(context, &state, &request).await
         })
         .await
     }
@@ -148,6 +155,7 @@ impl Operations {
     /// Hands the leadership over and waits until somebody else has it.
     async fn transfer_leader_on_leader(
         &self,
+        context: &CallContext,
         state: &State,
         request: &v1::HandOverRequest,
     ) -> Result<v1::ActReply, ApiError> {
@@ -167,6 +175,7 @@ impl Operations {
             }
             Err(error) => return Err(ApiError::Internal(error.to_string())),
         }
+        context.note.set_may_be_applied(true);
         let handed_over = async {
             let mut now = leadership.now();
             while now.leader.is_none_or(|leader| leader == me.0) {

@@ -153,7 +153,9 @@ fn simulate(
         let names: Vec<String> = lost.iter().map(|node| state.name_of(*node)).collect();
         jobs::explain_lost_runs(state, &names, &mut items);
         let keeps_quorum = scheduler::keeps_quorum(state, &lost);
-        let answer = reply(state, &items, losing(&names, &items, keeps_quorum, budget), budget);
+        let summary = losing_to_slow_links(state, &names, keeps_quorum)
+            .unwrap_or_else(|| losing(&names, &items, keeps_quorum, budget));
+        let answer = reply(state, &items, summary, budget);
         return Ok(v1::PlanReply { quorum_lost: !keeps_quorum, ..answer });
     }
     if !lost.is_empty() {
@@ -174,7 +176,8 @@ fn simulate(
         (0, _) => "no case could be simulated".to_owned(),
         (tried, complete) => {
             let which = if complete { "all" } else { "the first" };
-            let loss = losing(&worst.lost, &worst.items, worst.keeps_quorum, budget);
+            let loss = losing_to_slow_links(state, &worst.lost, worst.keeps_quorum)
+                .unwrap_or_else(|| losing(&worst.lost, &worst.items, worst.keeps_quorum, budget));
             format!("the worst of {which} {tried} cases: {loss}")
         }
     };
@@ -183,6 +186,18 @@ fn simulate(
         answer.incomplete = format!("there are more than {} cases", worst.tried);
     }
     Ok(v1::PlanReply { quorum_lost: !worst.keeps_quorum, ..answer })
+}
+
+/// The summary of a loss that leaves a majority of the voters but no quorum.
+fn losing_to_slow_links(state: &State, names: &[String], keeps_quorum: bool) -> Option<String> {
+    let lost: Vec<_> = names.iter().filter_map(|name| Some(state.node_named(name)?.id)).collect();
+    (!keeps_quorum && scheduler::keeps_majority(state, &lost)).then(|| {
+        format!(
+            "losing {}: the quorum may be lost, because a link between the remaining voters is too slow for the timing; \
+             'musterctl check' shows the link and the remedy",
+            names.join(", ")
+        )
+    })
 }
 
 fn losing(names: &[String], items: &[Item], keeps_quorum: bool, budget: &Budget<'_>) -> String {

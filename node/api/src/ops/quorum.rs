@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use muster_core::control_plane::is_link_slow;
 use muster_core::id::{MembershipId, NodeId};
 use muster_core::lease::membership::majority_of;
 use muster_core::state::State;
@@ -12,8 +13,8 @@ use super::Operations;
 use muster_auth::api_error::ApiError;
 use muster_base::clock;
 
-/// How long a voter may take to show that it is there, and how long that is news.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long the result of a probe is reused.
+const PROBE_VALID: Duration = Duration::from_millis(400);
 
 /// What was found last.
 pub(super) struct VoterProbe {
@@ -24,7 +25,7 @@ pub(super) struct VoterProbe {
 
 impl VoterProbe {
     fn is_fresh(&self, membership: MembershipId, now: Instant) -> bool {
-        self.membership == membership && now < self.at + PROBE_TIMEOUT
+        self.membership == membership && now < self.at + PROBE_VALID
     }
 }
 
@@ -65,10 +66,11 @@ impl Operations {
     }
 
     async fn probe_voters(&self, state: &State) -> Vec<NodeId> {
-        let me = self.handles.me;
-        let probes = state.membership.voters().into_iter().map(|voter| async move {
-            (voter == me || self.responds(voter, PROBE_TIMEOUT).await).then_some(voter)
-        });
+        let (me, limit) = (self.handles.me, self.handles.peers.call_timeout());
+        let probes =
+            state.membership.voters().into_iter().map(|voter| async move {
+                (voter == me || self.responds(voter, limit).await).then_some(voter)
+            });
         join_all(probes).await.into_iter().flatten().collect()
     }
 }
@@ -83,6 +85,15 @@ pub(super) fn margin(state: &State, alive: impl Fn(NodeId) -> bool) -> i32 {
         if up >= needed { difference(up, needed) } else { -difference(needed, up) }
     };
     state.membership.configs.iter().map(of).min().unwrap_or_default()
+}
+
+/// The [`margin`] that remains when any voter may become the leader, and can then count only on its fast links. Slow links
+/// do not make it negative, because the current leader may not depend on them.
+pub(super) fn margin_over_fast_links(state: &State, alive: impl Fn(NodeId) -> bool) -> i32 {
+    let as_leader =
+        |leader| margin(state, |voter| alive(voter) && !is_link_slow(state, leader, voter)).max(0);
+    let leaders = state.membership.voters().into_iter().filter(|voter| alive(*voter));
+    leaders.map(as_leader).fold(margin(state, &alive), i32::min)
 }
 
 #[cfg(test)]

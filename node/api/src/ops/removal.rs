@@ -47,7 +47,11 @@ impl Operations {
             }
             let facts = self.facts(&state);
             let raft = &self.handles.raft;
-            let changed = match removal_step(&state, &facts, id) {
+            let step = removal_step(&state, &facts, id);
+            if matches!(step, Some(MembershipChange::SetVoters(_) | MembershipChange::RemoveStandby(_))) {
+                context.note.set_may_be_applied(true);
+            }
+            let changed = match step {
                 Some(MembershipChange::SetVoters(voters)) => {
                     raft.change_voters(voters.into_iter().map(|voter| voter.0).collect()).await
                 }
@@ -79,6 +83,7 @@ impl Operations {
         let state = self.state();
         let node = state.nodes.get(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         check_not_last(&state, node)?;
+        state.check_no_holds(node)?;
         // Guards adopt the voters within a heartbeat, long before the removal.
         let facts = Facts { guards_adopted: true, ..self.facts(&state) };
         let is_member = state.membership.contains(id) || state.standbys.contains(&id);
@@ -162,6 +167,7 @@ fn check_gone(state: &State, node: &Node, host_is_off: bool) -> Result<(), Refus
         return Err(Refusal::NodeAlive(node.name.clone()));
     }
     // Before it is taken out of the control plane, not after.
+    state.check_no_holds(node)?;
     if host_is_off { Ok(()) } else { state.check_left_behind(node) }
 }
 
@@ -196,8 +202,9 @@ fn unsafe_removal(state: &State, facts: &Facts, node: &Node, suspects: &[String]
 #[cfg(test)]
 mod tests {
     use muster_core::command::{NodeDescription, OpenSession, SessionKey};
-    use muster_core::id::{BootId, Revision};
-    use muster_core::spec::Enforcement;
+    use muster_core::id::{BootId, Revision, ServiceName, SessionId, SlotId};
+    use muster_core::spec::{Enforcement, Fence};
+    use muster_core::state::fence::FenceHold;
     use muster_core::time::Timestamp;
 
     use super::*;
@@ -215,6 +222,16 @@ mod tests {
         muster_fixtures::write(&mut alive, Timestamp(0), Command::OpenSession(open));
         let name = || lost.nodes[&node].name.clone();
         assert_eq!(judged(&alive), Err(Refusal::NodeAlive(name())));
+        let mut held = lost.clone();
+        let hold = FenceHold {
+            node,
+            session: SessionId(1),
+            fence: Fence::Storage,
+            since: Timestamp(0),
+            watchdog_ms: None,
+        };
+        held.fencing.holds.insert(SlotId { service: ServiceName::new("disk").unwrap(), index: 0 }, hold);
+        assert_eq!(judged(&held), Err(Refusal::AwaitsFence { node: name(), instances: "disk/0".to_owned() }));
         let mut alone = lost.clone();
         alone.apply_membership(Revision(3), vec![[node].into()], [].into());
         assert_eq!(judged(&alone), Err(Refusal::LastVoter(name())));

@@ -72,7 +72,7 @@ impl Operations {
         let names: Vec<NodeName> =
             request.confirm_off.iter().map(|name| convert::node_name(name)).collect::<Result<_, _>>()?;
         let mut state = self.state();
-        if !names.is_empty() {
+        if !names.is_empty() && super::retry::recorded(&state, request.request)?.is_none() {
             // The command is idempotent, and the caller's request ID is needed for the next one.
             let confirm = Command::Restore(RestoreCommand::ConfirmOff(names));
             let reply = self.submit(context, convert::own_request()?, confirm).await?;

@@ -9,7 +9,6 @@ use muster_core::refusal::Refusal;
 use muster_core::spec::selector::NODE_LABEL;
 use muster_core::spec::validate::{self, SpecError};
 use muster_core::spec::{Driver, ServiceSpec, delegate, lint};
-use muster_core::state::apply::ReplyValue;
 use muster_core::state::scaling::ScalingCommand;
 use muster_core::state::{State, features};
 use muster_proto::v1;
@@ -17,6 +16,7 @@ use muster_proto::v1::act_on_service_request::Act;
 
 use super::forward::CallKind;
 use super::promotion::PromotionRequest;
+use super::retry::FromRecord;
 use super::submit::act_reply;
 use super::{CallContext, OpResult, Operations, convert, planner, plans};
 use muster_auth::api_error::ApiError;
@@ -41,13 +41,7 @@ impl Operations {
         let command = Command::PutServices { services: specs, if_revision };
         let command = self.shorten_if_unchanged(context, &command).await.unwrap_or(command);
         let reply = self.submit(context, request, command).await?;
-        let services = match &reply.value {
-            ReplyValue::Services(all) => {
-                all.iter().map(|(name, what)| muster_wire::declared_to_proto(name, *what)).collect()
-            }
-            ReplyValue::Nothing | ReplyValue::Node(_) | ReplyValue::Session(_) => Vec::new(),
-        };
-        Ok(v1::ApplyReply { revision: reply.revision.0, services, plan: None, warnings })
+        Ok(v1::ApplyReply { warnings, ..FromRecord::from_record(&reply) })
     }
 
     /// Returns a small command to submit instead of specs that the cluster already has; specs can be large.

@@ -29,6 +29,7 @@ impl Operations {
         let command = super::conditions::conditional(context, command);
         self.wait_for_bootstrap(context).await?;
         command.required_level().map_or(Ok(()), |level| self.state().require_features(level))?;
+        let had_proposed = context.note.set_may_be_applied(true);
         let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
         let outcome = tokio::select! {
             outcome = submitted => outcome,
@@ -37,7 +38,10 @@ impl Operations {
         };
         match outcome {
             Ok(reply) => Ok(reply),
-            Err(SubmitError::Refused(refusal)) => Err(ApiError::Judged(refusal)),
+            Err(SubmitError::Refused(refusal)) => {
+                context.note.set_may_be_applied(had_proposed);
+                Err(ApiError::Judged(refusal))
+            }
             Err(SubmitError::Unavailable(why)) => {
                 tracing::debug!(why, "a write was not accepted in time");
                 // Boxed: it is large and rare, and every write would carry it around.

@@ -34,7 +34,7 @@ pub(super) use self::problems::cluster_problem;
 pub(super) use self::raft::raft_view;
 pub(super) use self::replication::lsn;
 pub(super) use self::token::token_view;
-use super::quorum::margin;
+use super::quorum::{margin, margin_over_fast_links};
 use crate::autoscaler_status::AutoscalerStatus;
 
 /// What is not in the replicated state.
@@ -120,7 +120,7 @@ impl<'a> View<'a> {
             leader: live_status.leader.map(|id| state.name_of(id)).unwrap_or_default(),
             voters: count(voters.len()),
             voters_alive: count(voters.iter().filter(|v| alive(**v)).count()),
-            margin: margin(state, |voter| alive(voter) && self.can_commit(voter)),
+            margin: margin_over_fast_links(state, |voter| alive(voter) && self.can_commit(voter)),
             timing: cluster.map(|c| muster_wire::timing_to_proto(&c.timing)),
             nodes: nodes.map(|node| self.node(node)).collect(),
             services,

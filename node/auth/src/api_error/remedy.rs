@@ -63,7 +63,7 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ),
     (
         "MU1028",
-        "use a profile (fastest, fast, lan, cloud, wan) or values that satisfy 2 x election_max + 60 ms <= lease_ttl - kill_budget - heartbeat",
+        "use a profile (fastest, fast, lan, cloud, sites, wan) or values that satisfy 2 x election_max + 60 ms <= lease_ttl - kill_budget - heartbeat",
     ),
     ("MU1029", "remove objects that are no longer needed, or split the workload across several clusters"),
     ("MU1030", "no action needed: a later write from the same client has been applied"),
@@ -197,6 +197,9 @@ pub(super) fn of_refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::NodeAlive(name) => format!(
             "drain it ('musterctl drain {name}'), then run 'muster leave' on it; or stop its agent and guard and retry"
+        ),
+        Refusal::AwaitsFence { node, .. } => format!(
+            "fence the node; or power off its host, and have an admin run 'musterctl node fence {node} --confirm'"
         ),
         Refusal::NotEligible { slot, .. } => {
             format!("'musterctl service explain {}' shows why each node is or is not eligible", slot.service)

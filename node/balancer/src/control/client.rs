@@ -59,6 +59,14 @@ impl Client {
         self.order(&Request::SetTable { version, table }, &[])
     }
 
+    /// States that the table is current, which renews the validity of its instances.
+    ///
+    /// # Errors
+    /// If the process does not respond, or is of a release that does not know this request.
+    pub fn confirm_table(&self) -> io::Result<()> {
+        self.order(&Request::ConfirmTable, &[])
+    }
+
     /// Gives `successor` the listening sockets of this process. Both accept connections from the successor's next table until
     /// this process retires. Can be repeated.
     ///

@@ -53,7 +53,7 @@ enum Stage {
 }
 
 /// Starts a connect.
-pub(super) fn connect(address: SocketAddr, registry: &Registry, source: Source) -> io::Result<TcpStream> {
+fn connect(address: SocketAddr, registry: &Registry, source: Source) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect(address)?;
     registry.register(&mut socket, source.token(), INTEREST)?;
     Ok(socket)
@@ -305,6 +305,9 @@ impl Server {
         let service = &port.service;
         match result {
             Ok(()) => {
+                if let Some(validity) = self.validity {
+                    port.pool.renew(member, started, validity);
+                }
                 if port.pool.record_success(member) {
                     self.log.write(self.now, format_args!("{service}: {address} accepts connections again"));
                 }

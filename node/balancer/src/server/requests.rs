@@ -30,6 +30,10 @@ impl Server {
                 self.set_table(version, &table);
                 Reply::Done
             }
+            Request::ConfirmTable => {
+                self.confirm_table();
+                Reply::Done
+            }
             Request::ShareListeners { after } => match self.listeners.share(after) {
                 Ok((last, sockets)) => return (Reply::Listeners { last }, sockets),
                 Err(error) => Reply::Refused(format!("cannot duplicate a listening socket: {error}")),
@@ -53,6 +57,7 @@ impl Server {
         self.version = Some(version);
         self.connect_timeout = Duration::from_millis(table.connect_timeout_ms.into());
         self.wait = Duration::from_millis(table.wait_ms.into());
+        self.validity = table.validity_ms.map(|ms| Duration::from_millis(ms.into()));
         self.ports.values_mut().for_each(|port| port.is_listed = false);
         let (mut gained, mut reassigned) = (BTreeSet::new(), BTreeSet::new());
         for entry in &table.ports {
@@ -64,6 +69,9 @@ impl Server {
             }
             if port.pool.update(&entry.backends, &table.sessions) {
                 gained.insert(entry.number);
+            }
+            if let Some(validity) = self.validity {
+                port.pool.limit_validity(self.now + validity);
             }
         }
         for port in self.ports.values_mut().filter(|port| !port.is_listed) {
@@ -79,6 +87,22 @@ impl Server {
         self.needs_sweep = true;
         self.sweep();
         self.find_suspects();
+    }
+
+    fn confirm_table(&mut self) {
+        let (now, Some(validity)) = (self.now, self.validity) else { return };
+        let confirmed = self
+            .ports
+            .iter_mut()
+            .filter_map(|(number, port)| port.pool.confirm(now, now + validity).then_some(*number));
+        let gained: BTreeSet<u16> = confirmed.collect();
+        if !gained.is_empty() {
+            self.log.write(
+                now,
+                format_args!("the agent has confirmed the table; expired instances are used again"),
+            );
+            self.wake_waiting(&gained);
+        }
     }
 
     fn retire(&mut self, limit: Duration) {

@@ -66,6 +66,7 @@ impl Balancer {
             listen: vec![self.address.ip()],
             connect_timeout_ms: 30_000,
             wait_ms: 60_000,
+            validity_ms: None,
             sessions: [SESSION].into(),
             ports: vec![Port { number: PORT, service: "web".to_owned(), backends: backends.to_vec() }],
         }

@@ -135,10 +135,31 @@ fn only_a_closed_session_or_a_lost_role_ends_connections() {
         assert_eq!(pool.get(0).unwrap().verdict(), verdict, "{before:?} {after:?} {is_session_open}");
         pool.record_failure(0, now, now);
         assert_eq!(pool.get(0).unwrap().verdict() == Verdict::Keep, verdict == Verdict::Keep);
-        assert_eq!(pool.suspects().count(), 0);
+        assert_eq!(pool.suspects(now, None).count(), 0);
         pool.release(0);
         assert_eq!(pool.get(0).is_some(), after.is_some());
     }
+}
+
+#[test]
+fn an_unconfirmed_instance_is_used_only_while_its_port_stays_open() {
+    let (mut pool, mut now, validity) = (pool_of(&[backend(0), backend(1)]), origin(), SECOND * 5);
+    pool.limit_validity(now + validity);
+    assert_eq!(pool.suspects(now + SECOND, Some(validity)).count(), 0);
+    for _ in 0..100 {
+        now += SECOND * 2;
+        assert_eq!(pool.suspects(now, Some(validity)).next(), Some(0));
+        pool.renew(0, now, validity);
+    }
+    assert_eq!(choices(&pool, now), [0]);
+    // Another service has opened the port, and the same table arrives again.
+    pool.renew(1, now, validity);
+    pool.update(&[backend(0), backend(1)], &[SESSION].into());
+    pool.limit_validity(now + validity);
+    assert_eq!(choices(&pool, now), [0]);
+    assert!(choices(&pool, now + validity).is_empty(), "an expired instance is not a last resort");
+    assert!(pool.confirm(now, now + validity));
+    assert_eq!(choices(&pool, now), [0, 1]);
 }
 
 #[test]

@@ -136,3 +136,26 @@ fn the_connections_of_a_lost_instance_end_only_when_a_connect_fails() {
     drop(listener);
     assert!(is_reset(&stream));
 }
+
+#[test]
+fn an_instance_whose_validity_has_ended_gets_no_client_until_the_table_is_confirmed() {
+    let (balancer, server) = (Balancer::start(), echo(b'a'));
+    balancer.set(Table { validity_ms: Some(0), ..balancer.table(&[server]) });
+    let client = balancer.connect();
+    wait_for("the client to wait", || balancer.counters().waiting == 1);
+    balancer.set(Table { validity_ms: Some(600_000), ..balancer.table(&[server]) });
+    assert_eq!(balancer.report().ports[0].usable_backends, 0);
+    balancer.control.confirm_table().unwrap();
+    assert_eq!(name_of(&client), b'a');
+}
+
+#[test]
+fn an_unconfirmed_instance_is_probed_without_a_connection_that_its_program_sees() {
+    let (balancer, (listener, open), closed) = (Balancer::start(), listen(), refusing());
+    balancer.set(Table { validity_ms: Some(6000), ..balancer.table(&[open, closed]) });
+    // Both are probed in the same turn, and the closed port again one turn later.
+    wait_for("two rounds of probes", || balancer.counters().connect_failures >= 2);
+    listener.set_nonblocking(true).unwrap();
+    assert!(listener.accept().is_err());
+    assert_eq!(balancer.report().ports[0].usable_backends, 1);
+}

@@ -206,6 +206,12 @@ impl RaftHandle {
         u32::try_from(self.election_max.as_millis()).unwrap_or(u32::MAX)
     }
 
+    /// The heartbeat interval that this agent was started with, in milliseconds.
+    #[must_use]
+    pub fn heartbeat_ms(&self) -> u32 {
+        u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX)
+    }
+
     /// Removes a member that has no vote.
     ///
     /// # Errors

@@ -88,7 +88,7 @@ impl Network {
             group,
             append_patience: Duration::from_millis(u64::from(timing.raft_election_max_ms)),
             reconnect_pause: Duration::from_millis(u64::from(timing.raft_heartbeat_ms)),
-            links: Arc::new(Links::new(dialer, locate)),
+            links: Arc::new(Links::new(dialer, locate, timing.connect_timeout())),
             resting: Arc::default(),
             read_quorum: ReadQuorum::default(),
             tiebreak: PrevoteTiebreak::new(timing),

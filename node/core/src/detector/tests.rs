@@ -240,3 +240,17 @@ fn a_gap_under_a_long_lease_is_not_remembered() {
     }
     assert_eq!(detector.health(at(7100), SESSION).expect("open").least.as_millis(), 980);
 }
+
+#[test]
+fn a_session_is_heard_only_after_real_heartbeats_at_a_majority() {
+    let mut detector = detector();
+    (1..=3).for_each(|voter| hears(&mut detector, voter, 0, AgentHeard::Nothing));
+    assert_eq!(detector.is_heard(SESSION), None, "the voters have just started");
+    report(&mut detector, 400, 1, 400, None);
+    assert_eq!(detector.is_heard(SESSION), None);
+    report(&mut detector, 400, 2, 400, None);
+    assert_eq!(detector.is_heard(SESSION), Some(false));
+    (2..=3).for_each(|voter| report(&mut detector, 500, voter, 20, None));
+    assert!(detector.overdue(at(900), SESSION));
+    assert_eq!(detector.is_heard(SESSION), Some(true), "late reports are not missing heartbeats");
+}

@@ -150,6 +150,16 @@ impl Watched {
             .is_majority(|voter| self.report_of(voter).is_some_and(|report| expired(report) && heard(report)))
     }
 
+    /// See [`super::Detector::is_heard`]. A voter that has restarted reports a low age without any heartbeat (R6).
+    pub(super) fn is_heard(&self, membership: &Membership) -> Option<bool> {
+        let is_late = |report: &Reported| report.age >= self.overdue_age();
+        let is_fresh = |report: &Reported| !is_late(report) && report.agent.1 != AgentHeard::Nothing;
+        if membership.is_majority(|voter| self.report_of(voter).is_some_and(is_late)) {
+            return Some(false);
+        }
+        membership.is_majority(|voter| self.report_of(voter).is_some_and(is_fresh)).then_some(true)
+    }
+
     /// Whether a majority (joint: of both halves) has acked within `age`.
     pub(super) fn majority_within(&self, membership: &Membership, now: HostInstant, age: Duration) -> bool {
         membership.is_majority(|voter| self.age_at(voter, now).is_some_and(|known| known < age))

@@ -27,6 +27,14 @@ pub struct Directive {
     pub quorum: Quorum,
     /// A request to copy the data again; 0: none.
     pub reinit: u64,
+    /// [`ReplicaSet::next_member`]. The runner stores it before it acts (P13).
+    pub next_member: MemberId,
+    /// The cluster's incarnation, which changes with every disaster recovery; 0: unknown.
+    pub incarnation: u64,
+    /// Whether the set has had no primary since it was created or restored.
+    pub awaits_first_primary: bool,
+    /// Whether a primary whose disk hangs is to end, so that another member can take over.
+    pub may_step_down: bool,
     /// The host name or IP address of each member that has a node.
     pub peers: BTreeMap<MemberId, String>,
     /// The settings that change without a restart of the task.
@@ -80,7 +88,7 @@ pub enum Order {
 }
 
 impl ReplicaSet {
-    /// The directive for a member, without its peers and settings.
+    /// The directive for a member, without its incarnation, peers and settings.
     #[must_use]
     pub fn directive(&self, revision: Revision, id: MemberId, adopts: bool) -> Option<Directive> {
         let member = self.members.get(&id)?;
@@ -109,12 +117,22 @@ impl ReplicaSet {
             order,
             quorum: self.active_quorum().clone(),
             reinit: member.reinit,
+            next_member: self.next_member,
+            awaits_first_primary: self.last_primary.is_none(),
+            may_step_down: !self.is_paused && self.active_quorum().members.len() > 1,
             ..Directive::default()
         })
     }
 }
 
 impl Directive {
+    /// P13: whether a copy that last received a directive in this incarnation has missed the election after a disaster recovery.
+    /// It may have other records under the timeline numbers that were used since.
+    #[must_use]
+    pub fn is_unknown_history(&self, incarnation: u64) -> bool {
+        incarnation != 0 && self.incarnation > incarnation && !self.awaits_first_primary
+    }
+
     /// The barrier that a standby is to reach.
     #[must_use]
     pub fn barrier(&self) -> Option<Position> {

@@ -9,6 +9,7 @@ use super::{
     Activity, Change, Context, Data, Election, ElectionCause, Fork, KEPT_FORKS, MemberId, Phase, Position,
     Primary, Quorum, ReplicaSet,
 };
+use crate::id::Generation;
 use crate::time::Timestamp;
 
 /// How long an election that could be decided waits for a running member that would be a better winner.
@@ -85,17 +86,20 @@ impl ReplicaSet {
         report.position.filter(|_| is_response && self.primary().is_none())
     }
 
-    /// The responses that count (P7).
+    /// The responses that count (P7, P12).
     fn responses<R: Rules>(&self, context: &Context) -> BTreeMap<MemberId, Position> {
-        let counts =
-            |id: &MemberId| self.is_in_quorum(*id) && (self.is_in_sync(context, *id) || !R::NEW_COPY_WAITS);
+        let counts = |id: &MemberId| {
+            self.is_in_quorum(*id)
+                && (self.has_synced_copy(context, *id) || !R::NEW_COPY_WAITS)
+                && self.is_verified_under::<R>(context, *id)
+        };
         let members = self.members.keys().copied().filter(counts);
         members.filter_map(|id| Some((id, self.response::<R>(context, id)?))).collect()
     }
 
     /// The response of the last primary, if it still has the copy with which it was promoted.
     fn response_of_last_primary<R: Rules>(&self, context: &Context) -> Option<(MemberId, Position)> {
-        let id = self.last_primary?;
+        let id = self.last_primary.filter(|id| self.is_verified_under::<R>(context, *id))?;
         let member = self.members.get(&id)?;
         let is_intact = member.synced.is_some_and(|(copy, _)| copy == member.report.copy);
         Some((id, self.response::<R>(context, id).filter(|_| is_intact || !R::NEW_COPY_WAITS)?))
@@ -118,6 +122,9 @@ impl ReplicaSet {
             let member = self.seed?;
             let position = self.response::<R>(context, member)?;
             return Some(Candidate { member, position, is_proven: true, may_improve: false });
+        }
+        if self.has_unrecorded_members() && R::RESTORED_MEMBERS_MUST_BE_COMPLETE {
+            return None;
         }
         let (responses, last) = (self.responses::<R>(context), self.response_of_last_primary::<R>(context));
         let is_silent = |id: MemberId| context.is_live(id) && self.response::<R>(context, id).is_none();
@@ -154,7 +161,11 @@ impl ReplicaSet {
             let lossy = Candidate { member, position, is_proven, may_improve: any_silent };
             return resumed(any_silent).or(is_tolerable.then_some(lossy));
         }
+        // After a restart of the whole site, the last primary may have records that no standby has, and would need a rewind.
+        let is_cold_start = context.is_level_14
+            && context.hosts.get(&member).is_some_and(|host| host.placed_at > election.since);
         let may_improve = election.requested.is_some_and(is_silent)
+            || (is_cold_start && self.last_primary.is_some_and(is_silent))
             || match election.cause {
                 ElectionCause::Switchover => self.last_primary == Some(member) && any_silent,
                 ElectionCause::Restart => self.last_primary.is_some_and(is_silent),
@@ -198,6 +209,7 @@ impl ReplicaSet {
     ) -> Option<Change> {
         let Phase::Electing(Election { cause, .. }) = self.phase else { return None };
         let (generation, session) = context.hosts.get(&id)?.placement?;
+        self.replace_unverified(context);
         let member = self.members.get_mut(&id)?;
         let run = member.report.run;
         (member.synced, member.is_retiring, member.reinit) = (Some((member.report.copy, run)), false, 0);
@@ -210,6 +222,9 @@ impl ReplicaSet {
                 let standbys = u32::try_from(members.len().saturating_sub(1)).unwrap_or(u32::MAX);
                 Quorum { members, confirmed_by: context.policy.confirmed_by.min(standbys) }
             };
+        }
+        if context.is_level_14 && self.is_restored() {
+            self.end_restore(context);
         }
         if !self.active_quorum().members.contains(&id) {
             self.reverse_quorum_change();
@@ -225,6 +240,7 @@ impl ReplicaSet {
             member: id,
             run,
             generation,
+            token: context.is_level_14.then_some(Generation(context.revision.0)),
             session,
             since: context.now,
             is_open: false,
@@ -233,6 +249,18 @@ impl ReplicaSet {
             switchover: None,
         });
         Some(Change::Promoted { member: id, position, cause, may_lose_writes: !is_proven })
+    }
+
+    /// P12: the next timeline may get the number of an unrecorded one, after which a copy on that one would look verified.
+    fn replace_unverified(&mut self, context: &Context) {
+        for id in self.members.keys().copied().collect::<Vec<_>>() {
+            let is_verified = self.is_verified(context, id);
+            if let Some(member) =
+                self.members.get_mut(&id).filter(|m| !is_verified && !m.report.is_unverified)
+            {
+                (member.synced, member.reinit) = (None, context.now.0.max(1));
+            }
+        }
     }
 
     /// Why no member is promoted, with the responses that are missing. `None` if there is a primary.
@@ -248,6 +276,13 @@ impl ReplicaSet {
         if let Some(candidate) = self.candidate::<Sound>(context, election) {
             let (name, seconds) = (context.name(candidate.member), PATIENCE.as_secs());
             return Some(format!("{name} is promoted unless a better instance responds within {seconds} s"));
+        }
+        if self.has_unrecorded_members() {
+            return Some(
+                "a promotion could lose acknowledged writes: instances were added after the backup of the cluster was taken, and \
+                 the current data may be on their hosts; see the runbook 'Only a stale database copy is left'"
+                    .to_owned(),
+            );
         }
         let responses = self.responses::<Sound>(context);
         let silent = self.members.keys().filter(|id| self.is_in_quorum(**id) && !responses.contains_key(id));
@@ -316,6 +351,10 @@ impl ReplicaSet {
                 (Data::Empty, _) => "has no data".to_owned(),
                 (Data::Partial, _) => "has an unfinished copy of the data".to_owned(),
                 (Data::Foreign, _) => "has data of another service".to_owned(),
+                _ if !self.is_verified(context, id) => "has a position that is not on the recorded history".to_owned(),
+                _ if self.response::<Sound>(context, id).is_some() && self.is_restored() => {
+                    "has responded, but has not caught up with a primary that the backup records".to_owned()
+                }
                 _ if self.response::<Sound>(context, id).is_some() => {
                     "has responded, but has not caught up with a primary since its data was replaced or reloaded".to_owned()
                 }

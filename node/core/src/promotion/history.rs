@@ -14,6 +14,14 @@ pub struct Position {
     pub offset: u64,
 }
 
+impl Position {
+    /// Whether the offset is known. A log that has a timeline is not empty, so offset 0 means that the server cannot tell.
+    #[must_use]
+    pub fn has_offset(self) -> bool {
+        self.offset > 0 || self.timeline == 0
+    }
+}
+
 impl std::fmt::Display for Position {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.timeline, self.offset)

@@ -1,4 +1,4 @@
-//! The decisions of one run of a replicated task: the next step towards its directive (P1, P4, P7, P8).
+//! The decisions of one run of a replicated task: the next step towards its directive (P1, P4, P7, P8, P12).
 //!
 //! The runner calls [`Instance::next`], announces the step with [`Instance::begin`], performs it, and passes the result to
 //! [`Instance::finish`]. A step that fails or is cancelled is not finished; `next` then returns it again, or another one.
@@ -54,7 +54,7 @@ pub struct Sample {
 /// One run of a replicated task.
 #[derive(Clone, Debug)]
 pub struct Instance<R = Sound> {
-    /// The state to report. The runner maintains `message` and `problem`.
+    /// The state to report. The runner maintains `message`, `problem`, `is_unverified` and `next_member`.
     pub report: Report,
     directive: Directive,
     is_server_running: bool,
@@ -149,7 +149,10 @@ impl<R: Rules> Instance<R> {
         let (directive, report) = (&self.directive, &self.report);
         let follows = report.timeline == directive.timeline
             && matches!(report.activity, Activity::Connecting | Activity::Streaming);
-        if self.needs_copy || (directive.reinit != 0 && directive.reinit != report.reinit) {
+        if self.needs_copy
+            || report.is_unverified
+            || (directive.reinit != 0 && directive.reinit != report.reinit)
+        {
             return Some(Step::Copy);
         }
         match report.data {

@@ -84,6 +84,9 @@ impl ReplicaSet {
         let is_proven = candidate.is_some_and(|candidate| candidate.member == id);
         if !is_proven && !accept_loss {
             let cause = match candidate {
+                _ if !self.is_verified(context, id) => {
+                    "its position is not on the recorded history".to_owned()
+                }
                 Some(better) => {
                     format!("{} has the newer position {}", context.name(better.member), better.position)
                 }
@@ -97,6 +100,10 @@ impl ReplicaSet {
             self.avoid_unknown_timelines(context);
             (self.quorum, self.next_quorum) = (Quorum::alone(id), None);
             self.members.values_mut().for_each(|member| member.synced = None);
+        }
+        if !self.is_verified(context, id) {
+            // P12: no comparison of positions shows which other copy is a prefix of this log.
+            self.members.values_mut().for_each(|member| member.reinit = context.now.0.max(1));
         }
         Ok(self.promote(context, id, position, is_proven))
     }

@@ -98,13 +98,20 @@ impl ReplicaSet {
         id != primary.member && context.is_live(id) && member.down_since.is_none_or(is_recent)
     }
 
+    /// A primary that is not open yet keeps a raised number of confirmations, such as the declared one after a disaster recovery.
+    fn keeps_raised_confirmations(&self, context: &Context) -> bool {
+        context.is_level_14 && self.primary().is_some_and(|primary| !primary.is_open)
+    }
+
     /// The quorum that the set should have with this primary.
     fn desired_quorum(&self, context: &Context, primary: MemberId) -> Quorum {
         let (policy, current) = (context.policy, &self.quorum);
         let belongs = |id: MemberId| current.members.contains(&id) || self.is_in_sync(context, id);
         let staying = self.members.iter().filter(|(id, member)| !member.is_retiring && belongs(**id));
         let mut members: BTreeSet<MemberId> = staying.map(|(id, _)| *id).chain([primary]).collect();
-        let kept = current.confirmed_by.min(policy.confirmed_by);
+        let raised =
+            if self.keeps_raised_confirmations(context) { self.active_quorum().confirmed_by } else { 0 };
+        let kept = current.confirmed_by.max(raised).min(policy.confirmed_by);
         // A retiring member stays until its replacement is in sync, if it works or the quorum would be too small.
         for id in &current.members {
             let is_useful = members.len() < policy.count as usize && self.is_streaming(context, *id);
@@ -115,7 +122,8 @@ impl ReplicaSet {
         let mut desired = Quorum { members, confirmed_by: 0 };
         // More confirmations are required only once the standbys for them replicate; otherwise commits would wait.
         let ready = desired.count(|id| self.is_streaming(context, id) && self.is_in_sync(context, id));
-        desired.confirmed_by = kept.max(ready.min(policy.confirmed_by));
+        let standbys = desired.count(|id| id != primary);
+        desired.confirmed_by = kept.min(standbys).max(ready.min(policy.confirmed_by));
         if policy.when_alone == WhenAlone::GoOn {
             desired.confirmed_by =
                 desired.confirmed_by.min(desired.count(|id| self.is_available(context, id)));
@@ -132,12 +140,16 @@ impl ReplicaSet {
             quorum.members.contains(&primary)
                 && quorum.count(|id| self.is_available(context, id)) >= quorum.confirmed_by
         };
+        let may_reverse =
+            self.quorum.confirmed_by >= desired.confirmed_by || !self.keeps_raised_confirmations(context);
         match &self.next_quorum {
             None if desired != self.quorum && can_confirm(&desired) => {
                 self.next_quorum = Some(desired);
                 self.renew_barrier();
             }
-            Some(next) if !can_confirm(next) && can_confirm(&self.quorum) && *next != desired => {
+            Some(next)
+                if !can_confirm(next) && can_confirm(&self.quorum) && *next != desired && may_reverse =>
+            {
                 self.reverse_quorum_change();
             }
             Some(next) if !can_confirm(next) && can_confirm(&next.widened(&desired)) => {

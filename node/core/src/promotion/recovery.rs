@@ -5,6 +5,37 @@ use super::{Context, Data, Election, ElectionCause, Fork, Phase, Position, Quoru
 use crate::time::Timestamp;
 
 impl ReplicaSet {
+    /// Whether the set was restored from a backup, and has had no primary since.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.is_initialized() && self.last_primary.is_none()
+    }
+
+    /// P13: whether members were added after the backup. They may have acknowledged writes that every recorded member lacks.
+    #[must_use]
+    pub fn has_unrecorded_members(&self) -> bool {
+        self.is_restored() && self.members.values().any(|member| member.report.next_member > self.next_member)
+    }
+
+    /// P13: a host runs an instance that the restored set does not have, so no recorded copy proves anything.
+    pub fn note_unrecorded_instance(&mut self) {
+        if self.is_restored() {
+            self.members.values_mut().for_each(|member| member.synced = None);
+        }
+    }
+
+    /// Prepares the first promotion of a restored set. The quorum of its election has no confirmations, so the declared number
+    /// is a change of the quorum (P10) that begins before the primary accepts writes.
+    pub(super) fn end_restore(&mut self, context: &Context) {
+        let known = self.members.values().map(|member| member.report.next_member).max().unwrap_or(0);
+        // P11: the numbers of unrecorded members are not used again. No set reaches the limit, which keeps the counter from overflowing.
+        self.next_member = self.next_member.max(known.min(u64::from(u32::MAX)));
+        let standbys = u32::try_from(self.quorum.members.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let declared =
+            Quorum { confirmed_by: context.policy.confirmed_by.min(standbys), ..self.quorum.clone() };
+        self.next_quorum = Some(declared).filter(|declared| *declared != self.quorum);
+    }
+
     /// After a disaster recovery, the recorded primary and quorum may be out of date: every member must respond.
     pub fn distrust(&mut self, now: Timestamp) {
         self.phase = Phase::Electing(Election::new(ElectionCause::Restart, now));

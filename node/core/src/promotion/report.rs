@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::rules::Rules;
+use super::rules::{Rules, Sound};
 use super::{Context, MAX_MEMBERS, MemberId, Position, ReplicaSet};
 use crate::id::Generation;
 
@@ -37,6 +37,10 @@ pub struct Report {
     pub standbys: Option<BTreeMap<MemberId, u64>>,
     /// The last request to copy the data again that it has carried out.
     pub reinit: u64,
+    /// Whether its log may contain records that no elected primary wrote, or lack records that its position implies (P12).
+    pub is_unverified: bool,
+    /// The highest [`ReplicaSet::next_member`] that this host has stored for the set (P13).
+    pub next_member: MemberId,
     /// Parameters whose new values need a restart.
     pub pending_restart: Vec<String>,
     /// Progress or advice.
@@ -112,6 +116,11 @@ impl Report {
         }
     }
 
+    /// Removes the fields that agents below feature level 14 would not store.
+    pub fn remove_level_14_fields(&mut self) {
+        (self.is_unverified, self.next_member) = (false, 0);
+    }
+
     /// Whether a decision may depend on the difference from `old`. Other differences are recorded at intervals.
     #[must_use]
     pub fn is_urgent(&self, old: &Self, barrier: Option<Position>) -> bool {
@@ -121,6 +130,7 @@ impl Report {
             (
                 (report.run, report.copy, report.data, report.activity, report.timeline, report.barrier),
                 (report.is_source, report.reinit, report.problem.is_some(), connected, response),
+                (report.is_unverified, response.map(|_| report.next_member)),
                 barrier.is_some_and(|barrier| report.has_reached(barrier)),
             )
         };
@@ -141,6 +151,9 @@ impl ReplicaSet {
     pub fn record(&mut self, context: &Context, id: MemberId, generation: Generation, mut report: Report) {
         let Some(member) = self.members.get_mut(&id) else { return };
         report.truncate();
+        if !context.is_level_14 {
+            report.remove_level_14_fields();
+        }
         let is_new_copy = member.report.copy != report.copy
             || (context.resync_after_restart && member.report.run != report.run);
         if report.reinit == member.reinit {
@@ -180,6 +193,25 @@ impl ReplicaSet {
     /// Whether a member's data contains every write that it has ever confirmed, so that it counts in elections (P7).
     #[must_use]
     pub fn is_in_sync(&self, context: &Context, id: MemberId) -> bool {
+        self.has_synced_copy(context, id) && self.is_verified(context, id)
+    }
+
+    /// P12: whether a member's position lies on the history that the set has recorded.
+    #[must_use]
+    pub fn is_verified(&self, context: &Context, id: MemberId) -> bool {
+        self.is_verified_under::<Sound>(context, id)
+    }
+
+    pub(super) fn is_verified_under<R: Rules>(&self, context: &Context, id: MemberId) -> bool {
+        let Some(member) = self.members.get(&id).filter(|_| context.is_level_14) else { return true };
+        // A restored set does not know the timelines that began after the backup.
+        let latest = self.forks.last().filter(|_| !self.is_restored() && R::TIMELINE_MUST_BE_RECORDED);
+        let is_unrecorded =
+            latest.zip(member.report.position).is_some_and(|(fork, at)| at.timeline > fork.timeline);
+        !(is_unrecorded || (member.report.is_unverified && R::UNVERIFIED_COPY_WAITS))
+    }
+
+    pub(super) fn has_synced_copy(&self, context: &Context, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|member| {
             member.report.data == Data::Present
                 && member.synced.is_some_and(|(copy, run)| {

@@ -40,6 +40,12 @@ pub trait Rules {
     const ELECTION_NEEDS_NEW_QUORUM: bool = true;
     /// P10: the old quorum is dropped only when the new one has confirmed the barrier.
     const CHANGE_NEEDS_BARRIER: bool = true;
+    /// P12: the response of a copy that is marked as unverified does not count.
+    const UNVERIFIED_COPY_WAITS: bool = true;
+    /// P12: a response on a timeline that no promotion has started does not count.
+    const TIMELINE_MUST_BE_RECORDED: bool = true;
+    /// P13: a restored set elects nobody if a member knows of members that the backup lacks.
+    const RESTORED_MEMBERS_MUST_BE_COMPLETE: bool = true;
 }
 
 /// The rules as specified.

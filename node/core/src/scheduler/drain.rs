@@ -88,6 +88,16 @@ fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation:
     if let Some((from, choice)) = from.zip(ask(context, slot, Purpose::Leave(node))) {
         relocate(context, slot, &from, &choice, &why);
     }
+    let last_standby =
+        context.state.drain_obstacle(slot).filter(|_| overdue && is_active(context, slot, generation));
+    if let Some((primary, generation)) =
+        last_standby.and_then(|_| context.state.primary_to_stop_before(slot, context.now))
+    {
+        if is_active(context, &primary, generation) {
+            context.revoke(&primary, generation, "its node and that of its last standby are shutting down");
+        }
+        return;
+    }
     if overdue && is_active(context, slot, generation) {
         context.revoke(slot, generation, &format!("{why}, and the deadline has passed"));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::backoff;
 use super::budget::Budget;
 use super::item::{Item, ItemAction, NodeVerdict, of_action};
-use super::moves::violated_constraint;
+use super::moves::{violated_constraint, why_no_failback};
 use super::place::is_like_others;
 use super::placement_query::{Candidate, PlacementQuery, Purpose};
 use super::plan;
@@ -221,7 +221,8 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &crate::state::
                 let message = placement.observed.message.as_ref().filter(|_| !placement.is_running());
                 let state = placement.observed.state.as_str();
                 let now = message.map(|message| format!("; {state}: {message}")).unwrap_or_default();
-                format!("{}{now}", placement.reason)
+                let stays = why_no_failback(context, slot, placement.node).map(|why| format!("; {why}"));
+                format!("{}{now}{}", placement.reason, stays.unwrap_or_default())
             }
         },
     }
@@ -269,7 +270,10 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
     let context = PlanContext::new(state, now);
     let stuck = |slot: &SlotId| {
         if state.replica_sets.contains_key(&slot.service) {
-            return state.drain_obstacle(slot);
+            let is_overdue =
+                state.nodes.get(&node).and_then(super::drain::deadline).is_some_and(|at| at <= now);
+            let follows_primary = is_overdue && state.primary_to_stop_before(slot, now).is_some();
+            return state.drain_obstacle(slot).filter(|_| !follows_primary);
         }
         // A run needs no other node: the drain waits for its end.
         if state.job(&slot.service).is_some() {

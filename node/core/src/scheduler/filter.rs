@@ -9,6 +9,7 @@ use crate::id::NodeId;
 use crate::spec::{Fence, HostPath, Mode, Resources};
 use crate::state::image::Version;
 use crate::state::service::Service;
+use crate::state::session::Contact;
 use crate::state::slot::{Phase, Slot};
 
 pub(super) type Filter = fn(&PlacementQuery<'_>, &Site<'_>) -> Vec<Refused>;
@@ -83,6 +84,9 @@ fn session(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 /// What is started anew where it is waits for the agent in any case.
 fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let session = site.session.filter(|_| query.purpose != Purpose::Stay(site.node.id));
+    if session.is_some_and(|session| session.contact != Contact::Heard) {
+        return vec![Refused::Overdue];
+    }
     let refused = |since, is_not_replicating| {
         let gone = query.context.now.since(since);
         if is_not_replicating { Refused::NotReplicating { time: gone } } else { Refused::NoAgent { gone } }

@@ -7,7 +7,7 @@ use super::filter::missing_paths;
 use super::fit::Fit;
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
-use super::refused::Refused;
+use super::refused::{Refused, ago};
 use super::score::Preferences;
 use super::work_queue::is_up;
 use crate::id::{NodeId, SlotId};
@@ -15,7 +15,8 @@ use crate::plan::{ActionKind, Target};
 use crate::spec::{Failback, Mode, Preference, Resources, ServiceSpec};
 use crate::state::features;
 use crate::state::service::Service;
-use crate::state::slot::{Phase, Placement};
+use crate::state::session::Session;
+use crate::state::slot::{Failure, Phase, Placement};
 
 /// The placement that counts, if it may be moved. An instance of a promotable service stays with its data.
 pub(super) fn settled(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
@@ -103,8 +104,8 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
 fn is_good(context: &PlanContext<'_>, slot: &SlotId, target: Target, from: NodeId) -> bool {
     let session = target.session.and_then(|e| context.state.sessions.get(&e));
     // What is started anew where it is waits for its agent.
-    let has_agent = session.is_some_and(|s| s.agent_gone.is_none());
-    is_open(context, slot, target, from) && (has_agent || target.node == from)
+    let is_responsive = session.is_some_and(Session::is_responsive);
+    is_open(context, slot, target, from) && (is_responsive || target.node == from)
 }
 
 /// Whether the instance would be taken there.
@@ -291,8 +292,32 @@ fn preferred(context: &PlanContext<'_>, slot: &SlotId, from: NodeId) -> Option<C
         return None;
     }
     let query = PlacementQuery::new(context, slot, Purpose::Improve(from))?;
-    let choice = query.choose()?;
+    let choice = query.choose_among(|node| blocking_failure(context, slot, node).is_none())?;
     let to = context.site(choice.target.node)?;
     let is_better = preferences.weight(to.at) > least && query.score(&to) > query.score(&here);
     is_better.then_some(choice)
+}
+
+/// The failure that prevents a failback to a node. Time alone is no evidence that the node has recovered, and each attempt on
+/// a broken node would be an outage.
+fn blocking_failure<'a>(context: &'a PlanContext<'_>, slot: &SlotId, node: NodeId) -> Option<&'a Failure> {
+    let is_recorded = context.state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
+    context.state.slots.get(slot)?.unresolved_failure(node).filter(|_| is_recorded)
+}
+
+/// Explains why an instance on `from` does not fail back to a preferred node, if a failure there is the reason.
+pub(super) fn why_no_failback(context: &PlanContext<'_>, slot: &SlotId, from: NodeId) -> Option<String> {
+    let service = context.service(&slot.service).filter(|service| service.spec.failback == Failback::Auto)?;
+    let preferences = Preferences::of(context, &service.spec.placement.prefer);
+    let least = preferences.weight(context.site(from)?.at);
+    let failed = context.sites(context.everywhere()).filter_map(|site| {
+        Some((preferences.weight(site.at), blocking_failure(context, slot, site.node.id)?))
+    });
+    let (_, failure) = failed.filter(|(weight, _)| *weight > least).max_by_key(|(weight, _)| *weight)?;
+    let node = context.name(failure.node);
+    Some(format!(
+        "it does not fail back to {node}, where it failed {} ({}); repair {node}, then run 'musterctl move {slot} --to {node}'",
+        ago(context.now.since(failure.at)),
+        failure.message
+    ))
 }

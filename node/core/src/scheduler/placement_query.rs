@@ -113,13 +113,20 @@ impl<'a> PlacementQuery<'a> {
 
     /// The best node, if any is eligible.
     pub(super) fn choose(&self) -> Option<Choice> {
+        self.choose_among(|_| true)
+    }
+
+    /// The best of the eligible nodes that `is_considered` accepts.
+    pub(super) fn choose_among(&self, is_considered: impl Fn(NodeId) -> bool) -> Option<Choice> {
         // What waits for another service waits on every node.
         if !self.missing.is_empty() {
             return None;
         }
         let (mut eligible, mut best) = (0, None);
         let filters = self.filters();
-        for site in self.sites().filter(|site| self.is_taken_by(site, &filters)) {
+        for site in
+            self.sites().filter(|site| is_considered(site.node.id) && self.is_taken_by(site, &filters))
+        {
             eligible += 1;
             // Nodes are in the order of their ids, and the first of equals wins.
             let most = best.map_or(i64::MIN, |(_, most)| most);

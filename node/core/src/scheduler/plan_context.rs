@@ -330,7 +330,7 @@ impl<'a> PlanContext<'a> {
 /// Whether nothing speaks against a node but what an instance has to do with it.
 fn is_open(node: &Node, session: Option<&Session>) -> bool {
     let is_left_alone = node.maintenance || node.cordoned || node.drain.is_some();
-    session.is_some_and(|s| s.agent_gone.is_none()) && node.role != Role::Witness && !is_left_alone
+    session.is_some_and(Session::is_responsive) && node.role != Role::Witness && !is_left_alone
 }
 
 /// Also asked by `apply`: a change to it needs a new feature level.

@@ -16,6 +16,8 @@ pub enum Refused {
         /// Why, and for how long.
         lost: Option<(LostCause, Duration)>,
     },
+    /// Its heartbeats have stopped, and its session has not expired yet.
+    Overdue,
     /// Its guard goes on, but its agent, which would start the instance, is gone.
     NoAgent {
         /// For how long.
@@ -132,6 +134,7 @@ impl Refused {
     pub fn code(&self) -> &'static str {
         match self {
             Self::NoSession { .. } => "no-session",
+            Self::Overdue => "overdue",
             Self::NoAgent { .. } => "no-agent",
             Self::NotReplicating { .. } => "deaf",
             Self::Witness => "witness",
@@ -187,6 +190,7 @@ impl fmt::Display for Refused {
             Self::NoFence(fence) => f.write_str(missing_fence(*fence)),
             Self::FenceHold(host) => write!(f, "must wait for the fence of {host}"),
             Self::RestoreHold => write!(f, "takes no instance until 'musterctl recover finish'"),
+            Self::Overdue => write!(f, "is suspect: its lease is overdue"),
             Self::NoAgent { gone } => write!(f, "has had no agent for {}", span(*gone)),
             Self::NotReplicating { time } => write!(f, "has not replicated the log for {}", span(*time)),
             Self::NotChecked => {

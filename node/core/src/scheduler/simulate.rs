@@ -9,6 +9,7 @@ use super::budget::Budget;
 use super::item::{Item, ItemAction, difference, items_of_plan};
 use super::{plan, rebalance};
 use crate::command::{Command, DrainOptions, NodeChange, Observation, Proposal, StopCause, Stopped};
+use crate::control_plane::has_quorum_after_election;
 use crate::id::{NodeId, RequestId, Revision, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::{OnQuorumLoss, ServiceSpec};
@@ -47,14 +48,24 @@ pub(super) fn longest_replace_after(state: &State) -> Duration {
     longest + Duration::from_secs(1)
 }
 
-/// Whether the voters that are left without these nodes are a majority.
+/// Whether the voters that are left without these nodes are a majority that does not depend on a slow link.
 #[must_use]
 pub fn keeps_quorum(state: &State, lost: &[NodeId]) -> bool {
-    let is_left = |node: NodeId| {
-        !lost.contains(&node) && state.nodes.get(&node).is_some_and(|node| node.session.is_some())
-    };
+    if lost.iter().any(|node| state.membership.contains(*node)) {
+        return has_quorum_after_election(state, |node| is_left(state, lost, node));
+    }
+    keeps_majority(state, lost)
+}
+
+/// Whether the voters that are left without these nodes are a majority, regardless of their links.
+#[must_use]
+pub fn keeps_majority(state: &State, lost: &[NodeId]) -> bool {
     // A state without voters is that of a scenario, which asks for places alone.
-    state.membership.configs.is_empty() || state.membership.is_majority(is_left)
+    state.membership.configs.is_empty() || state.membership.is_majority(|node| is_left(state, lost, node))
+}
+
+fn is_left(state: &State, lost: &[NodeId], node: NodeId) -> bool {
+    !lost.contains(&node) && state.nodes.get(&node).is_some_and(|node| node.session.is_some())
 }
 
 /// Nothing is placed anew, and what may only run once, or is to stop then, stops everywhere.

@@ -85,9 +85,14 @@ fn damage(state: &State, items: &[Item]) -> Damage {
     (unplaced.map(|i| weight(state, &i.service)).sum(), items.len())
 }
 
-/// What an instance without a place counts.
+/// The weight of an unplaced instance. One that is pinned to its data counts least, so that it hides no other.
 fn weight(state: &State, service: &ServiceName) -> u64 {
-    1 + state.services.get(service).map_or(0, |s| u64::from(s.spec.priority))
+    /// More than the number of pinned instances that one node can hold.
+    const UNPINNED: u64 = 1 << 20;
+    match state.services.get(service) {
+        Some(service) if state.is_pinned_to_data(&service.spec) => 1,
+        service => UNPINNED * (1 + service.map_or(0, |s| u64::from(s.spec.priority))),
+    }
 }
 
 /// A cluster in which nothing is left to do, from which hosts are taken away.

@@ -190,6 +190,8 @@ table!(
         apart: Vec<ServiceName>,
         /// Services that must run first.
         after: Vec<ServiceName>,
+        /// Volume sources and mount paths that do not bind the service to a host.
+        portable_data: Vec<String>,
     }
 );
 

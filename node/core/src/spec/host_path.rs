@@ -25,6 +25,8 @@ pub enum HostPath {
     Vip(String),
     /// This directory must be empty or absent. Agents ask their guard; no service requires it, so it is never stored.
     Empty(String),
+    /// The checks of this path or unit do not complete. Only hosts report it, from feature level 14; no service requires it.
+    TimedOut(String),
 }
 
 impl HostPath {
@@ -35,10 +37,17 @@ impl HostPath {
             Self::Empty(path)
             | Self::Exists(path)
             | Self::Mounted(path)
+            | Self::TimedOut(path)
             | Self::Unit(path)
             | Self::FreeUnit(path) => path,
             Self::Image(text) | Self::Vip(text) => text.split(' ').next().unwrap_or_default(),
         }
+    }
+
+    /// The report that the check of this path has timed out.
+    #[must_use]
+    pub fn timed_out(&self) -> Self {
+        Self::TimedOut(self.path().to_owned())
     }
 
     /// Whether a host that lacks this lacks what is needed.
@@ -46,6 +55,8 @@ impl HostPath {
     pub fn concerns(&self, need: &Self) -> bool {
         match (self, need) {
             (Self::Image(_), Self::Image(_)) | (Self::Vip(_), Self::Vip(_)) => self.path() == need.path(),
+            (Self::Image(_) | Self::Vip(_), _) | (_, Self::Image(_) | Self::Vip(_)) => false,
+            (Self::TimedOut(_), _) | (_, Self::TimedOut(_)) => self.path() == need.path(),
             _ => self == need,
         }
     }
@@ -57,6 +68,7 @@ impl fmt::Display for HostPath {
             Self::Empty(path) => write!(f, "has files in {path}"),
             Self::Exists(path) => write!(f, "has no {path}"),
             Self::Mounted(path) => write!(f, "has nothing mounted at {path}"),
+            Self::TimedOut(path) => write!(f, "cannot confirm {path}: the check timed out"),
             Self::Unit(name) => write!(f, "has no unit {name}"),
             Self::FreeUnit(name) => write!(
                 f,

@@ -22,8 +22,19 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
         .tasks
         .iter()
         .filter_map(|task| task.driver.warning(&format!("task.{}.{}", task.name, task.driver.name())));
-    let all = of_drivers.chain(delegate::warnings(spec)).chain(undeclared_port(spec));
+    let all =
+        of_drivers.chain(delegate::warnings(spec)).chain(undeclared_port(spec)).chain(unpinned_data(spec));
     all.map(|warning| format!("service {}: {warning}", spec.name)).collect()
+}
+
+/// Only the cluster knows how many nodes a constraint leaves, so any constraint silences this warning.
+fn unpinned_data(spec: &ServiceSpec) -> Option<String> {
+    let is_free = spec.placement.require.is_empty() && spec.placement.with.is_empty();
+    let data = spec.local_data().next().filter(|_| is_free)?;
+    Some(format!(
+        "each host has its own '{data}'; the data does not move with the service; add require = [\"node == NAME\"] to \
+         [service.placement], or portable_data = [\"{data}\"] if it is shared or may stay behind"
+    ))
 }
 
 /// Instances that listen on a fixed port cannot share a host, and the scheduler knows that only if it is declared.

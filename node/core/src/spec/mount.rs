@@ -93,6 +93,11 @@ impl Mount {
         matches!(self.device, Device::Other(_)) && self.kind != TMPFS && !self.is_local
     }
 
+    /// Whether each host has its own data at this mount, which tasks can change and which outlasts the instance.
+    pub(super) fn is_writable_host_data(&self) -> bool {
+        (self.is_local || self.kind == BIND) && self.kind != TMPFS && !self.has_option(READ_ONLY)
+    }
+
     fn has_option(&self, (option, opposite): (&str, &str)) -> bool {
         let mut words = self.options.split(',').map(str::trim);
         words.rfind(|word| [option, opposite].contains(word)) == Some(option)

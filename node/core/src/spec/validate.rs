@@ -145,6 +145,7 @@ fn check_sharing(spec: &ServiceSpec) -> Result<(), SpecError> {
             "list the ports that an instance uses",
         ));
     }
+    super::local_data::check(spec)?;
     match spec.placement.max_per_node {
         Some(0) => Err(wrong("placement.max_per_node", "is 0: no node could take it", "use 1 or more")),
         Some(_) if !matches!(spec.mode, Mode::Replicated { .. }) => Err(wrong(

@@ -3,6 +3,7 @@
 
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};
+mod awaited_hosts;
 mod backups;
 mod bearers;
 mod calls;
@@ -24,6 +25,7 @@ mod placements;
 mod promotion;
 mod recovered;
 pub use recovered::RecoveryInputs;
+mod resolved_failures;
 mod restore;
 mod rollback;
 mod rollouts;

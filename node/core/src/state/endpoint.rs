@@ -33,7 +33,7 @@ pub struct Endpoint<'a> {
 /// Whether clients may be sent to an instance, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// It runs, is healthy and is not leaving, and its node's session is open.
+    /// It runs, is healthy and is not leaving, and its node's session is open or is about to be replaced (LEASES.md R13).
     Ready,
     /// It is not running yet, or is being restarted.
     Starting,
@@ -116,11 +116,16 @@ impl State {
 
     fn readiness(&self, slot: &SlotId, placement: &Placement, addresses: &[IpAddr]) -> Readiness {
         if !placement.session.is_some_and(|session| self.sessions.contains_key(&session)) {
-            return Readiness::Lost;
+            let is_ready = self.is_presumed_running(slot, placement) && !addresses.is_empty();
+            return if is_ready { Readiness::Ready } else { Readiness::Lost };
         }
         let is_serving =
             self.replica_sets.get(&slot.service).is_none_or(|set| is_serving(set, slot, placement));
-        match (placement.phase, placement.observed.state) {
+        // A primary that reports a fault, such as a failing archive, still commits, and no other instance can serve its clients.
+        let is_faulty_primary =
+            placement.observed.state == InstanceState::Unhealthy && is_serving && self.is_primary(slot);
+        let state = if is_faulty_primary { InstanceState::Running } else { placement.observed.state };
+        match (placement.phase, state) {
             (Phase::Orphaned { .. }, _) => Readiness::Lost,
             (Phase::Revoking { .. }, _) | (_, InstanceState::Stopping) => Readiness::Leaving,
             (_, InstanceState::Running) if !is_serving => Readiness::NotServing,

@@ -19,11 +19,12 @@
 //! | 11 | [`LEVEL_11_BEARER_TOKENS`], [`LEVEL_11_HOOKS`], [`LEVEL_11_CONDITIONS`] |
 //! | 12 | [`LEVEL_12_ENDPOINTS`], [`LEVEL_12_AUTOSCALING`], [`LEVEL_12_FILES`], [`LEVEL_12_CONTAINER_OPTIONS`] |
 //! | 13 | [`LEVEL_13_SANDBOX`], [`LEVEL_13_MONITOR_TIMEOUT`], [`LEVEL_13_CONTAINER_GROUPS`], [`LEVEL_13_JOBS`] |
-//! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`] |
+//! | 14 | [`LEVEL_14_VERIFIED_POSITIONS`], [`LEVEL_14_SAFE_PLACEMENT`], [`LEVEL_14_SAFE_OPERATIONS`], [`LEVEL_14_AWAITED_HOSTS`], [`LEVEL_14_PORTABLE_DATA`] |
 
 use super::State;
 use crate::command::Command;
 use crate::refusal::Refusal;
+use crate::state::pause::LeaseCommand;
 
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
@@ -96,6 +97,10 @@ pub const LEVEL_14_VERIFIED_POSITIONS: u32 = 14;
 pub const LEVEL_14_SAFE_PLACEMENT: u32 = 14;
 /// A node that a fence holds is removed only with an administrator's confirmation, and a retried write gets its original result.
 pub const LEVEL_14_SAFE_OPERATIONS: u32 = 14;
+/// Instances that kept running stay ready while their hosts open new sessions after a loss of the quorum (LEASES.md R13).
+pub const LEVEL_14_AWAITED_HOSTS: u32 = 14;
+/// A service can declare which of its data does not bind it to a host.
+pub const LEVEL_14_PORTABLE_DATA: u32 = 14;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -105,6 +110,10 @@ impl Command {
     pub fn required_level(&self) -> Option<u32> {
         match self {
             Self::Voting(_) => Some(LEVEL_9_VOTER_COUNT),
+            Self::Lease(LeaseCommand::NoteContact { .. } | LeaseCommand::NoteRestart { .. }) => {
+                Some(LEVEL_14_SAFE_PLACEMENT)
+            }
+            Self::Lease(LeaseCommand::AwaitHosts(_)) => Some(LEVEL_14_AWAITED_HOSTS),
             Self::Lease(_) => Some(LEVEL_9_LEASE_EPOCHS),
             Self::Backup(_) | Self::Restore(_) => Some(LEVEL_9_BACKUPS),
             Self::Drill(_) => Some(LEVEL_9_FAILOVER_RECORDS),

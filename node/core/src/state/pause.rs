@@ -1,6 +1,7 @@
-//! Changes to the lease terms of open sessions: new timing and pauses (LEASES.md R15, R16).
+//! Changes to the lease terms of open sessions: new timing and pauses (LEASES.md R15, R16), and notes
+//! about their heartbeats (R25, R26).
 
-use crate::id::{Epoch, SessionId};
+use crate::id::{Epoch, NodeId, SessionId};
 use crate::lease::terms::PauseWindow;
 use crate::time::Timestamp;
 
@@ -37,4 +38,22 @@ pub enum LeaseCommand {
     Retime(Vec<SessionId>),
     /// The guards of these sessions have confirmed these epochs.
     Settle(Vec<(SessionId, Epoch)>),
+    /// Starts (`true`) or ends the wait for the hosts whose leases expired during a loss of the quorum (R13).
+    AwaitHosts(bool),
+    /// The leader's finding about the heartbeats of sessions (R25).
+    NoteContact {
+        /// Sessions whose heartbeats have stopped.
+        overdue: Vec<SessionId>,
+        /// Sessions whose heartbeats arrive again.
+        heard: Vec<SessionId>,
+    },
+    /// An agent's report that its guard is not the one that holds the node's overdue session (R26).
+    NoteRestart {
+        /// The reporting node.
+        node: NodeId,
+        /// Its open session.
+        session: SessionId,
+        /// The agent has proof that the session's guard has exited.
+        guard_exited: bool,
+    },
 }

@@ -1,10 +1,11 @@
 //! The commands of promotable services, and their view of the rest of the state.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::node::Node;
 use super::service::Service;
-use super::{State, labels};
+use super::{State, features, labels};
 use crate::command::Role;
 use crate::id::{BootId, Generation, NodeId, ServiceName, SlotId};
 use crate::promotion::rules::Sound;
@@ -14,6 +15,9 @@ use crate::time::Timestamp;
 
 /// The most promotable services in a cluster. Every change of a node or placement is evaluated for each of them.
 pub const MAX_REPLICA_SETS: usize = 256;
+
+/// A node whose drain has its deadline within this time counts as shutting down, as in `deploy/systemd/handoff`.
+const SHUTDOWN_TIME: Duration = Duration::from_secs(90);
 
 /// A write that concerns one promotable service.
 #[allow(missing_docs, reason = "the variants describe their fields")]
@@ -49,6 +53,8 @@ impl State {
         let role = service.spec.replicated_task().and_then(|task| task.role.as_ref());
         let context = Context {
             now,
+            revision: self.revision,
+            is_level_14: self.has_features(features::LEVEL_14_VERIFIED_POSITIONS),
             policy,
             replace_after: service.spec.replace_after,
             resync_after_restart: role.is_some_and(|role| role.resync_after_restart),
@@ -73,6 +79,7 @@ impl State {
         Host {
             name: self.name_of(id),
             placement: placement.and_then(|placement| Some((placement.generation, placement.session?))),
+            placed_at: placement.map(|placement| placement.since).unwrap_or_default(),
             is_stopping: placement.is_some_and(|placement| placement.is_revoking()),
             lost_since: node.and_then(|node| Some(node.lost?.since)),
             is_removed: node.is_none(),
@@ -98,7 +105,16 @@ impl State {
         let directive = set.directive(self.revision, slot.index, service.spec.adopted_node().is_some())?;
         let postgres = service.spec.replicated_task().and_then(|task| task.driver.as_postgres());
         let settings = postgres.map(|postgres| postgres.settings.clone()).unwrap_or_default();
-        Some(Directive { peers: self.member_addresses(set), settings, ..directive })
+        // A pause stops no service (R16).
+        let may_step_down = directive.may_step_down && self.pause.is_none();
+        let incarnation = self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);
+        Some(Directive {
+            peers: self.member_addresses(set),
+            settings,
+            incarnation,
+            may_step_down,
+            ..directive
+        })
     }
 
     /// The host of the first advertised address of each member's node, without brackets.
@@ -128,6 +144,19 @@ impl State {
                 later != *set
             })
         })
+    }
+
+    /// The primary that must stop before a drain's deadline stops this standby: its node is shutting down too, and would otherwise
+    /// keep records that no standby has.
+    #[must_use]
+    pub fn primary_to_stop_before(&self, standby: &SlotId, now: Timestamp) -> Option<(SlotId, Generation)> {
+        let (set, context) = self.replica_set(&standby.service, now)?;
+        let primary = set.primary().filter(|_| set.is_streaming(&context, standby.index))?;
+        let node = self.nodes.get(&set.members.get(&primary.member)?.node?)?;
+        let deadline = node.drain.and_then(|drain| Some(drain.since.plus(drain.options.deadline?)))?;
+        let is_reachable = self.session_of(node.id).is_some_and(|session| session.agent_gone.is_none());
+        (is_reachable && !node.maintenance && deadline <= now.plus(SHUTDOWN_TIME))
+            .then(|| (SlotId { service: standby.service.clone(), index: primary.member }, primary.generation))
     }
 
     /// Why a running instance of a promotable service must not be stopped for a drain yet.

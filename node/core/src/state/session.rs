@@ -16,6 +16,18 @@ use crate::state::service::Service;
 use crate::state::{State, features};
 use crate::time::{Timestamp, Timing, closing_age_ms};
 
+/// Whether the voters receive a session's heartbeats, as far as the state knows (LEASES.md R25).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Contact {
+    /// They do, or the session is new. Only such a session receives placements.
+    #[default]
+    Heard,
+    /// A majority has received none for a third of the TTL.
+    Overdue,
+    /// It is overdue, and the node's agent has reported that it runs with another guard.
+    Restarted,
+}
+
 /// One uninterrupted tenure of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
@@ -39,6 +51,8 @@ pub struct Session {
     pub reopens: Reopens,
     /// When it was opened.
     pub opened: Timestamp,
+    /// Whether its heartbeats arrive; always `Heard` below [`features::LEVEL_14_SAFE_PLACEMENT`].
+    pub contact: Contact,
     /// Since when its host is known to have no agent: what runs goes on, but nothing new can start there.
     pub agent_gone: Option<Timestamp>,
     /// That agent is there, but can't follow the log, and would not hear of it.
@@ -50,6 +64,12 @@ pub struct Session {
 }
 
 impl Session {
+    /// Whether its host is known to be able to start an instance: its heartbeats arrive, and it has an agent.
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
+        self.contact == Contact::Heard && self.agent_gone.is_none()
+    }
+
     /// W: the age at which a voter may promise to give it up, in milliseconds.
     #[must_use]
     pub fn closing_age_ms(&self) -> u64 {

@@ -126,6 +126,8 @@ pub struct Failure {
     pub at: Timestamp,
     /// In words.
     pub message: String,
+    /// Whether the node has recovered since: the instance has run there again, or a need that the host lacked is back.
+    pub is_resolved: bool,
 }
 
 impl Slot {
@@ -139,6 +141,12 @@ impl Slot {
     #[must_use]
     pub fn placement(&self, generation: Generation) -> Option<&Placement> {
         self.placements.iter().find(|p| p.generation == generation)
+    }
+
+    /// The latest failure on a node, unless the node has recovered since.
+    #[must_use]
+    pub fn unresolved_failure(&self, node: NodeId) -> Option<&Failure> {
+        self.failures.iter().rfind(|failure| failure.node == node).filter(|failure| !failure.is_resolved)
     }
 
     /// Whether nothing needs to be remembered about it.

@@ -377,3 +377,29 @@ fn the_recovery_record_of_a_fence_begins_at_the_last_heartbeat() {
     fence(&mut world, node, Confirm, None, Succeeded);
     assert_eq!(world.state.failovers.open[&slot("db", 0)].last_heartbeat, Some(Timestamp(7)));
 }
+
+#[test]
+fn neither_the_removal_of_the_node_nor_that_of_the_service_releases_a_hold() {
+    let (mut world, nodes) = tested_cluster();
+    let (node, _) = hold(&mut world, Fence::Storage);
+    world.must(Command::RemoveService { service: slot("db", 0).service });
+    world.come_to_rest();
+    world.put(spec("db", Mode::Exclusive)).reply.unwrap();
+    assert!(is_held(&mut world));
+
+    world.set_voters(nodes.into_iter().filter(|voter| *voter != node).collect());
+    let remove = Command::RemoveNode { node, host_is_off: true };
+    let mut older = world.state.clone();
+    let awaits =
+        Refusal::AwaitsFence { node: world.state.node_name(node).unwrap(), instances: "db/0".to_owned() };
+    assert_eq!(world.apply(remove.clone()).reply, Err(awaits));
+    assert!(is_held(&mut world));
+    fence(&mut world, node, Confirm, None, Succeeded);
+    world.must(remove.clone());
+
+    // Below the level, all versions must reach the same state.
+    older.features = muster_core::state::features::LEVEL_14_SAFE_OPERATIONS - 1;
+    world.state = older;
+    world.must(remove);
+    assert!(world.state.fencing.holds.is_empty());
+}

@@ -6,10 +6,13 @@ use muster_core::command::Command;
 use muster_core::id::{Epoch, SessionId};
 use muster_core::lease::Terms;
 use muster_core::lease::terms::MAX_LEASE_MS;
+use muster_core::plan::ActionKind;
+use muster_core::spec::Mode;
 use muster_core::state::pause::LeaseCommand;
+use muster_core::state::session::Contact;
 use muster_core::time::{Timestamp, Timing};
 
-use super::world::World;
+use super::world::{World, slot, spec};
 
 fn pause(length_ms: u32) -> Command {
     Command::Lease(LeaseCommand::Pause { length_ms, reason: "test".to_owned() })
@@ -105,4 +108,47 @@ fn leases_above_one_hour_and_older_agents_are_refused() {
     assert!(Timing { lease_ttl_ms: MAX_LEASE_MS + 1, ..Timing::WAN }.feasible().is_err());
     assert!(!Timing::FAST.outlasts_election(Timing::LAN.raft_election_max_ms));
     assert!(Timing::PROFILES.iter().all(|(_, timing)| timing.outlasts_election(timing.raft_election_max_ms)));
+}
+
+fn overdue(session: SessionId) -> Command {
+    Command::Lease(LeaseCommand::NoteContact { overdue: vec![session], heard: Vec::new() })
+}
+
+#[test]
+fn apply_refuses_an_assignment_under_an_overdue_session() {
+    let mut world = World::new(1, 1);
+    let id = first(&world).0;
+    world.must(overdue(id));
+    let target = world.target(world.state.sessions[&id].node);
+    for (name, mode) in [("one", Mode::Exclusive), ("many", Mode::Replicated { count: 1 })] {
+        world.put(spec(name, mode));
+        world.must(Command::ApplyPlan(world.step(&slot(name, 0), &ActionKind::Assign(target))));
+    }
+    assert_eq!(world.state.placements_on(target.node).count(), 0);
+    assert!(World::with_features(1, 1, 13).apply(overdue(id)).reply.is_err());
+}
+
+#[test]
+fn only_a_proven_exit_shortens_the_lease_of_a_restarted_host() {
+    let mut world = World::new(3, 3);
+    world.must(pause(60_000));
+    let id = first(&world).0;
+    let node = world.state.sessions[&id].node;
+    let restart =
+        |node, guard_exited| Command::Lease(LeaseCommand::NoteRestart { node, session: id, guard_exited });
+    let after = |world: &mut World, command| {
+        world.must(command);
+        (world.state.sessions[&id].contact, first(world).1.bound_ms)
+    };
+    assert_eq!(
+        after(&mut world, restart(node, true)),
+        (Contact::Heard, 60_000),
+        "its heartbeats still arrive"
+    );
+    assert_eq!(after(&mut world, overdue(id)), (Contact::Overdue, 60_000));
+    assert_eq!(after(&mut world, restart(node, false)), (Contact::Restarted, 60_000));
+    assert_eq!(after(&mut world, overdue(id)), (Contact::Restarted, 60_000));
+    let other = *world.state.nodes.keys().next_back().unwrap();
+    assert!(world.apply(restart(other, true)).reply.is_err());
+    assert_eq!(after(&mut world, restart(node, true)), (Contact::Restarted, 1000));
 }

@@ -12,7 +12,9 @@ use muster_core::refusal::Refusal;
 use muster_core::scheduler;
 use muster_core::spec::driver::postgres::Programs;
 use muster_core::spec::{Driver, Mode, PostgresSpec, Replication, RoleSpec, ServiceSpec};
+use muster_core::state::endpoint::Readiness;
 use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::state::slot::InstanceState;
 
 use crate::world::{GUARD, World, name, slot, spec};
 
@@ -313,4 +315,43 @@ fn a_dry_run_of_a_switchover_names_the_primary() {
     let switchover = promotion(PromotionCommand::Switchover { to: Some(node(&world, 1)) });
     let expected = vec![("db/0".to_owned(), scheduler::ItemAction::Move)];
     assert_eq!(crate::conditions::actions(&world, switchover), Some(expected));
+}
+
+#[test]
+fn every_primary_has_a_higher_fencing_token_than_the_one_before() {
+    let mut world = running(3);
+    let mut tokens = vec![set(&world).primary().unwrap().token.unwrap()];
+    for member in [1, 0, 2] {
+        world.must(promotion(PromotionCommand::Switchover { to: Some(node(&world, member)) }));
+        assert_eq!(settle(&mut world).0, [member]);
+        tokens.push(set(&world).primary().unwrap().token.unwrap());
+    }
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
+}
+
+#[test]
+fn a_shutdown_of_the_site_stops_the_primary_before_its_last_standby() {
+    let mut world = running(3);
+    drain(&mut world, 1);
+    assert_eq!(settle(&mut world).1, [1]);
+    for (member, seconds) in [(2, 60), (0, 60), (2, 0)] {
+        let options = DrainOptions { deadline: Some(Duration::from_secs(seconds)), max_parallel: 0 };
+        world.must(Command::ChangeNode { node: node(&world, member), change: NodeChange::Drain(options) });
+    }
+    assert_eq!(scheduler::drain_blocked(&world.state, node(&world, 2), world.state.now), []);
+    assert_eq!(settle(&mut world), (vec![], vec![0, 2]));
+}
+
+#[test]
+fn a_primary_that_reports_a_fault_keeps_its_clients_and_a_standby_does_not() {
+    let mut world = running(3);
+    for member in [0, 1] {
+        let placement =
+            world.state.slots.get_mut(&slot("db", member)).unwrap().placements.last_mut().unwrap();
+        placement.observed.state = InstanceState::Unhealthy;
+    }
+    let db = name("db");
+    let is_unhealthy: Vec<_> =
+        world.state.endpoints(&db).map(|it| it.readiness == Readiness::Unhealthy).collect();
+    assert_eq!(is_unhealthy, [false, true, false]);
 }

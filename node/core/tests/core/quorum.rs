@@ -1,8 +1,10 @@
 //! What is told of the loss of hosts when the quorum goes with them.
 
+use muster_core::command::Command;
 use muster_core::id::NodeId;
+use muster_core::problem::HostReport;
 use muster_core::scheduler::{self, Budget, Item, ItemAction, Survival};
-use muster_core::spec::{Mode, OnQuorumLoss};
+use muster_core::spec::{HostPath, Mode, OnQuorumLoss};
 
 use super::world::{World, spec};
 
@@ -46,4 +48,34 @@ fn the_worst_loss_is_that_of_the_quorum() {
     let worst = survive(&world, 2);
     let voters: Vec<String> = nodes[..3].iter().map(|id| world.state.name_of(*id)).collect();
     assert!(!worst.keeps_quorum && worst.lost.iter().all(|name| voters.contains(name)), "{worst:?}");
+}
+
+fn report_slow_link(world: &mut World, from: NodeId, to: NodeId) {
+    let report = HostReport { slow_voters: [to].into(), ..HostReport::default() };
+    world.must(Command::ReportHost { node: from, report: report.into() });
+}
+
+#[test]
+fn a_majority_that_depends_on_a_slow_link_is_no_quorum() {
+    let (mut world, nodes) = world(4);
+    report_slow_link(&mut world, nodes[1], nodes[2]);
+    let keeps_quorum = |lost: &NodeId| scheduler::keeps_quorum(&world.state, &[*lost]);
+    assert_eq!(Vec::from_iter(nodes.iter().map(keeps_quorum)), [false, true, true, true]);
+    let worst = survive(&world, 1);
+    assert_eq!((worst.keeps_quorum, worst.lost), (false, vec![world.state.name_of(nodes[0])]));
+}
+
+#[test]
+fn slow_links_and_timed_out_checks_are_not_stored_below_level_14() {
+    for (level, stored) in [(13, 0), (14, 1)] {
+        let mut world = World::with_features(3, 3, level);
+        let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        let node = nodes[0];
+        report_slow_link(&mut world, node, nodes[1]);
+        let session = world.state.session_of(node).unwrap().id;
+        let missing = [HostPath::TimedOut("/srv".to_owned())].into();
+        world.must(Command::NotePaths { node, session, missing, looked: world.state.revision });
+        assert_eq!(world.state.nodes[&node].report.slow_voters.len(), stored);
+        assert_eq!(world.state.sessions[&session].missing.len(), stored);
+    }
 }

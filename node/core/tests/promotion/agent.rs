@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use muster_core::id::{Generation, Revision, SessionId};
-use muster_core::promotion::{MemberId, Report};
+use muster_core::promotion::{Directive, MemberId, Report};
 
 use crate::world::{World, node_of};
 
@@ -56,7 +56,8 @@ impl World {
             return;
         };
         let upstream = set.primary().and_then(|primary| node_of(set, primary.member));
-        task.inbox = Some((directive, upstream));
+        let incarnation = 1 + u64::from(self.recovered.is_some());
+        task.inbox = Some((Directive { incarnation, ..directive }, upstream));
     }
 
     /// Submits the runner's report if a decision may depend on it. Other differences are submitted only during the faults,

@@ -172,6 +172,9 @@ impl World {
     /// An election that does not end must lack intact copies, and must name each of them.
     pub fn check_blocked_election(&mut self) {
         let (set, context) = (&self.set, self.context());
+        if set.has_unrecorded_members() {
+            return;
+        }
         let is_reachable = |node: usize| self.nodes[node].lost_since.is_none();
         let is_missing = |id: &&MemberId| {
             !(node_of(set, **id).is_some_and(is_reachable) && set.is_in_sync(&context, **id))
@@ -183,7 +186,8 @@ impl World {
         let has_winner = self
             .ledger
             .winner
-            .is_some_and(|(node, copy)| is_reachable(node) && self.nodes[node].disk.copy == copy);
+            .is_some_and(|(node, copy)| is_reachable(node) && self.nodes[node].disk.copy == copy)
+            && set.last_primary.is_some_and(|id| set.is_verified(&context, id));
         let obstacle = set.obstacle(&context).unwrap_or_default();
         let listed = obstacle.split_once("Missing: ").map_or("", |(_, listed)| listed);
         let is_listed_if_missing =

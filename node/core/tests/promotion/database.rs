@@ -39,6 +39,10 @@ pub enum Flaw {
     SameName,
     /// A set that was restored from a backup is taken to be current.
     TrustedBackup,
+    /// P12: a copy is not marked after it was promoted by hand, so only its timeline number could show it.
+    UnnoticedPromotion,
+    /// P13: a copy that missed the election after a recovery is trusted.
+    UnnoticedRecovery,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +64,15 @@ pub struct Disk {
     pub followed: u64,
     /// Whether the primary has discarded records that this copy needs.
     pub is_stranded: bool,
+    /// The notes of the runner.
+    pub is_unverified: bool,
+    pub next_member: MemberId,
+    pub incarnation: u64,
 }
 
 impl Disk {
     pub fn new(copy: u64, data: Data, log: Vec<Record>) -> Self {
-        Self { copy, data, durable: log.len(), log, followed: 0, is_stranded: false }
+        Self { copy, data, durable: log.len(), log, ..Self::default() }
     }
 }
 
@@ -126,6 +134,36 @@ impl World {
 
     /// Carries out a step. Returns `None` if it fails, and otherwise the position that it yields.
     pub fn perform(&mut self, index: usize, step: Step, directive: &Directive) -> Option<Option<Position>> {
+        let is_noticed = !self.has(Flaw::UnnoticedRecovery);
+        let disk = &mut self.nodes[index].disk;
+        disk.is_unverified |=
+            disk.data == Data::Present && directive.is_unknown_history(disk.incarnation) && is_noticed;
+        disk.is_unverified &= step != Step::Promote;
+        let notes =
+            (disk.next_member.max(directive.next_member), disk.incarnation.max(directive.incarnation));
+        let result = self.change_data(index, step, directive);
+        (self.nodes[index].disk.next_member, self.nodes[index].disk.incarnation) = notes;
+        result
+    }
+
+    /// An administrator makes a standby writable and writes to it. Its task then exits.
+    pub fn promote_by_hand(&mut self, index: usize, is_marked: bool) {
+        if self.leader(index).is_some() || self.nodes[index].disk.data != Data::Present {
+            return;
+        }
+        self.kill_task(index);
+        let last = self.nodes[index].disk.log.last().unwrap().label;
+        // Without the mark, only a number that the set never reaches shows the difference.
+        let label = if is_marked {
+            last + self.random.pick(&[0, 1])
+        } else {
+            self.set.timeline + 1000 * self.unique()
+        };
+        (0..self.random.pick(&[1, 9])).for_each(|_| self.append(index, label, true));
+        self.nodes[index].disk.is_unverified |= is_marked && !self.has(Flaw::UnnoticedPromotion);
+    }
+
+    fn change_data(&mut self, index: usize, step: Step, directive: &Directive) -> Option<Option<Position>> {
         match step {
             Step::Create => {
                 self.note_creation();

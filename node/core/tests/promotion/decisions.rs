@@ -325,3 +325,70 @@ fn a_copy_that_is_older_than_all_kept_timelines_is_rewound() {
         assert_eq!((world.set.forks.len(), world.nodes[2].disk.copy != copy), (KEPT_FORKS, is_rewound));
     }
 }
+
+#[test]
+fn a_standby_that_was_promoted_by_hand_wins_only_by_force_and_then_replaces_every_other_copy() {
+    let mut world = three();
+    world.nodes[2].pace.catch_up = 0;
+    world.promote_by_hand(2, true);
+    world.lose_host(0, false);
+    world.nodes[2].pace.catch_up = 100;
+    world.quiesce();
+    world.assert_obstacle("instance 2 on n2 has a position that is not on the recorded history");
+    assert_refused(world.force(2, false), "not on the recorded history); add --accept-loss");
+    let copy = world.nodes[1].disk.copy;
+    world.force(2, true).unwrap();
+    world.return_host(0);
+    world.quiesce();
+    assert!(world.has_converged());
+    assert_ne!(world.nodes[1].disk.copy, copy);
+}
+
+#[test]
+fn the_first_primary_after_a_recovery_waits_for_the_declared_confirmations() {
+    for (when_alone, confirmed_by) in [(WhenAlone::Wait, 1), (WhenAlone::GoOn, 0)] {
+        let mut world = serving(&[(3, 1)], when_alone);
+        world.nodes.iter_mut().for_each(|node| node.pace.is_connected = false);
+        // The backup was taken while a member was leaving.
+        Rc::make_mut(&mut world.set).members.get_mut(&2).unwrap().is_retiring = true;
+        world.restore_set(Rc::clone(&world.set));
+        world.quiesce();
+        assert_eq!((world.set.active_quorum().confirmed_by, world.open_primary()), (1, None));
+        world.wait(REPLACE_AFTER);
+        assert_eq!(world.set.active_quorum().confirmed_by, confirmed_by);
+        world.nodes.iter_mut().for_each(|node| node.pace.is_connected = true);
+        world.quiesce();
+        assert!(world.has_converged());
+    }
+}
+
+#[test]
+fn a_backup_that_lacks_a_member_elects_nobody() {
+    let mut world = three();
+    let backup = Rc::clone(&world.set);
+    world.operate(Fault::Replace, 2);
+    world.quiesce();
+    world.restore_set(backup);
+    world.wait(REPLACE_AFTER);
+    world.assert_obstacle("instances were added after the backup");
+    world.force(0, true).unwrap();
+    assert_eq!(world.set.next_member, 4);
+}
+
+#[test]
+fn standbys_that_start_after_the_primary_has_ended_wait_for_it() {
+    let mut world = three();
+    world.nodes.iter_mut().for_each(|node| node.pace.receive = 0);
+    world.commit(1);
+    let copy = world.nodes[0].disk.copy;
+    (0..3).for_each(|node| world.lose_host(node, false));
+    world.wait(FIVE_SECONDS);
+    world.nodes.iter_mut().for_each(|node| node.pace.receive = 100);
+    world.nodes[0].pace.report = 0;
+    (0..3).for_each(|node| world.return_host(node));
+    world.quiesce();
+    world.assert_obstacle("unless a better instance responds within 5 s");
+    world.nodes[0].pace.report = 100;
+    world.quiesce();
+    assert_eq!((world.open_primary(), world.nodes[0].disk.copy), (Some(0), copy));
+}

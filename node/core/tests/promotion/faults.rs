@@ -29,6 +29,10 @@ pub enum Fault {
     ForeignData,
     /// A standby needs records that the primary has discarded.
     DiscardLog,
+    /// A standby is promoted outside Muster, and its runner notices.
+    PromoteByHand,
+    /// The same under a runner that does not notice.
+    UnrecordedTimeline,
     Switchover,
     /// Pauses or resumes automatic failover.
     Pause,
@@ -89,6 +93,9 @@ impl World {
             // Before the first promotion, these would remove the data to adopt or leave the choice of data to an operator.
             _ if !self.set.is_initialized() => {}
             Fault::RemoveNode => self.remove_node(index),
+            Fault::PromoteByHand | Fault::UnrecordedTimeline => {
+                self.promote_by_hand(index, fault == Fault::PromoteByHand)
+            }
             Fault::DiscardLog => self.nodes[index].disk.is_stranded = self.leader(index).is_none(),
             Fault::Wipe | Fault::Restore | Fault::RestorePrimary | Fault::ForeignData => {
                 self.replace_data(fault, index)
@@ -179,12 +186,13 @@ impl World {
         self.nodes[index].disk = disk;
     }
 
-    /// Restores an earlier set, once in a run. The backup must know all members: see `docs/internals/proof.md`.
+    /// Restores an earlier set, once in a run.
     fn recover(&mut self) {
         let backup = Rc::clone(&self.history[self.random.below(self.history.len())]);
+        // P1 has only the recorded hosts to ask whether the data was created, so the backup must know those of the first copies.
         let nodes =
             |set: &ReplicaSet| set.members.iter().map(|(id, member)| (*id, member.node)).collect::<Vec<_>>();
-        if self.recovered.is_none() && nodes(&backup) == nodes(&self.set) {
+        if self.recovered.is_none() && (backup.is_initialized() || nodes(&backup) == nodes(&self.set)) {
             self.restore_set(backup);
         }
     }

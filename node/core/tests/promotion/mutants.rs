@@ -97,6 +97,11 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("quorum-not-applied", CONFIRMATIONS, flawed(Flaw::QuorumNotApplied)),
     ("replaced-under-same-name", REPLACEMENTS, flawed(Flaw::SameName)),
     ("trusted-backup", RECOVERY, flawed(Flaw::TrustedBackup)),
+    ("unverified-copy-counts", ADMINISTRATORS, without!(UNVERIFIED_COPY_WAITS)),
+    ("unrecorded-timeline-counts", ADMINISTRATORS, without!(TIMELINE_MUST_BE_RECORDED)),
+    ("unnoticed-promotion", ADMINISTRATORS, flawed(Flaw::UnnoticedPromotion)),
+    ("retired-members-elect", MOVED_RECOVERY, without!(RESTORED_MEMBERS_MUST_BE_COMPLETE)),
+    ("abandoned-history-follows", MOVED_RECOVERY, flawed(Flaw::UnnoticedRecovery)),
 ];
 
 /// A change of the rules or of the simulation changes the runs. The test then searches, and prints new lines for `seeds.txt`.

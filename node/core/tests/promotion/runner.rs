@@ -4,7 +4,7 @@ use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::rules::Rules;
 use muster_core::promotion::{Activity, Data, Directive, MemberId, Position, Report};
 
-use crate::database::Server;
+use crate::database::{Disk, Server};
 use crate::world::{Placement, World};
 
 /// [`Instance`] without its type parameter, so that the simulation is compiled once for all mutants.
@@ -14,7 +14,7 @@ pub trait AnyInstance {
     fn direct(&mut self, directive: Directive);
     fn next(&self) -> Option<Step>;
     fn begin(&mut self, step: Step);
-    fn set_data(&mut self, copy: u64, data: Data);
+    fn take_record(&mut self, disk: &Disk);
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>);
     fn observe(&mut self, sample: Sample);
 }
@@ -35,8 +35,9 @@ impl<R: Rules> AnyInstance for Instance<R> {
     fn begin(&mut self, step: Step) {
         Instance::begin(self, step);
     }
-    fn set_data(&mut self, copy: u64, data: Data) {
-        Instance::set_data(self, copy, data);
+    fn take_record(&mut self, disk: &Disk) {
+        self.set_data(disk.copy, disk.data);
+        (self.report.is_unverified, self.report.next_member) = (disk.is_unverified, disk.next_member);
     }
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
         Instance::finish(self, step, directive, position);
@@ -74,7 +75,8 @@ impl World {
         if disk.data == Data::Unknown {
             disk.data = Data::Empty;
         }
-        let instance = (self.variant.instance)(run, disk.copy, disk.data);
+        let mut instance = (self.variant.instance)(run, disk.copy, disk.data);
+        instance.take_record(disk);
         note!(self, "n{index}: run {run} starts");
         self.nodes[index].task = Some(Task {
             member: placement.member,
@@ -148,8 +150,8 @@ impl World {
     }
 
     fn publish(&mut self, index: usize) {
-        let (copy, data) = (self.nodes[index].disk.copy, self.nodes[index].disk.data);
-        self.task(index).instance.set_data(copy, data);
+        let node = &mut self.nodes[index];
+        node.task.as_mut().unwrap().instance.take_record(&node.disk);
     }
 
     fn measure(&mut self, index: usize) {

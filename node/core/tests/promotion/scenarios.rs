@@ -31,6 +31,7 @@ const ALL_FAULTS: &[Fault] = &[
     Restore,
     ForeignData,
     DiscardLog,
+    PromoteByHand,
     Switchover,
     Switchover,
     Pause,
@@ -82,6 +83,17 @@ pub const PAIR: Scenario = Scenario {
 };
 pub const RECOVERY: Scenario =
     Scenario { name: "recovery", faults: &[KillPrimary, KillPrimary, Switchover, Recover], ..FAILOVERS };
+pub const ADMINISTRATORS: Scenario = Scenario {
+    name: "administrators",
+    faults: &[KillPrimary, KillPrimary, PromoteByHand, UnrecordedTimeline],
+    ..FAILOVERS
+};
+pub const MOVED_RECOVERY: Scenario = Scenario {
+    name: "moved-recovery",
+    sizes: &[(2, 1)],
+    faults: &[KillPrimary, Switchover, Switchover, Replace, Replace, Replace, Recover],
+    ..FAILOVERS
+};
 const FORCED_RECOVERY: Scenario = Scenario {
     name: "forced-recovery",
     sizes: &[(3, 1), (3, 2)],
@@ -118,6 +130,8 @@ pub const SCENARIOS: &[Scenario] = &[
     REPLACEMENTS,
     PAIR,
     RECOVERY,
+    ADMINISTRATORS,
+    MOVED_RECOVERY,
     FORCED_RECOVERY,
     MIXED,
     Scenario { name: "mixed-go-on", when_alone: WhenAlone::GoOn, ..MIXED },

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use muster_core::id::{Generation, NodeId, SessionId};
+use muster_core::id::{Generation, NodeId, Revision, SessionId};
 use muster_core::promotion::{Change, Context, Host, MemberId, ReplicaSet};
 use muster_core::spec::Replication;
 use muster_core::time::Timestamp;
@@ -26,6 +26,7 @@ pub struct Placement {
     pub member: MemberId,
     /// The revision at which it was made.
     pub generation: usize,
+    pub since: Timestamp,
     pub is_stopping: bool,
 }
 
@@ -145,6 +146,7 @@ impl World {
                 name: ["n0", "n1", "n2", "n3", "n4", "n5", "n6", "n7"][index].to_owned(),
                 placement: placement
                     .map(|placed| (Generation(placed.generation as u64), SessionId(node.session))),
+                placed_at: placement.map(|placed| placed.since).unwrap_or_default(),
                 is_stopping: placement.is_some_and(|placed| placed.is_stopping),
                 lost_since: node.lost_since.filter(|_| !node.is_removed),
                 is_removed: node.is_removed,
@@ -155,6 +157,8 @@ impl World {
         }
         Context {
             now: self.now,
+            revision: Revision(self.history.len() as u64),
+            is_level_14: true,
             policy: self.policy,
             replace_after: REPLACE_AFTER,
             resync_after_restart: self.scenario.is_volatile && !self.has(Flaw::UndeclaredVolatility),
@@ -219,14 +223,18 @@ impl World {
             let generation = self.history.len();
             let node = &mut self.nodes[index];
             if self.is_wanted && node.placement.is_none() && node.lost_since.is_none() {
-                node.placement = Some(Placement { member: id, generation, is_stopping: false });
+                node.placement =
+                    Some(Placement { member: id, generation, since: self.now, is_stopping: false });
                 Rc::make_mut(&mut self.set).members.get_mut(&id).unwrap().node = Some(node_id(index));
                 note!(self, "n{index}: instance {id} is placed");
                 self.advance();
             }
         }
-        for placement in self.nodes.iter_mut().filter_map(|node| node.placement.as_mut()) {
-            placement.is_stopping |= !self.is_wanted || !self.set.members.contains_key(&placement.member);
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            if let Some(placement) = &mut node.placement {
+                placement.is_stopping |=
+                    !self.is_wanted || node_of(&self.set, placement.member) != Some(index);
+            }
         }
     }
 }

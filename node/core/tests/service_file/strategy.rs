@@ -54,6 +54,7 @@ fn placement() -> impl Strategy<Value = PlacementSpec> {
             prefer,
             spread,
             max_per_node: None,
+            portable_data: Vec::new(),
             with,
             apart,
             after,

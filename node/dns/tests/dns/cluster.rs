@@ -96,6 +96,7 @@ impl Cluster {
             member,
             run: 1,
             generation: set.members[&member].generation,
+            token: None,
             session: self.session,
             since: Timestamp(0),
             is_open,

@@ -1,6 +1,8 @@
 //! Observes draining instances: waits for the load balancers and DNS servers, then counts connections. Each instance decides
 //! from these observations when its drain ends (`instance/drain.rs`).
 
+mod released_ports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -16,6 +18,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::released_ports::ReleasedPorts;
 use super::Options;
 use crate::connections::{Counts, Namespace, Sockets, Table};
 
@@ -56,6 +59,8 @@ pub(super) struct Drainer {
     shared: Arc<Shared>,
     observers: BTreeMap<SlotId, (Subject, AbortOnDropHandle<()>)>,
     observations: mpsc::Receiver<Observation>,
+    /// The ports of instances that have left, to which outdated load balancers may still connect.
+    pub released_ports: ReleasedPorts,
 }
 
 struct Shared {
@@ -78,7 +83,12 @@ impl Drainer {
         let (sender, observations) = mpsc::channel(OBSERVATIONS_MAX);
         let routers = Arc::clone(&options.routers);
         let shared = Shared { routers, state: state.clone(), observations: sender, host: Mutex::default() };
-        Self { shared: Arc::new(shared), observers: BTreeMap::new(), observations }
+        Self {
+            shared: Arc::new(shared),
+            observers: BTreeMap::new(),
+            released_ports: ReleasedPorts::default(),
+            observations,
+        }
     }
 
     /// Starts, keeps or stops the observer of a slot.

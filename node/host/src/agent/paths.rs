@@ -1,13 +1,15 @@
 //! Probes the paths that tasks require on their host, such as a file system that is mounted late. They are checked
 //! before each start, and periodically for the cluster, which places no instance where a path is missing.
 
+mod timeouts;
 mod vips;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, SessionId};
 use muster_core::spec::{HostPath, VipSpec};
@@ -16,7 +18,9 @@ use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Refusal, Reply, Request};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::timeouts::{MAX_LIMIT, PROBLEM_AFTER, Timeouts, UNUSABLE_AFTER};
 use self::vips::VipChecks;
+use super::AgentHandle;
 use super::images::{self, Images, Wishes};
 use crate::driver::{LookError, StartOrder};
 use crate::guard_link::{GuardError, GuardLink};
@@ -28,9 +32,9 @@ use muster_runners::engine::Sockets;
 /// before a start all the same.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A file system that does not answer for so long counts as missing.
-const LOOK_TIME: Duration = Duration::from_secs(3);
-/// On top of that, for the guard's answer.
+/// The number of retries that run at once. Each is a process, and the host may be overloaded.
+const CONCURRENT_RETRIES: usize = 4;
+/// The time for the guard's answer, in addition to the limit of a check.
 const LOOK_SLACK: Duration = Duration::from_secs(2);
 /// What comes and goes is told after growing pauses, which begin anew when it has been quiet for this long.
 const TELL_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -49,50 +53,105 @@ pub(super) struct HostPaths {
     found: Arc<Notify>,
     images: Images,
     vips: Arc<VipChecks>,
+    timeouts: Arc<Timeouts>,
+}
+
+/// The paths that a check did not find to be present.
+#[derive(Default)]
+struct Findings {
+    missing: BTreeSet<HostPath>,
+    /// The paths whose check timed out, with the time for which each has been without a result.
+    timed_out: BTreeMap<HostPath, Duration>,
+}
+
+impl AgentHandle {
+    /// Returns the paths and units whose checks keep timing out.
+    #[must_use]
+    pub fn unresponsive_paths(&self) -> BTreeSet<String> {
+        self.paths.timeouts.older_than(PROBLEM_AFTER).iter().map(|path| path.path().to_owned()).collect()
+    }
 }
 
 impl HostPaths {
     pub fn new(guard: GuardLink) -> Self {
         let found = Arc::default();
         let images = Images::new(Arc::clone(&found), Sockets::USUAL).with_logins(&guard);
-        Self { guard, images, found, vips: Arc::default() }
+        Self { guard, images, found, vips: Arc::default(), timeouts: Arc::default() }
     }
 
     /// Whether the host has all that the task needs to start now.
     pub async fn check(&self, order: &StartOrder) -> Result<(), LookError> {
-        match self.missing(&order.spec.all_needs()).await?.pop_first() {
+        let Findings { missing, timed_out } = self.probe(&order.spec.all_needs()).await?;
+        if let Some(path) = missing.into_iter().next() {
+            self.found.notify_one();
+            return Err(LookError::Missing(path));
+        }
+        match timed_out.keys().next() {
+            Some(path) => Err(LookError::TimedOut(path.path().to_owned())),
             None => self.check_vips(order).await,
-            Some(path) => {
-                self.found.notify_one();
-                Err(LookError::Missing(path))
-            }
         }
     }
 
-    pub async fn missing(&self, needs: &BTreeSet<HostPath>) -> Result<BTreeSet<HostPath>, LookError> {
-        let needs: Vec<HostPath> = needs.iter().cloned().collect();
-        let mut missing = BTreeSet::new();
-        let mut groups: Vec<&[HostPath]> = needs.chunks(LOOK_PATHS_MAX).collect();
+    /// Checks the paths, except those that wait for a retry.
+    async fn probe(&self, needs: &BTreeSet<HostPath>) -> Result<Findings, LookError> {
+        let due: Vec<HostPath> =
+            needs.iter().filter(|path| self.timeouts.ask(path).is_none()).cloned().collect();
+        let mut findings = Findings::default();
+        let mut unchecked = needs.clone();
+        let mut groups: Vec<&[HostPath]> = due.chunks(LOOK_PATHS_MAX).collect();
         while let Some(paths) = groups.pop() {
-            match self.look(paths).await? {
+            match self.timed_look(paths, self.timeouts.limit()).await? {
                 Some(bits) => {
                     let is_missing = |at: &usize| bits >> at & 1 == 1;
                     let found = paths.iter().enumerate().filter(|(at, _)| is_missing(at));
-                    missing.extend(found.map(|(_, path)| path.clone()));
+                    findings.missing.extend(found.map(|(_, path)| path.clone()));
+                    unchecked.retain(|path| !paths.contains(path));
                 }
                 // One that does not answer says nothing about the others.
                 None if paths.len() > 1 => groups.extend(paths.chunks(1)),
-                None => missing.extend(paths.iter().cloned()),
+                None => paths.iter().for_each(|path| self.timeouts.add(path)),
             }
         }
-        Ok(missing)
+        for path in unchecked {
+            let age = self.timeouts.ask(&path).unwrap_or_default();
+            findings.timed_out.insert(path, age);
+        }
+        Ok(findings)
+    }
+
+    /// Those of the paths that are known to be missing.
+    pub async fn missing(&self, needs: &BTreeSet<HostPath>) -> Result<BTreeSet<HostPath>, LookError> {
+        Ok(self.probe(needs).await?.missing)
+    }
+
+    /// Repeats the checks that have timed out. Never returns.
+    async fn retry_timeouts(&self) {
+        let retry = |path: HostPath| async move {
+            if let Ok(Some(_)) = self.timed_look(&[path], MAX_LIMIT).await {
+                self.found.notify_one();
+            }
+        };
+        loop {
+            let paths = futures::stream::iter(self.timeouts.next_round().await);
+            paths.for_each_concurrent(CONCURRENT_RETRIES, retry).await;
+        }
+    }
+
+    /// The same as [`Self::look`], and records the duration of a check that completes.
+    async fn timed_look(&self, paths: &[HostPath], limit: Duration) -> Result<Option<i32>, LookError> {
+        let begun = clock::monotonic();
+        let bits = self.look(paths, limit).await?;
+        if bits.is_some() {
+            self.timeouts.complete(paths, clock::monotonic() - begun);
+        }
+        Ok(bits)
     }
 
     /// A bit for each one that is missing; none: there was no answer.
-    async fn look(&self, paths: &[HostPath]) -> Result<Option<i32>, LookError> {
-        let timeout_ms = u64::try_from(LOOK_TIME.as_millis()).unwrap_or(u64::MAX);
+    async fn look(&self, paths: &[HostPath], limit: Duration) -> Result<Option<i32>, LookError> {
+        let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let request = Request::Look { paths: paths.to_vec(), timeout_ms };
-        match self.guard.call(request, LOOK_TIME + LOOK_SLACK).await {
+        match self.guard.call(request, limit + LOOK_SLACK).await {
             // Any other status is that of a program that can't look.
             Ok(Reply::Checked { how: Some(ExitHow::Code(bits)) }) if bits >> paths.len() == 0 => {
                 Ok(Some(bits))
@@ -115,6 +174,7 @@ pub(super) async fn watch(
     tokio::select! {
         biased;
         () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
+        () = paths.retry_timeouts() => {}
         () = report_needs(node, &paths, state, submit.as_ref()) => {}
     }
 }
@@ -133,11 +193,14 @@ async fn report_needs(
         }
         if let Some(session) = wanted.session.filter(|_| clock::monotonic() >= look_at) {
             let images = paths.images.missing(&wanted.images).await;
-            let missing_paths = paths.missing(&wanted.needs).await;
+            let missing_paths = paths.probe(&wanted.needs).await;
             // Last, so that the result is not stale when the other checks were slow.
             let others = paths.unusable_vips(&wanted.vips).await.into_iter().chain(images);
             let (missing, looked) = match missing_paths {
-                Ok(missing) => (missing.into_iter().chain(others).take(TOLD_MAX).collect(), wanted.declared),
+                Ok(findings) => {
+                    let (missing, looked) = wanted.report_of(findings);
+                    (missing.into_iter().chain(others).take(TOLD_MAX).collect(), looked)
+                }
                 // Where nobody can look no task that needs a path is started.
                 Err(error @ LookError::GuardTooOld) => {
                     if wanted.declared > wanted.looked {
@@ -164,7 +227,8 @@ async fn report_needs(
                     Err(error) => tracing::debug!("missing paths are not reported yet: {error}"),
                 }
             }
-            look_at = clock::monotonic() + if missing.is_empty() { LOOK_EVERY } else { LOOK_SOON };
+            let lacks_something = missing.iter().any(|path| !matches!(path, HostPath::TimedOut(_)));
+            look_at = clock::monotonic() + if lacks_something { LOOK_SOON } else { LOOK_EVERY };
         }
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
@@ -191,11 +255,29 @@ struct Wanted {
     missing: BTreeSet<HostPath>,
     /// The newest declaration of which the cluster knows that its needs were looked for.
     looked: Revision,
+    /// Whether the cluster stores [`HostPath::TimedOut`].
+    stores_timeouts: bool,
 }
 
 impl Wanted {
+    /// The paths to report as unusable, and the newest declaration for which the check is complete. While a check that has
+    /// timed out is retried, the cluster keeps its previous knowledge, and updates wait for the result.
+    fn report_of(&self, findings: Findings) -> (BTreeSet<HostPath>, Revision) {
+        let (mut missing, mut looked) = (findings.missing, self.declared);
+        for (path, age) in findings.timed_out {
+            if age < UNUSABLE_AFTER {
+                missing.extend(self.missing.iter().filter(|known| known.concerns(&path)).cloned());
+                looked = self.looked;
+            } else {
+                missing.insert(if self.stores_timeouts { path.timed_out() } else { path });
+            }
+        }
+        (missing, looked)
+    }
+
     /// Takes in a state. Tells whether there is something new to look for.
     fn follow(&mut self, state: &State, node: NodeId) -> bool {
+        self.stores_timeouts = state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
         if self.seen.replace(state.topology) == Some(state.topology) {
             return false;
         }

@@ -138,6 +138,7 @@ impl Reconciler {
         if self.seen.replace(seen) == Some(seen) {
             return BTreeSet::new();
         }
+        self.drainer.released_ports.take_state(&state, self.node, clock::monotonic());
         let placed: BTreeMap<_, _> = state.placements_on(self.node).collect();
         let boot = self.view.borrow().boot;
         for slot in placed.keys() {
@@ -247,12 +248,26 @@ impl Reconciler {
         self.unknown.send_replace(spared.map(|(slot, _)| slot.clone()).collect());
     }
 
+    /// Returns the time from which an instance may open its ports, if that is in the future.
+    fn ports_free_at(&self, slot: &SlotId, generation: Generation) -> Option<Instant> {
+        let state = self.state.borrow();
+        let placement = state.slots.get(slot)?.placement(generation)?;
+        let spec = state.services.get(&slot.service)?.declaration_of(placement);
+        self.drainer.released_ports.reusable_at(spec, clock::monotonic())
+    }
+
     fn begin(&mut self, slot: SlotId, generation: Generation, step: Step) {
         let (driver, guard, paths) = (Arc::clone(&self.driver), self.guard.clone(), self.paths.clone());
         if matches!(step, Step::RevokeAttempt) {
             prune_logs(&self.data_dir, &slot);
         }
+        let not_before =
+            matches!(step, Step::Start(_)).then(|| self.ports_free_at(&slot, generation)).flatten();
         self.steps.spawn(async move {
+            if let Some(at) = not_before {
+                tracing::info!(instance = %slot, "the start waits until no load balancer uses its ports for another service");
+                tokio::time::sleep_until(at).await;
+            }
             let result = perform(&slot, generation, step, driver.as_ref(), &guard, &paths).await;
             (slot, generation, result)
         });

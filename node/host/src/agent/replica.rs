@@ -14,8 +14,8 @@ use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, NodeName, SlotId};
 use muster_core::promotion::{Activity, Directive, Order, Report};
-use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
 use muster_runners::replica::channel::{self, Connection};
 use tokio::sync::{mpsc, watch};
@@ -164,7 +164,12 @@ impl Link {
             tokio::select! {
                 biased;
                 received = connection.receive::<Report>() => {
-                    reports.receive(received?, clock::monotonic());
+                    let mut report = received?;
+                    // The state would drop them, so the report would be submitted again and again.
+                    if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
+                        report.remove_level_14_fields();
+                    }
+                    reports.receive(report, clock::monotonic());
                     self.heard = clock::monotonic();
                 }
                 changed = self.shared.state.changed() => changed.map_err(io::Error::other)?,

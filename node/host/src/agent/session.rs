@@ -16,11 +16,13 @@ use muster_core::id::{BootId, NodeId, Revision, SessionId};
 use muster_core::lease::{Grant, SessionIdentity};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
-use muster_core::state::session::Session;
+use muster_core::state::pause::LeaseCommand;
+use muster_core::state::session::{Contact, Session};
 use muster_guard::key::SessionKey as GuardKey;
 use muster_guard::protocol::{LeasePhase, Prepared, Reply, Request, SessionGrant};
 use tokio::sync::watch;
 
+use super::guard_lock::GuardLock;
 use super::view::GuardView;
 use crate::guard_link::{GuardError, GuardLink};
 use muster_base::catch_up::{Behind, state_at};
@@ -47,6 +49,8 @@ enum Step {
     Open,
     /// Hand the open session to the guard.
     Grant(Box<SessionGrant>),
+    /// Report that the overdue session belongs to another guard (R26).
+    NoteRestart { session: SessionId, holder: BootId, is_noted: bool },
 }
 
 fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
@@ -63,6 +67,11 @@ fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
     };
     // The guard that held it is gone. It is closed by its successor's Fenced or by the voters' promises.
     let is_of_another_guard = session.guard_boot != boot;
+    let is_noted = session.contact == Contact::Restarted;
+    let may_help = !is_noted || session.current_terms().may_exceed_ttl();
+    if is_of_another_guard && session.contact != Contact::Heard && may_help {
+        return Step::NoteRestart { session: session.id, holder: session.guard_boot, is_noted };
+    }
     // Held now, or held once and ended: then it is about to be closed.
     let is_known_to_guard = view.session.is_some_and(|held| held >= session.id);
     if is_of_another_guard || is_known_to_guard {
@@ -138,6 +147,7 @@ impl SessionBackoff {
 pub(super) struct SessionKeeper {
     pub node: NodeId,
     pub guard: GuardLink,
+    pub lock: GuardLock,
     pub state: watch::Receiver<Arc<State>>,
     pub view: watch::Receiver<GuardView>,
     pub submit: Arc<dyn Submit>,
@@ -164,6 +174,17 @@ impl SessionKeeper {
                 Step::Open => {
                     self.hold_back(in_vain.pause()).await;
                     self.open(patience).await.map(|next| patience = next)
+                }
+                Step::NoteRestart { session, holder, is_noted } => {
+                    let guard_exited = self.lock.was_held_by(holder).await;
+                    if is_noted && !guard_exited {
+                        if !self.changed().await {
+                            return;
+                        }
+                        continue;
+                    }
+                    let note = LeaseCommand::NoteRestart { node: self.node, session, guard_exited };
+                    self.note(note, patience).await.map(|next| patience = next)
                 }
                 Step::Grant(grant) => self.grant(*grant).await.map(|held| {
                     granted = Some(held);
@@ -217,10 +238,17 @@ impl SessionKeeper {
         Ok(catch_up(&mut self.state, patience, opened).await)
     }
 
+    /// Like [`Self::open`], it waits until the local state shows the entry.
+    async fn note(&mut self, note: LeaseCommand, patience: Duration) -> Result<Duration, StepError> {
+        let reply = self.submit.submit(Command::Lease(note)).await?;
+        Ok(catch_up(&mut self.state, patience, reply.revision).await)
+    }
+
     async fn grant(&self, grant: SessionGrant) -> Result<(BootId, SessionId), StepError> {
         let held = (grant.guard_boot, grant.grant.tenure.session);
         self.guard.order(Request::OpenSession(grant), GUARD_TIME).await?;
         tracing::info!(session = %held.1, "the guard holds the session");
+        self.lock.record_holder(held.0).await;
         Ok(held)
     }
 }

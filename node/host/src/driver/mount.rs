@@ -91,6 +91,7 @@ mod tests {
                     task: task.name.clone(),
                 },
                 generation: Generation(9),
+                token: Generation(9),
                 session: SessionId(7),
                 node: NodeName::new("n1").unwrap(),
                 binding: guard::Binding::Exclusive,

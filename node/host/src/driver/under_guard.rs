@@ -266,6 +266,7 @@ fn mount_point(need: &spec::HostPath) -> Option<String> {
         | spec::HostPath::Unit(_)
         | spec::HostPath::FreeUnit(_)
         | spec::HostPath::Image(_)
+        | spec::HostPath::TimedOut(_)
         | spec::HostPath::Vip(_) => None,
     }
 }
@@ -306,7 +307,7 @@ pub(super) fn environment(
         ("MUSTER_SERVICE", order.id.slot.service.to_string()),
         ("MUSTER_INSTANCE", order.id.slot.index.to_string()),
         ("MUSTER_NODE", order.node.to_string()),
-        ("MUSTER_GENERATION", order.generation.to_string()),
+        ("MUSTER_GENERATION", order.token.to_string()),
         ("MUSTER_SESSION", order.session.to_string()),
     ];
     env.extend(own.map(|(k, v)| (k.to_owned(), v.into())));

@@ -18,6 +18,9 @@ pub enum Error {
     /// It is reported as a problem, and tried again after a pause.
     #[error("{0}")]
     Failed(String),
+    /// The server is running, but refuses further connections. It is reported as a problem, and the server is left running.
+    #[error("{0}")]
+    Full(String),
     /// The task exits.
     #[error("{0}")]
     Fatal(String),
@@ -31,6 +34,15 @@ impl Error {
     }
 }
 
+/// The result of [`Backend::detach`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Response {
+    /// The end of the log.
+    pub position: Position,
+    /// Why that position must not count in an election (P12).
+    pub doubt: Option<String>,
+}
+
 /// The result of [`Backend::observe`].
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
@@ -40,6 +52,8 @@ pub struct Observation {
     pub message: Option<String>,
     /// A fault that needs an operator, such as an invalid parameter or a failing archive.
     pub problem: Option<String>,
+    /// See [`Response::doubt`].
+    pub doubt: Option<String>,
 }
 
 /// Receives the progress of a long operation.
@@ -47,7 +61,7 @@ pub type Progress = watch::Sender<Option<String>>;
 
 /// A kind of database. Any operation may be cancelled by dropping it, and must then kill the programs that it runs, except the
 /// server. Every operation can be repeated, and all but `create`, `copy`, `rewind` and `follow` return within seconds.
-#[expect(async_fn_in_trait, reason = "the runner has one thread, so the futures need not be Send")]
+#[expect(async_fn_in_trait, reason = "the supervisor stays on its thread, so the futures need not be Send")]
 pub trait Backend {
     /// A file in the data directory that keeps its inode while the server runs, and is replaced when a backup is restored.
     const ANCHOR: &'static str;
@@ -59,6 +73,9 @@ pub trait Backend {
 
     /// A value that all copies and backups of one database share, read from the data directory without a server.
     async fn identity(&mut self) -> Option<String>;
+
+    /// Whether data that was last started as a standby shows that the server has since been made writable (P12).
+    fn has_left_recovery(&self) -> bool;
 
     /// Creates a new database in `target`, an empty directory that then becomes the data directory.
     async fn create(&mut self, directive: &Directive, target: &Path) -> Result<(), Error>;
@@ -80,7 +97,7 @@ pub trait Backend {
     async fn start(&mut self, directive: &Directive) -> Result<(), Error>;
 
     /// Stops receiving, waits until the whole log is replayed, and returns its end (P4).
-    async fn detach(&mut self, directive: &Directive) -> Result<Position, Error>;
+    async fn detach(&mut self, directive: &Directive) -> Result<Response, Error>;
 
     /// Makes the server replicate from the primary, which may still be a standby for a moment. Starts the server if it is not
     /// running, which is the case after a copy or a rewind.

@@ -17,6 +17,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LinesCodec};
 
+use super::disk::Disk;
+
 /// The runner repeats its report this often, so that the agent notices a runner that hangs.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A peer that does not read for this long is disconnected.
@@ -78,6 +80,7 @@ pub(super) struct Endpoint {
     pub reports: watch::Receiver<Report>,
     /// Replaces the message of a report during a long operation.
     pub progress: watch::Receiver<Option<String>>,
+    pub disk: watch::Receiver<Disk>,
 }
 
 impl Endpoint {
@@ -107,10 +110,12 @@ impl Endpoint {
                     continue;
                 }
                 changed = self.reports.changed() => if changed.is_err() { return },
+                Ok(()) = self.disk.changed() => {}
                 () = tokio::time::sleep(HEARTBEAT) => {}
             }
             let mut report = self.reports.borrow_and_update().clone();
             report.message = self.progress.borrow().clone().or(report.message);
+            self.disk.borrow().amend(&mut report);
             report.truncate();
             if let Some(connection) = &mut agent
                 && connection.send(&report).await.is_err()

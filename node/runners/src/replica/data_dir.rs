@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use muster_base::clock;
-use muster_core::promotion::Data;
+use muster_core::promotion::{Data, MemberId};
 use serde::{Deserialize, Serialize};
 
 use super::backend::Error;
@@ -73,6 +73,24 @@ struct Record {
     anchor: Option<(u64, Option<Duration>)>,
     /// The backend's identity of the database.
     identity: Option<String>,
+    #[serde(default)]
+    notes: Notes,
+}
+
+/// The facts about a copy that its position does not show.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Notes {
+    /// The server was last started as a standby, and the runner has not promoted it since.
+    pub is_standby: bool,
+    /// The latest timeline whose primary this copy was.
+    pub led: Option<u64>,
+    /// Why its position does not count in elections (P12).
+    pub doubt: Option<String>,
+    /// The highest `next_member` of any directive (P13). Like the next field, it is kept when the data is replaced.
+    pub next_member: MemberId,
+    /// The highest `incarnation` of any directive (P13).
+    pub incarnation: u64,
 }
 
 /// The data directory of one instance.
@@ -124,6 +142,8 @@ impl DataDir {
         else {
             return Ok(this);
         };
+        (this.record.notes.next_member, this.record.notes.incarnation) =
+            (stored.notes.next_member, stored.notes.incarnation);
         if stored.anchor.is_some() && stored.anchor == this.read_anchor() {
             this.data = if stored.is_partial { Data::Partial } else { Data::Present };
             (this.is_disposable, this.record) = (stored.is_partial, stored);
@@ -179,8 +199,25 @@ impl DataDir {
     /// Records the present contents as a new copy of this service's data.
     pub fn claim(&mut self, identity: Option<String>, is_partial: bool) -> Result<(), Error> {
         let (set, anchor) = (self.record.set.clone(), self.read_anchor());
-        self.store(Record { set, copy: random()?, is_partial, anchor, identity })?;
+        let Notes { next_member, incarnation, .. } = self.record.notes;
+        let notes = Notes { next_member, incarnation, ..Notes::default() };
+        self.store(Record { set, copy: random()?, is_partial, anchor, identity, notes })?;
         self.is_disposable = is_partial;
+        Ok(())
+    }
+
+    pub fn notes(&self) -> &Notes {
+        &self.record.notes
+    }
+
+    /// Changes the notes durably. Without data of this service, they are stored with the next copy.
+    pub fn note(&mut self, edit: impl FnOnce(&mut Notes)) -> Result<(), Error> {
+        let mut record = self.record.clone();
+        edit(&mut record.notes);
+        if record != self.record && matches!(self.data, Data::Present | Data::Partial) {
+            return self.store(record);
+        }
+        self.record = record;
         Ok(())
     }
 
@@ -241,15 +278,7 @@ impl DataDir {
         }
         self.prune(1).await?;
         let incoming = self.incoming().await?;
-        let mut copy = process::command("cp");
-        copy.args(["-a", "--reflink=auto", "-T"]).args([&self.path, &incoming]);
-        let copied = process::run(&mut copy, COPY_TIME).await.and_then(|output| output.success("cp"));
-        let space = nix::sys::statvfs::statvfs(&incoming)
-            .map(|fs| fs.blocks_available().saturating_mul(fs.fragment_size()));
-        let full = space
-            .is_ok_and(|free| free < SPARE_BYTES)
-            .then(|| Error::Failed("the disk is almost full".to_owned()));
-        if let Some(error) = copied.err().or(full) {
+        if let Err(error) = self.copy_to(&incoming).await {
             self.discard_incoming().await;
             return Err(Error::Failed(format!(
                 "cannot keep a copy of the diverged data ({error}); free some space, remove {}.old-*, or set keep_old_data = 0",
@@ -262,6 +291,34 @@ impl DataDir {
         rename_durably(&incoming, &old).map_err(Error::io("create", &old))?;
         say(format_args!("the diverged data is kept in {}", old.display()));
         Ok(())
+    }
+
+    /// Clones the data if the file system can, and otherwise copies it only if it fits: an attempt would fill the disk.
+    async fn copy_to(&self, target: &Path) -> Result<(), Error> {
+        let copy = async |reflink: &str| {
+            let mut copy = process::command("cp");
+            process::run(copy.args(["-a", reflink, "-T"]).args([&self.path, target]), COPY_TIME)
+                .await?
+                .success("cp")
+        };
+        let require_space = |bytes: u64| {
+            let disk = nix::sys::statvfs::statvfs(target).ok();
+            match disk.map(|disk| disk.blocks_available().saturating_mul(disk.fragment_size())) {
+                Some(free) if free < bytes.saturating_add(SPARE_BYTES) => {
+                    Err(Error::Failed("the disk has too little free space".to_owned()))
+                }
+                Some(_) | None => Ok(()),
+            }
+        };
+        if copy("--reflink=always").await.is_err() {
+            let usage = process::run(process::command("du").arg("-sk").arg(&self.path), COPY_TIME)
+                .await?
+                .success("du")?;
+            let kib = usage.split_whitespace().next().and_then(|number| number.parse::<u64>().ok());
+            require_space(kib.unwrap_or(0).saturating_mul(1024))?;
+            copy("--reflink=auto").await?;
+        }
+        require_space(0)
     }
 
     /// The directories with old data of this service, oldest first.
@@ -346,6 +403,21 @@ mod tests {
 
         fs::write(path.join(ANCHOR), "another database").unwrap();
         assert_eq!(open(&path, "a", None).state().1, Data::Foreign);
+    }
+
+    #[tokio::test]
+    async fn notes_outlive_a_run_and_only_the_member_count_outlives_the_data() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("db");
+        let mut dir = open(&path, "a", None);
+        dir.note(|notes| notes.next_member = 4).unwrap();
+        assert_eq!(dir.state().1, Data::Empty);
+        fill(&mut dir, "one").await;
+        dir.note(|notes| notes.doubt = Some("promoted by hand".to_owned())).unwrap();
+        let mut dir = open(&path, "a", None);
+        assert_eq!((dir.notes().next_member, dir.notes().doubt.is_some()), (4, true));
+        fill(&mut dir, "one").await;
+        assert_eq!(*open(&path, "a", None).notes(), Notes { next_member: 4, ..Notes::default() });
     }
 
     #[tokio::test]

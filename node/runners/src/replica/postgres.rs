@@ -15,6 +15,8 @@ mod settings;
 mod sql;
 mod standby;
 mod tools;
+mod unlogged;
+mod wal_end;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -25,7 +27,7 @@ use muster_core::promotion::{Activity, Directive, Position};
 use muster_core::spec::PostgresSpec;
 use nix::unistd::{User, geteuid};
 
-use super::backend::{Backend, Error, Observation, Progress};
+use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::process::Server;
 use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir};
 use config::Role;
@@ -55,6 +57,11 @@ impl Layout {
         self.data.join("pg_wal")
     }
 
+    /// PostgreSQL removes this file when it is promoted.
+    fn standby_signal(&self) -> PathBuf {
+        self.data.join("standby.signal")
+    }
+
     /// The file from which the WAL receiver reads the password.
     fn password_file(&self) -> PathBuf {
         self.state.join("pgpass")
@@ -79,6 +86,8 @@ pub struct Postgres {
     role: Role,
     /// The short retry interval of a failover applies until then.
     urgent_until: tokio::time::Instant,
+    /// That interval. It grows while the startup process is too slow to be seen waiting.
+    urgent_retry: Duration,
     running: server::Running,
     settings: settings::State,
     standby: standby::State,
@@ -124,6 +133,7 @@ impl Postgres {
             server: Server::default(),
             role: Role::Detached,
             urgent_until: clock::monotonic(),
+            urgent_retry: config::URGENT_RETRY,
             running: server::Running::default(),
             settings: settings::State::default(),
             standby: standby::State::default(),
@@ -148,6 +158,11 @@ impl Backend for Postgres {
         Some(u64::from_ne_bytes(bytes).to_string())
     }
 
+    fn has_left_recovery(&self) -> bool {
+        self.layout.standby_signal().try_exists().is_ok_and(|exists| !exists)
+            && self.layout.data.join(Self::ANCHOR).exists()
+    }
+
     async fn create(&mut self, _: &Directive, target: &Path) -> Result<(), Error> {
         tools::initdb(&self.layout, target).await
     }
@@ -163,7 +178,7 @@ impl Backend for Postgres {
     async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error> {
         adopt::check_autostart(&self.layout.data)?;
         lock_file::release(&self.layout.data).await?;
-        let source = tools::inspect_primary(&self.layout, upstream(directive)?).await?;
+        let source = tools::inspect_primary(&self.layout, upstream(directive)?, "").await?;
         if source.timeline != Some(directive.timeline) {
             return Err(Error::Failed(format!(
                 "the primary is not on timeline {} yet; the data is left unchanged until it is",
@@ -182,8 +197,8 @@ impl Backend for Postgres {
         self.launch(directive).await
     }
 
-    async fn detach(&mut self, directive: &Directive) -> Result<Position, Error> {
-        self.stop_receiving(directive).await
+    async fn detach(&mut self, directive: &Directive) -> Result<Response, Error> {
+        Ok(Response { position: self.stop_receiving(directive).await?, doubt: None })
     }
 
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {

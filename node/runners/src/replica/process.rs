@@ -32,7 +32,7 @@ fn name_of(command: &Command) -> String {
     command.as_std().get_program().to_string_lossy().into_owned()
 }
 
-fn pid_of(child: &Child) -> Option<Pid> {
+pub(super) fn pid_of(child: &Child) -> Option<Pid> {
     child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw)
 }
 
@@ -152,9 +152,15 @@ impl Server {
             .map_or_else(|error| Error::Fatal(format!("cannot wait for the server: {error}")), exited)
     }
 
+    /// Its process ID, if it is running.
+    #[must_use]
+    pub fn pid(&self) -> Option<Pid> {
+        self.child.as_ref().and_then(pid_of)
+    }
+
     /// Sends it a signal, if it is running.
     pub fn signal(&self, signal: Signal) {
-        if let Some(pid) = self.child.as_ref().and_then(pid_of) {
+        if let Some(pid) = self.pid() {
             let _already_gone = kill(pid, signal);
         }
     }

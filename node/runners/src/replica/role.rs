@@ -13,7 +13,7 @@ use muster_core::spec::RoleSpec;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
-use super::backend::{Backend, Error, Observation, Progress};
+use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::data_dir::write_durably;
 use super::process::Server;
 use super::{Config, say};
@@ -112,9 +112,21 @@ impl RoleCommands {
     async fn output(&mut self, verb: Verb, directive: &Directive) -> Result<String, Error> {
         match self.run(verb, directive).await? {
             Outcome::Done(output) => Ok(output),
-            Outcome::NeedsCopy(reason) => Err(Error::Failed(format!(
-                "{verb} asks for a full copy ({reason}); run 'musterctl service reinit' once another instance is the primary"
-            ))),
+            Outcome::NeedsCopy { reason, .. } => Err(refuse_copy(verb, &reason)),
+        }
+    }
+
+    /// Runs `status` or `position` on a server that follows no primary. A request for a copy makes the position unverified (P12).
+    async fn read_detached(
+        &mut self,
+        verb: Verb,
+        directive: &Directive,
+    ) -> Result<(Reading, Option<String>), Error> {
+        match self.run(verb, directive).await? {
+            Outcome::Done(output) => Ok((read(verb, &output)?, None)),
+            Outcome::NeedsCopy { reason, output } => {
+                Ok((read(verb, &output).map_err(|_| refuse_copy(verb, &reason))?, Some(reason)))
+            }
         }
     }
 
@@ -122,13 +134,13 @@ impl RoleCommands {
         match self.run(Verb::Follow, directive).await? {
             Outcome::Done(_) => self.is_unfilled = false,
             // Another copy would end in the same way.
-            Outcome::NeedsCopy(reason) if self.is_unfilled => {
+            Outcome::NeedsCopy { reason, .. } if self.is_unfilled => {
                 return Err(Error::Failed(format!(
                     "{} cannot fill the empty server: {reason}",
                     Verb::Follow
                 )));
             }
-            Outcome::NeedsCopy(reason) => self.request_copy(reason),
+            Outcome::NeedsCopy { reason, .. } => self.request_copy(reason),
         }
         self.applied = Some(directive.into());
         Ok(())
@@ -169,14 +181,23 @@ impl RoleCommands {
                     self.fault = self.fault.filter(|_| fault.is_some());
                     let is_lasting = fault.is_some() && self.note_fault(directive);
                     let (message, problem) = if is_lasting { (None, fault) } else { (fault, None) };
-                    return Ok(Observation { sample, message, problem });
+                    return Ok(Observation { sample, message, problem, doubt: None });
                 }
-                Outcome::NeedsCopy(reason) => self.request_copy(reason),
+                Outcome::NeedsCopy { reason, output } if output::parse(&output).is_ok() => {
+                    return Ok(Observation { doubt: Some(reason), ..Observation::default() });
+                }
+                Outcome::NeedsCopy { reason, .. } => self.request_copy(reason),
             }
         }
         let sample = Sample { needs_copy: true, ..Sample::default() };
-        Ok(Observation { sample, message: self.copy_request.clone(), problem: None })
+        Ok(Observation { sample, message: self.copy_request.clone(), ..Observation::default() })
     }
+}
+
+fn refuse_copy(verb: Verb, reason: &str) -> Error {
+    Error::Failed(format!(
+        "{verb} asks for a full copy ({reason}); run 'musterctl service reinit' once another instance is the primary"
+    ))
 }
 
 fn read(verb: Verb, text: &str) -> Result<Reading, Error> {
@@ -194,6 +215,10 @@ impl Backend for RoleCommands {
     async fn identity(&mut self) -> Option<String> {
         let text = tokio::fs::read_to_string(self.data.join(Self::ANCHOR)).await.ok()?;
         Some(text.trim().to_owned()).filter(|identity| !identity.is_empty())
+    }
+
+    fn has_left_recovery(&self) -> bool {
+        false
     }
 
     async fn create(&mut self, directive: &Directive, target: &Path) -> Result<(), Error> {
@@ -236,17 +261,16 @@ impl Backend for RoleCommands {
         self.server.spawn(&mut command).map(drop)
     }
 
-    async fn detach(&mut self, directive: &Directive) -> Result<Position, Error> {
+    async fn detach(&mut self, directive: &Directive) -> Result<Response, Error> {
         self.applied = None;
-        let position = read(Verb::Status, &self.output(Verb::Status, directive).await?)?.position;
-        match self.highest.filter(|highest| position < *highest) {
-            None => Ok(position),
-            Some(highest) => Err(Error::Failed(format!(
-                "{} printed {position}, but the server had reached {highest}, so it has lost records; \
-                 run 'musterctl service reinit' once another instance is the primary",
+        let (Reading { position, .. }, doubt) = self.read_detached(Verb::Status, directive).await?;
+        let loss = self.highest.filter(|highest| position < *highest).map(|highest| {
+            format!(
+                "{} printed {position}, but the server had reached {highest}, so it has lost records",
                 Verb::Status
-            ))),
-        }
+            )
+        });
+        Ok(Response { position, doubt: doubt.or(loss) })
     }
 
     async fn follow(&mut self, directive: &Directive) -> Result<(), Error> {
@@ -298,10 +322,14 @@ impl Backend for RoleCommands {
             return self.observe_standby(directive).await;
         }
         let is_primary = activity == Activity::Primary && matches!(directive.order, Order::Lead { .. });
-        let reading = match self.output(Verb::Position, directive).await {
-            // A primary has been ready before, so this counts towards the limit for an unresponsive server.
-            Err(Error::Pending(reason)) if is_primary => return Err(Error::Failed(reason)),
-            result => read(Verb::Position, &result?)?,
+        let (reading, doubt) = if is_primary {
+            match self.output(Verb::Position, directive).await {
+                // A primary has been ready before, so this counts towards the limit for an unresponsive server.
+                Err(Error::Pending(reason)) => return Err(Error::Failed(reason)),
+                result => (read(Verb::Position, &result?)?, None),
+            }
+        } else {
+            self.read_detached(Verb::Position, directive).await?
         };
         let sample = Sample {
             position: Some(reading.position),
@@ -309,7 +337,7 @@ impl Backend for RoleCommands {
             standbys: reading.standbys,
             ..Sample::default()
         };
-        Ok(Observation { sample, message: None, problem: reading.problem })
+        Ok(Observation { sample, message: None, problem: reading.problem, doubt })
     }
 
     async fn stop(&mut self) {

@@ -11,10 +11,12 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::backend::{Backend, Error, Progress};
 use super::channel::Endpoint;
 use super::data_dir::{self, DataDir};
+use super::disk::{self, Disk};
 use super::{Config, say};
 
 /// The time between two measurements.
@@ -29,6 +31,8 @@ const URGENT_TIME: Duration = Duration::from_secs(3);
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 /// The task exits if its server does not respond for this long, or a promotion takes this long.
 const UNRESPONSIVE_TIME: Duration = Duration::from_secs(30);
+/// The time before the end of `stop_timeout` at which a server on a hung disk is killed, so that this can still be reported.
+const REPORT_TIME: Duration = Duration::from_secs(1);
 
 struct Supervisor<B> {
     backend: B,
@@ -37,54 +41,106 @@ struct Supervisor<B> {
     reports: watch::Sender<Report>,
     progress: Progress,
     urgent_until: Instant,
-    /// The step that failed last, the time of its next attempt, and the pause before that.
-    retry: Option<(Step, Instant, Duration)>,
+    retry: Option<Retry>,
+    /// The latest failure of a copy or rewind. The server is started again between two attempts, which must not hide it.
+    failed_resync: Option<(Retry, String)>,
     unresponsive_since: Option<Instant>,
     /// The number of directories with old data.
     old_directories: usize,
 }
 
+/// A step that has not succeeded.
+#[derive(Clone, Copy)]
+struct Retry {
+    step: Step,
+    /// The time of its next attempt.
+    at: Instant,
+    /// The pause before that.
+    pause: Duration,
+}
+
 type Directives = watch::Receiver<Option<Directive>>;
 
 /// Runs until the task is told to stop.
-pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Option<u32>) -> Result<(), Error> {
+pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u32>) -> Result<(), Error> {
     let fatal = |error| Error::Fatal(format!("cannot start: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(fatal)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(fatal)?;
+    let hangup = signal(SignalKind::hangup()).map_err(fatal)?;
     let listener = UnixListener::bind(format!("\0{}", config.socket)).map_err(fatal)?;
-    let run = data_dir::random()?;
-    let (reports, progress) = (watch::Sender::new(Report { run, ..Report::default() }), Progress::new(None));
-    let (sender, mut directives) = watch::channel(None);
+    let reports = watch::Sender::new(Report { run: data_dir::random()?, ..Report::default() });
+    let (progress, exiting, out_of_time) =
+        (Progress::new(None), CancellationToken::new(), CancellationToken::new());
+    let ((sender, directives), (condition, mut disk)) = (watch::channel(None), watch::channel(Disk::Working));
     let endpoint = Endpoint {
         listener,
         agent_user: config.agent_user,
         directives: sender,
         reports: reports.subscribe(),
         progress: progress.subscribe(),
+        disk: disk.clone(),
+    };
+    let monitor = disk::Monitor {
+        file: data_dir::state_dir(&config.data).join("write-test"),
+        condition,
+        reports: reports.subscribe(),
+        directives: directives.clone(),
+        out_of_time: out_of_time.clone(),
     };
     tokio::spawn(endpoint.serve());
-    let dir = tokio::select! {
-        dir = open(&mut backend, config, keep, &mut directives, &reports) => dir?,
-        _ = terminate.recv() => return Ok(()),
+    let monitor = tokio::spawn(monitor.run());
+    let (on_signal, before_kill) = (exiting.clone(), out_of_time.clone());
+    let stop_time = config.stop_timeout.saturating_sub(REPORT_TIME);
+    tokio::spawn(async move {
+        terminate.recv().await;
+        on_signal.cancel();
+        sleep(stop_time).await;
+        before_kill.cancel();
+    });
+    let result = tokio::select! {
+        biased;
+        _ = disk.wait_for(|disk| *disk == Disk::Abandoned) => Ok(()),
+        result = supervise(backend, (config, keep), (&reports, progress), directives, (hangup, &exiting)) => result,
     };
-    let (copy, data) = dir.state();
+    // While the disk hangs the task cannot end, so the runner stays to report that its server has.
+    out_of_time.cancel();
+    if disk.wait_for(|disk| *disk != Disk::Stalled).await.is_ok_and(|disk| *disk == Disk::Abandoned) {
+        let _has_responded = monitor.await;
+        return Err(Error::Fatal("the server was killed while its disk completed no writes".to_owned()));
+    }
+    result
+}
+
+async fn supervise<B: Backend>(
+    mut backend: B,
+    (config, keep): (&Config, Option<u32>),
+    (reports, progress): (&watch::Sender<Report>, Progress),
+    mut directives: Directives,
+    (mut hangup, exiting): (tokio::signal::unix::Signal, &CancellationToken),
+) -> Result<(), Error> {
+    let dir = tokio::select! {
+        dir = open(&mut backend, config, keep, &mut directives, reports) => dir?,
+        () = exiting.cancelled() => return Ok(()),
+    };
+    let ((copy, data), run) = (dir.state(), reports.borrow().run);
     let mut supervisor = Supervisor {
         backend,
         old_directories: dir.old_directories().len(),
         dir,
         instance: Instance::new(run, copy, data),
-        reports,
+        reports: reports.clone(),
         progress,
         urgent_until: clock::monotonic(),
         retry: None,
+        failed_resync: None,
         unresponsive_since: None,
     };
+    supervisor.take_record();
     directives.mark_changed();
     loop {
         tokio::select! {
             // An error leaves the server to the guard, which kills it at once: the next primary waits for that.
             result = supervisor.turn(&mut directives, &mut hangup) => result?,
-            _ = terminate.recv() => break,
+            () = exiting.cancelled() => break,
         }
     }
     supervisor.backend.stop().await;
@@ -126,7 +182,7 @@ impl<B: Backend> Supervisor<B> {
         self.backend.server().check()?;
         let now = clock::monotonic();
         let step = self.instance.next();
-        let not_before = self.retry.filter(|(failed, ..)| step == Some(*failed)).map(|(_, at, _)| at);
+        let not_before = step.and_then(|step| self.retry_of(step)).map(|retry| retry.at);
         if let Some(step) = step.filter(|_| not_before.is_none_or(|at| at <= now)) {
             return self.attempt(step, directives).await;
         }
@@ -146,6 +202,11 @@ impl<B: Backend> Supervisor<B> {
         }
     }
 
+    fn retry_of(&self, step: Step) -> Option<Retry> {
+        let resync = self.failed_resync.as_ref().map(|(retry, _)| *retry);
+        self.retry.into_iter().chain(resync).find(|retry| retry.step == step)
+    }
+
     fn take_directive(&mut self, directives: &mut Directives) {
         if !directives.has_changed().unwrap_or(false) {
             return;
@@ -153,8 +214,9 @@ impl<B: Backend> Supervisor<B> {
         let Some(directive) = directives.borrow_and_update().clone() else { return };
         if is_new_role(self.instance.directive(), &directive) {
             (self.retry, self.instance.report.problem, self.instance.report.message) = (None, None, None);
+            self.failed_resync = None;
         } else if self.instance.directive().settings != directive.settings {
-            self.retry = None;
+            (self.retry, self.failed_resync) = (None, None);
         }
         self.instance.direct(directive);
         self.urgent_until = clock::monotonic() + URGENT_TIME;
@@ -173,11 +235,47 @@ impl<B: Backend> Supervisor<B> {
         }
     }
 
-    fn publish(&mut self) {
-        let (copy, data) = self.dir.state();
+    /// Copies the record of the data directory into the instance's report.
+    fn take_record(&mut self) {
+        let ((copy, data), notes) = (self.dir.state(), self.dir.notes());
         self.instance.set_data(copy, data);
+        let report = &mut self.instance.report;
+        (report.is_unverified, report.next_member) = (notes.doubt.is_some(), notes.next_member);
+    }
+
+    /// P12: marks the copy as unverified until its data is replaced, or an operator promotes it.
+    fn distrust(&mut self, doubt: Option<String>) -> Result<(), Error> {
+        let Some(doubt) = doubt.filter(|_| self.dir.notes().doubt.is_none()) else { return Ok(()) };
+        say(format_args!("this copy no longer counts in elections: {doubt}"));
+        self.dir.note(|notes| notes.doubt = Some(doubt))?;
+        self.take_record();
+        Ok(())
+    }
+
+    /// The evidence for an operator who must choose a primary.
+    fn describe_response(&self) -> Option<String> {
+        let report = &self.instance.report;
+        let position = report.position.filter(|_| report.activity == Activity::Detached)?;
+        let timeline = position.timeline;
+        match (self.dir.notes().led == Some(timeline), position.has_offset()) {
+            (true, _) => Some(format!("it was the primary of timeline {timeline}")),
+            (false, false) => {
+                Some(format!("it was a standby on timeline {timeline}, and its offset is unknown"))
+            }
+            (false, true) => None,
+        }
+    }
+
+    fn publish(&mut self) {
+        self.take_record();
         let mut report = self.instance.report.clone();
-        if data == Data::Foreign && matches!(self.instance.directive().order, Order::Follow { .. }) {
+        let doubt = self.dir.notes().doubt.as_ref().map(|doubt| {
+            format!("{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data")
+        });
+        let failure = self.failed_resync.as_ref().map(|(_, failure)| failure.clone());
+        report.problem = report.problem.or(failure).or(doubt);
+        report.message = report.message.or_else(|| self.describe_response());
+        if report.data == Data::Foreign && matches!(self.instance.directive().order, Order::Follow { .. }) {
             report.problem.get_or_insert_with(|| {
                 "the data directory contains files that this service did not create or adopt; \
                  run 'musterctl service reinit' to set them aside and copy the primary's data"
@@ -208,39 +306,48 @@ impl<B: Backend> Supervisor<B> {
             _ = superseded => Err(Error::Pending("the primary has changed".to_owned())),
         };
         self.progress.send_replace(None);
-        let (now, (copy, data)) = (clock::monotonic(), self.dir.state());
-        self.instance.set_data(copy, data);
+        self.take_record();
+        let (now, before) = (clock::monotonic(), self.retry_of(step));
         self.urgent_until = now + URGENT_TIME;
-        let is_pending = matches!(result, Err(Error::Pending(_)));
+        let is_alive = matches!(result, Err(Error::Pending(_) | Error::Full(_)));
+        let is_resync = matches!(step, Step::Copy | Step::Rewind);
         let report = &mut self.instance.report;
         match result {
             Ok(position) => {
                 (report.message, report.problem, self.retry, self.unresponsive_since) =
                     (None, None, None, None);
+                self.failed_resync.take_if(|_| is_resync || step == Step::Follow);
                 self.instance.finish(step, &directive, position);
                 self.publish();
                 return Ok(());
             }
             Err(Error::Pending(message)) => {
                 (report.message, report.problem) = (Some(message), None);
-                self.retry = Some((step, now + URGENT_INTERVAL, Duration::ZERO));
+                self.retry = Some(Retry { step, at: now + URGENT_INTERVAL, pause: Duration::ZERO });
+            }
+            Err(Error::Full(problem)) => {
+                (report.message, report.problem) = (None, Some(problem));
+                self.retry = Some(Retry { step, at: now + IDLE_INTERVAL, pause: Duration::ZERO });
             }
             Err(Error::Failed(problem)) if step != Step::Promote => {
                 if report.problem.as_ref() != Some(&problem) {
                     say(&problem);
                 }
-                (report.message, report.problem) = (None, Some(problem));
-                let before = self.retry.filter(|(failed, ..)| *failed == step).map(|(.., pause)| pause);
+                (report.message, report.problem) = (None, Some(problem.clone()));
                 // Clients may be waiting for these steps.
                 let longest =
                     if matches!(step, Step::Detach | Step::Adopt) { IDLE_INTERVAL } else { RETRY_PAUSES.1 };
-                let pause = (2 * before.unwrap_or_default()).clamp(RETRY_PAUSES.0, longest);
-                self.retry = Some((step, now + pause, pause));
+                let pause =
+                    before.map_or(Duration::ZERO, |retry| 2 * retry.pause).clamp(RETRY_PAUSES.0, longest);
+                let retry = *self.retry.insert(Retry { step, at: now + pause, pause });
+                if is_resync {
+                    self.failed_resync = Some((retry, problem));
+                }
             }
             Err(error) => return Err(error),
         }
         // A primary that cannot finish a step must make way for another one. A barrier may wait for a long checkpoint.
-        if step == Step::Promote || (step == Step::Barrier && !is_pending) {
+        if step == Step::Promote || (step == Step::Barrier && !is_alive) {
             self.note_unresponsive("a change of its role has not finished")?;
         }
         Ok(())
@@ -255,7 +362,33 @@ impl<B: Backend> Supervisor<B> {
         Ok(())
     }
 
+    /// Stores the facts that must survive a crash in the next step.
+    fn prepare(&mut self, step: Step, directive: &Directive) -> Result<(), Error> {
+        if self.dir.state().1 == Data::Present && directive.is_unknown_history(self.dir.notes().incarnation) {
+            self.distrust(Some("it took no part in the election after the disaster recovery".to_owned()))?;
+        }
+        self.dir.note(|notes| {
+            notes.next_member = notes.next_member.max(directive.next_member);
+            notes.incarnation = notes.incarnation.max(directive.incarnation);
+        })?;
+        // A start makes the data a standby again, and so removes the evidence.
+        if self.dir.notes().is_standby && self.dir.notes().doubt.is_none() && self.backend.has_left_recovery()
+        {
+            self.distrust(Some("the server was promoted or started outside Muster".to_owned()))?;
+            if step != Step::Start {
+                return Err(Error::Fatal("the standby was promoted outside Muster".to_owned()));
+            }
+        }
+        if step == Step::Promote {
+            self.dir.note(|notes| {
+                (notes.is_standby, notes.led, notes.doubt) = (false, Some(directive.timeline), None)
+            })?;
+        }
+        Ok(())
+    }
+
     async fn perform(&mut self, step: Step, directive: &Directive) -> Result<Option<Position>, Error> {
+        self.prepare(step, directive)?;
         match step {
             Step::Create => {
                 let incoming = self.dir.incoming().await?;
@@ -268,11 +401,15 @@ impl<B: Backend> Supervisor<B> {
                 self.dir.claim(self.backend.identity().await, false)?;
                 say("adopted the existing data");
             }
-            Step::Start => self.backend.start(directive).await?,
+            Step::Start => {
+                self.backend.start(directive).await?;
+                self.dir.note(|notes| notes.is_standby = true)?;
+            }
             Step::Detach => {
-                let position = self.backend.detach(directive).await?;
+                let response = self.backend.detach(directive).await?;
                 self.dir.verify()?;
-                return Ok(Some(position));
+                self.distrust(response.doubt)?;
+                return Ok(Some(response.position));
             }
             Step::Rewind | Step::Copy => {
                 self.resync(step == Step::Rewind && B::CAN_REWIND, directive).await?;
@@ -280,6 +417,7 @@ impl<B: Backend> Supervisor<B> {
             }
             Step::Follow => {
                 self.backend.follow(directive).await?;
+                self.dir.note(|notes| notes.is_standby = true)?;
                 let (member, address) = directive.upstream().unwrap_or_default();
                 say(format_args!(
                     "following instance {member} at {address} on timeline {}",
@@ -334,6 +472,15 @@ impl<B: Backend> Supervisor<B> {
                 self.instance.report.message = Some(message);
                 return Ok(());
             }
+            Err(Error::Full(problem)) => {
+                self.instance.observe(Sample::default());
+                // A server that has stopped responding fills up with waiting clients.
+                if self.unresponsive_since.is_some() {
+                    self.note_unresponsive(&problem)?;
+                }
+                self.instance.report.problem = Some(problem);
+                return Ok(());
+            }
             Err(Error::Failed(problem)) => {
                 self.instance.observe(Sample::default());
                 self.note_unresponsive(&problem)?;
@@ -342,6 +489,7 @@ impl<B: Backend> Supervisor<B> {
             }
             Err(error) => return Err(error),
         };
+        self.distrust(observation.doubt)?;
         if observation.sample.is_streaming
             && self.dir.state().1 == Data::Partial
             && activity != Activity::Starting

@@ -38,6 +38,7 @@ fn control(state: &State) -> v1::StoredControl {
         voter_count: state.voting.count.map(voting::count_to_proto),
         pins: state.voting.pins.iter().map(|(node, pin)| voting::pin_to_proto(*node, Some(*pin))).collect(),
         pause: state.pause.as_ref().map(lease::pause_to_proto),
+        awaited_hosts: state.awaited_hosts.iter().map(|node| node.0).collect(),
         backup_schedule: backups.schedule.as_ref().map(|(schedule, _)| backup::schedule_to_proto(schedule)),
         backup_schedule_since_ms: backups.schedule.as_ref().map_or(0, |(_, since)| since.0),
         last_good_backup: backups.last_good.as_deref().map(backup::saved_backup_to_proto),
@@ -62,6 +63,7 @@ pub(super) fn read_control(state: &mut State, control: v1::StoredControl) -> Res
         state.voting.pins.extend(voting::pin_from_proto(pin.pin)?.map(|value| (NodeId(pin.node), value)));
     }
     state.pause = control.pause.map(lease::pause_from_proto).transpose()?;
+    state.awaited_hosts = control.awaited_hosts.into_iter().map(NodeId).collect();
     let (backups, since) = (&mut state.backups, Timestamp(control.backup_schedule_since_ms));
     backups.schedule = control.backup_schedule.map(|schedule| (backup::schedule_from_proto(schedule), since));
     backups.last_good = control.last_good_backup.map(backup::saved_backup_from_proto).transpose()?;

@@ -7,7 +7,7 @@ use muster_core::id::{BootId, Generation, NodeId, Reopens, Revision, SessionId, 
 use muster_core::state::client::ClientRecord;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::Session;
+use muster_core::state::session::{Contact, Session};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -110,6 +110,8 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         enforcement: enforcement_to_proto(session.enforcement).into(),
         reopens: session.reopens.0,
         opened_ms: session.opened.0,
+        overdue: session.contact != Contact::Heard,
+        restarted: session.contact == Contact::Restarted,
         agent_gone_since_ms: session.agent_gone.map(|since| since.0),
         missing_paths: missing.exist,
         missing_mounts: missing.mounted,
@@ -119,6 +121,7 @@ pub(super) fn session_to_proto(session: &Session, keys: SessionKeys) -> v1::Stor
         agent_deaf: session.agent_not_replicating,
         missing_images: missing.images,
         unusable_vips: missing.vips,
+        timed_out_paths: missing.timed_out,
     }
 }
 
@@ -134,6 +137,11 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
         enforcement: enforcement_from_proto(session.enforcement)?,
         reopens: Reopens(session.reopens),
         opened: Timestamp(session.opened_ms),
+        contact: match (session.overdue, session.restarted) {
+            (false, _) => Contact::Heard,
+            (true, false) => Contact::Overdue,
+            (true, true) => Contact::Restarted,
+        },
         agent_gone: session.agent_gone_since_ms.map(Timestamp),
         missing: Paths {
             exist: session.missing_paths,
@@ -142,6 +150,7 @@ pub(super) fn session_from_proto(session: v1::StoredSession) -> Result<Session, 
             free_units: session.systemd_units,
             images: session.missing_images,
             vips: session.unusable_vips,
+            timed_out: session.timed_out_paths,
         }
         .into(),
         looked: Revision(session.looked),
@@ -231,8 +240,12 @@ pub(super) fn service_from_proto(service: v1::StoredService) -> Result<Service, 
 }
 
 pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
-    let failure =
-        |f: &Failure| v1::StoredFailure { node: f.node.0, at_ms: f.at.0, message: f.message.clone() };
+    let failure = |f: &Failure| v1::StoredFailure {
+        node: f.node.0,
+        at_ms: f.at.0,
+        message: f.message.clone(),
+        resolved: f.is_resolved,
+    };
     v1::StoredSlot {
         slot: Some(slot_to_proto(id)),
         placements: slot.placements.iter().map(placement_to_proto).collect(),
@@ -244,8 +257,12 @@ pub(super) fn slot_record_to_proto(id: &SlotId, slot: &Slot) -> v1::StoredSlot {
 
 pub(super) fn slot_record_from_proto(slot: v1::StoredSlot) -> Result<(SlotId, Slot), DecodeError> {
     let id = slot_from_proto(slot.slot, "slot.slot")?;
-    let failure =
-        |f: v1::StoredFailure| Failure { node: NodeId(f.node), at: Timestamp(f.at_ms), message: f.message };
+    let failure = |f: v1::StoredFailure| Failure {
+        node: NodeId(f.node),
+        at: Timestamp(f.at_ms),
+        message: f.message,
+        is_resolved: f.resolved,
+    };
     let slot = Slot {
         placements: slot.placements.into_iter().map(placement_from_proto).collect::<Result<_, _>>()?,
         failures: slot.failures.into_iter().map(failure).collect(),

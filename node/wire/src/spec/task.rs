@@ -95,6 +95,7 @@ pub(crate) struct Paths {
     pub images: Vec<String>,
     /// Virtual IPs, each with the reason why it would not work.
     pub vips: Vec<String>,
+    pub timed_out: Vec<String>,
 }
 
 impl From<&BTreeSet<HostPath>> for Paths {
@@ -113,6 +114,7 @@ impl From<&BTreeSet<HostPath>> for Paths {
                 HostPath::Empty(_) => continue,
                 HostPath::Exists(_) => &mut all.exist,
                 HostPath::Mounted(_) => &mut all.mounted,
+                HostPath::TimedOut(_) => &mut all.timed_out,
                 HostPath::Unit(_) => &mut all.units,
                 HostPath::FreeUnit(_) => &mut all.free_units,
             };
@@ -123,12 +125,13 @@ impl From<&BTreeSet<HostPath>> for Paths {
 }
 
 impl From<Paths> for BTreeSet<HostPath> {
-    fn from(Paths { exist, mounted, units, free_units, images, vips }: Paths) -> Self {
+    fn from(Paths { exist, mounted, units, free_units, images, vips, timed_out }: Paths) -> Self {
         let exist = exist.into_iter().map(HostPath::Exists).chain(mounted.into_iter().map(HostPath::Mounted));
         let units = units.into_iter().map(HostPath::Unit);
         let free_units = free_units.into_iter().map(HostPath::FreeUnit);
         let (images, vips) = (images.into_iter().map(HostPath::Image), vips.into_iter().map(HostPath::Vip));
-        exist.chain(units).chain(free_units).chain(images).chain(vips).collect()
+        let timed_out = timed_out.into_iter().map(HostPath::TimedOut);
+        exist.chain(units).chain(free_units).chain(images).chain(vips).chain(timed_out).collect()
     }
 }
 

@@ -223,6 +223,7 @@ fn report_command() -> BoxedStrategy<Command> {
         |(node, session, mut missing, looked, is_fetching)| {
             let looked = Revision(looked);
             missing.extend(is_fetching.then(|| muster_core::spec::HostPath::Image("a:1 40%".to_owned())));
+            missing.extend(is_fetching.then(|| muster_core::spec::HostPath::TimedOut("/srv".to_owned())));
             Command::NotePaths { node, session, missing, looked }
         },
     );
@@ -349,6 +350,7 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
         guard_version,
         problems: texts.into_iter().enumerate().map(problem).collect(),
         down_links: None,
+        slow_voters: [].into(),
     }
     .into()
 }
@@ -356,9 +358,11 @@ pub fn host_report(texts: Vec<String>) -> std::sync::Arc<muster_core::problem::H
 fn report_host() -> impl Strategy<Value = Command> {
     let address = any::<(std::net::IpAddr, u16)>().prop_map(std::net::SocketAddr::from);
     let links = option::of(prop::collection::btree_set(address, 0..3));
-    (node_id(), texts(), links).prop_map(|(node, texts, down_links)| {
+    let slow_voters = prop::collection::btree_set(node_id(), 0..3);
+    (node_id(), texts(), links, slow_voters).prop_map(|(node, texts, down_links, slow_voters)| {
         let mut report = host_report(texts);
         std::sync::Arc::make_mut(&mut report).down_links = down_links;
+        std::sync::Arc::make_mut(&mut report).slow_voters = slow_voters;
         Command::ReportHost { node, report }
     })
 }

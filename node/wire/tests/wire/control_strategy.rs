@@ -67,7 +67,13 @@ fn lease_command() -> impl Strategy<Value = LeaseCommand> {
         (length_ms(), text()).prop_map(|(length_ms, reason)| LeaseCommand::Pause { length_ms, reason }),
         option::of(stamp()).prop_map(|expired| LeaseCommand::Resume { expired }),
         vec(session_id(), 0..3).prop_map(LeaseCommand::Retime),
+        any::<bool>().prop_map(LeaseCommand::AwaitHosts),
         vec((session_id(), number().prop_map(Epoch)), 0..3).prop_map(LeaseCommand::Settle),
+        (vec(session_id(), 0..3), vec(session_id(), 0..3))
+            .prop_map(|(overdue, heard)| LeaseCommand::NoteContact { overdue, heard }),
+        (node_id(), session_id(), any::<bool>()).prop_map(|(node, session, guard_exited)| {
+            LeaseCommand::NoteRestart { node, session, guard_exited }
+        }),
     ]
 }
 
@@ -336,6 +342,7 @@ pub fn control_tables() -> BoxedStrategy<State> {
         crate::access_strategy::access_tables(),
     )
         .prop_map(|(voting, pause, backups, restore, failovers, fencing, sets, access)| State {
+            awaited_hosts: voting.pins.keys().copied().collect(),
             replica_sets: sets.into_iter().collect(),
             voting,
             pause,

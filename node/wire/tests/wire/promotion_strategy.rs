@@ -102,7 +102,7 @@ fn report() -> BoxedStrategy<Report> {
     let positions = (option::of(position()), option::of((any::<u64>(), position())));
     let standbys = option::of(btree_map(any::<u64>(), any::<u64>(), 0..3));
     (
-        any::<([u64; 4], bool)>(),
+        any::<([u64; 5], bool, bool)>(),
         data,
         activity,
         positions,
@@ -111,7 +111,7 @@ fn report() -> BoxedStrategy<Report> {
     )
         .prop_map(
             |(
-                ([run, copy, timeline, reinit], is_source),
+                ([run, copy, timeline, reinit, next_member], is_source, is_unverified),
                 data,
                 activity,
                 (position, barrier),
@@ -129,6 +129,8 @@ fn report() -> BoxedStrategy<Report> {
                     is_source,
                     standbys,
                     reinit,
+                    is_unverified,
+                    next_member,
                     pending_restart,
                     message,
                     problem,
@@ -175,24 +177,34 @@ fn phase() -> BoxedStrategy<Phase> {
         .prop_map(|(cause, since, requested, decidable_since, last_position)| {
             Phase::Electing(Election { cause, since, requested, decidable_since, last_position })
         });
-    let primary =
-        (any::<([u64; 4], bool, bool)>(), session_id(), stamp(), option::of((any::<u64>(), stamp())))
-            .prop_map(
-                |(([member, run, generation, barrier], is_open, is_stopping), session, since, switchover)| {
-                    let generation = Generation(generation);
-                    Phase::Serving(Primary {
-                        member,
-                        run,
-                        generation,
-                        session,
-                        since,
-                        is_open,
-                        is_stopping,
-                        barrier,
-                        switchover,
-                    })
-                },
-            );
+    let primary = (
+        any::<([u64; 4], bool, bool, Option<u64>)>(),
+        session_id(),
+        stamp(),
+        option::of((any::<u64>(), stamp())),
+    )
+        .prop_map(
+            |(
+                ([member, run, generation, barrier], is_open, is_stopping, token),
+                session,
+                since,
+                switchover,
+            )| {
+                let generation = Generation(generation);
+                Phase::Serving(Primary {
+                    member,
+                    run,
+                    generation,
+                    token: token.map(Generation),
+                    session,
+                    since,
+                    is_open,
+                    is_stopping,
+                    barrier,
+                    switchover,
+                })
+            },
+        );
     prop_oneof![election, primary].boxed()
 }
 

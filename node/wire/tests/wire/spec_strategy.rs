@@ -76,15 +76,10 @@ fn placement() -> impl Strategy<Value = PlacementSpec> {
         service_names(),
         service_names(),
         service_names(),
+        prop::collection::vec(text(), 0..2),
     )
-        .prop_map(|(require, prefer, spread, max_per_node, with, apart, after)| PlacementSpec {
-            require,
-            prefer,
-            spread,
-            max_per_node,
-            with,
-            apart,
-            after,
+        .prop_map(|(require, prefer, spread, max_per_node, with, apart, after, portable_data)| {
+            PlacementSpec { portable_data, require, prefer, spread, max_per_node, with, apart, after }
         })
 }
 

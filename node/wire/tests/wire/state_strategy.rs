@@ -16,7 +16,7 @@ use muster_core::state::modified_revision::ModifiedRevisions;
 use muster_core::state::node::{Drain, Lost, LostCause, Node};
 use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
-use muster_core::state::session::Session;
+use muster_core::state::session::{Contact, Session};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
@@ -113,7 +113,8 @@ fn node() -> impl Strategy<Value = Node> {
 }
 
 fn session() -> impl Strategy<Value = Session> {
-    let agent = (prop::option::of(stamp()), any::<bool>());
+    let contact = prop::sample::select(vec![Contact::Heard, Contact::Overdue, Contact::Restarted]);
+    let agent = (contact, prop::option::of(stamp()), any::<bool>()).boxed();
     let paths = (host_paths(), number());
     let lease = (timing(), option::of(terms()), option::of(watchdog())).boxed();
     (number(), any::<[u8; 32]>(), lease, enforcement(), number(), stamp(), agent, paths).prop_map(
@@ -124,7 +125,7 @@ fn session() -> impl Strategy<Value = Session> {
             enforcement,
             reopens,
             opened,
-            (agent_gone, agent_not_replicating),
+            (contact, agent_gone, agent_not_replicating),
             (missing, looked),
         )| {
             Session {
@@ -138,6 +139,7 @@ fn session() -> impl Strategy<Value = Session> {
                 enforcement,
                 reopens: Reopens(reopens),
                 opened,
+                contact,
                 agent_gone,
                 agent_not_replicating,
                 missing,
@@ -212,7 +214,8 @@ fn placement() -> impl Strategy<Value = Placement> {
 }
 
 fn slot() -> impl Strategy<Value = Slot> {
-    let failure = (node_id(), stamp(), text()).prop_map(|(node, at, message)| Failure { node, at, message });
+    let failure = (node_id(), stamp(), text(), any::<bool>())
+        .prop_map(|(node, at, message, is_resolved)| Failure { node, at, message, is_resolved });
     (
         prop::collection::vec(placement(), 0..3),
         prop::collection::vec(failure, 0..3),

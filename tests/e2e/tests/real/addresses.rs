@@ -184,9 +184,15 @@ fn slow_witness(cluster: &mut Cluster) -> Played {
     cluster.host("n3")?.configure("witness")?;
     cluster.form()?;
     let relay = Relay::insert(cluster.network(), "n3", weather)?;
-    let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=wan"];
+    let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=sites"];
     comes_to_say(REPORT_TIMEOUT, &words, || cluster.musterctl(&["status"]))?;
-    cluster.musterctl(&["cluster", "set", "timing.profile=wan"])?.success()?;
+    cluster.musterctl(&["cluster", "set", "timing.profile=sites"])?.success()?;
+    comes_to_say(REPORT_TIMEOUT, &["so that they use the new timing"], || cluster.musterctl(&["status"]))?;
+    for name in ["n1", "n2", "n3"] {
+        cluster.host(name)?.stop_agent()?;
+        cluster.host(name)?.start()?;
+        cluster.whole()?;
+    }
     cluster.api().until(REPORT_TIMEOUT, "the recommended profile to clear the problem", |status| {
         status
             .problems

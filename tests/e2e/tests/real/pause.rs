@@ -18,6 +18,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.own("pause::no_service_stops_while_the_whole_network_is_down", 3, network_maintenance),
         stage.own("pause::new_timing_applies_to_open_sessions", 3, new_timing),
+        stage.own("pause::services_return_after_a_power_cut", 3, power_cut),
     ]
 }
 
@@ -63,6 +64,37 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
             "the service was replaced before the pause would have ended".to_owned(),
         ));
     }
+    scene.close()
+}
+
+fn power_cut(cluster: &mut Cluster) -> Played {
+    cluster.form()?;
+    let scene = Scene::open(cluster, "orders")?;
+    let run = scene.run()?;
+    says(&scene.cluster.musterctl(&["cluster", "pause", "--for", "1h"])?, 0, &["3 of 3 hosts covered"])?;
+    let hosts = scene.cluster.others(&[]);
+    hosts.iter().try_for_each(|host| scene.cluster.host(host)?.crash())?;
+    for name in &hosts {
+        let host = scene.cluster.host(name)?;
+        // The hosts share one kernel. After a real reboot, the record in the lock file is no proof.
+        std::fs::write(host.data_dir().join("guard.lock"), "")
+            .map_err(HarnessError::io("emptying the lock"))?;
+        host.start()?;
+    }
+    let remedies: Vec<String> =
+        hosts.iter().map(|host| format!("musterctl node fence {host} --confirm")).collect();
+    let remedies: Vec<&str> = remedies.iter().map(String::as_str).collect();
+    comes_to_say(START_TIMEOUT, &remedies, || scene.cluster.musterctl(&["status"]))?;
+    for host in &hosts {
+        says(&scene.cluster.musterctl(&["node", "fence", host, "--confirm", "--yes"])?, 0, &[])?;
+    }
+    let (run, _gap) = scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT)?;
+    scene.cluster.whole()?;
+
+    // A restart within one kernel boot needs no confirmation, although the pause continues.
+    scene.cluster.host(&run.node)?.crash()?;
+    scene.cluster.host(&run.node)?.start()?;
+    scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT)?;
     scene.close()
 }
 

@@ -4,6 +4,7 @@
 
 mod copies;
 mod failover;
+mod incidents;
 mod large;
 mod pair;
 mod planned;
@@ -30,6 +31,17 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.own("postgres::a_disk_is_full_and_a_standby_is_wiped", 3, copies::full_and_wiped),
         stage.own("postgres::two_instances_wait_or_continue_alone", 3, pair::when_alone),
         stage.own("postgres::maintenance_loses_no_rows", 4, planned::maintenance),
+        stage.own(
+            "postgres::a_promotion_by_hand_and_a_power_cut_lose_nothing",
+            3,
+            incidents::promoted_by_hand_and_power_cut,
+        ),
+        stage.needing(&[incidents::PYTHON]).own(
+            "postgres::other_clients_hold_nothing_up",
+            3,
+            incidents::replication_clients_and_full_connections,
+        ),
+        stage.own("postgres::a_primary_whose_disk_hangs_is_replaced", 3, incidents::hung_disk),
         with_haproxy.own("postgres::haproxy_finds_the_primary_and_current_standbys", 3, routing::haproxy),
     ];
     if length::is_long() {

@@ -6,6 +6,9 @@ mod engine;
 mod load;
 mod service;
 
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host};
 use muster_test_support::length;
@@ -51,8 +54,12 @@ fn start(cluster: &mut Cluster, engine: Engine) -> Result<(Service, Load), Harne
 fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
     let (service, load) = start(cluster, engine)?;
     for _ in 0..length::number("MUSTER_ROLE_ROUNDS", 1, 3) {
-        crash(cluster, &service, &load)?;
+        write_on_a_standby(cluster, &service, &load, engine)?;
+        crash(cluster, &service, &load, engine)?;
         switchover(cluster, &service, &load)?;
+    }
+    if engine == Engine::Redis {
+        fill_connections(cluster, &service, &load)?;
     }
     // No restarted standby counts in the election, so the last primary must resume with every write.
     let before = service.healthy(cluster)?;
@@ -72,11 +79,50 @@ fn outages(cluster: &mut Cluster, engine: Engine) -> Played {
     service.verify_all(cluster, load)
 }
 
+/// An administrative statement adds records to a standby's own log, so its data must be replaced.
+fn write_on_a_standby(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
+    let standby = cluster.others(&[&service.healthy(cluster)?]).swap_remove(0);
+    let kept = service.old_directories(&standby);
+    let statement = if engine == Engine::Redis { "REPLICAOF NO ONE" } else { "FLUSH TABLES" };
+    engine.administer(cluster, &service.data(&standby), statement)?;
+    service.primary_when(cluster, "a new copy on the standby", |status| {
+        status.is_healthy() && service.old_directories(&standby) > kept
+    })?;
+    service.verify(cluster, load).map(drop)
+}
+
+/// A primary at its connection limit is reported as full, and not as unresponsive.
+fn fill_connections(cluster: &Cluster, service: &Service, load: &Load) -> Played {
+    let primary = service.healthy(cluster)?;
+    let socket = service.data(&primary).join("muster.sock");
+    let mut admin = UnixStream::connect(socket).map_err(HarnessError::io("connecting to Redis"))?;
+    let mut set_limit = |limit: u32| {
+        let login = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{}\r\n", engine::PASSWORD.len(), engine::PASSWORD);
+        write!(admin, "{login}CONFIG SET maxclients {limit}\r\n")
+            .map_err(HarnessError::io("setting maxclients"))
+    };
+    set_limit(1)?;
+    service.primary_when(cluster, "the report of the limit", |status| {
+        status.on(&primary).is_some_and(|it| {
+            it.json["problem"]
+                .as_str()
+                .is_some_and(|text| text.starts_with("the server has reached maxclients"))
+        })
+    })?;
+    set_limit(100)?;
+    service.verify(cluster, load).map(drop)
+}
+
 /// One standby is cut off from the primary first, so that only the other one has the latest writes.
-fn crash(cluster: &mut Cluster, service: &Service, load: &Load) -> Played {
+fn crash(cluster: &mut Cluster, service: &Service, load: &Load, engine: Engine) -> Played {
     let old = service.healthy(cluster)?;
     let behind = cluster.others(&[&old]).swap_remove(0);
     service.block_replication(cluster, &behind)?;
+    if engine == Engine::MariaDb {
+        // A backup on the other standby blocks its replay.
+        let current = cluster.others(&[&old, &behind]).swap_remove(0);
+        engine.lock_tables(cluster, &service.data(&current))?;
+    }
     load.progress(&old)?;
     cluster.host(&old)?.crash()?;
     let new = service.successor(cluster, &old).and_then(|new| {

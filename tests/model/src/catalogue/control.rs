@@ -204,6 +204,8 @@ fn evidence() -> Vec<Case> {
         mutant(W::DeadLinkIsEvidence, Device::Power, false),
         mutant(W::NewKernelBootIsEvidence, Device::Power, false),
         mutant(W::SealedFencedKeptOnDisk, Device::Power, false),
+        mutant(W::SameKernelProvesAnExit, Device::Power, false),
+        mutant(W::SameInodeProvesAnExit, Device::Power, false),
         mutant(W::StorageFenceCloses, Device::Storage, true),
         mutant(W::FenceFreesAnOpenSession, Device::Storage, true),
         mutant(W::CloseFreesAHeldSlot, Device::Power, true),

@@ -28,6 +28,8 @@ pub enum Action {
     ToggleNetwork,
     /// The leader makes this observation.
     Observe(Signal),
+    /// A new guard locks the node's data directory or a copy of it, and its agent reports that (R26).
+    NewGuard { same_kernel: bool, same_inode: bool },
     /// The host opens a session.
     Open,
     /// The slot is assigned to the host's session, and the task starts.
@@ -82,6 +84,9 @@ impl Model for Evidence {
             Action::PowerOn => next.guard = Guard::WithoutSession,
             Action::ToggleNetwork => next.network_cut = !state.network_cut,
             Action::Observe(signal) => self.observe(&mut next, signal),
+            Action::NewGuard { same_kernel, same_inode } => {
+                self.new_guard(&mut next, same_kernel, same_inode)
+            }
             Action::Open => {
                 next.sessions += 1;
                 (next.open, next.guard) = (Some(next.sessions), Guard::Leased(next.sessions));
@@ -159,6 +164,9 @@ impl Evidence {
         ];
         actions.extend(possible.into_iter().filter_map(|(action, enabled)| enabled.then_some(action)));
         actions.extend([Signal::ResetConnection, Signal::DeadLink, Signal::CloneBoots].map(Action::Observe));
+        for (same_kernel, same_inode) in [(true, true), (true, false), (false, true)] {
+            actions.push(Action::NewGuard { same_kernel, same_inode });
+        }
     }
 
     fn fence_actions(&self, state: &State, actions: &mut Vec<Action>) {

@@ -64,6 +64,19 @@ impl Evidence {
         }
     }
 
+    /// R26: a proven exit lets promises close the session at once. Only the original file can be locked with the same inode
+    /// in the same kernel, and only after its holder has exited; any other new guard may be that of a clone.
+    pub(super) fn new_guard(&self, state: &mut State, same_kernel: bool, same_inode: bool) {
+        if same_kernel && same_inode {
+            state.lapse(self.held && state.task_runs);
+        }
+        if (same_kernel || self.lacks(Weakened::SameInodeProvesAnExit))
+            && (same_inode || self.lacks(Weakened::SameKernelProvesAnExit))
+        {
+            self.close(state);
+        }
+    }
+
     /// The agent reports success even if it has switched off another host.
     pub(super) fn run_agent(&self, state: &mut State) -> Option<()> {
         state.standing.as_mut()?.reported_off = true;

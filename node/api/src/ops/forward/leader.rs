@@ -13,7 +13,7 @@ use muster_base::clock;
 use muster_cluster::raft::ReadError;
 use muster_core::id::NodeId;
 use muster_core::state::State;
-use muster_proto::v1;
+use muster_proto::{outcome, v1};
 use tonic::Status;
 
 use super::Forwardable;
@@ -87,7 +87,17 @@ impl Operations {
         if kind == (CallKind::Read { stale: true }) {
             return Ok(Routed::Local(self.state()));
         }
-        let call = |node| self.send(context, node, request.clone());
+        let call = |node| async move {
+            // The mark stays if the response is lost or abandoned.
+            let was_marked = (kind == CallKind::Write).then(|| context.note.set_may_be_applied(true));
+            let answer = self.send(context, node, request.clone()).await;
+            if let (Some(was_marked), Err(status)) = (was_marked, &answer)
+                && !outcome::may_be_applied(status)
+            {
+                context.note.set_may_be_applied(was_marked);
+            }
+            answer
+        };
         let until = clock::monotonic() + LEADER_WAIT.min(context.timeout);
         let mut turn = 0;
         loop {

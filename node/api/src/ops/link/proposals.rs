@@ -40,7 +40,8 @@ fn origin(command: &Command) -> Origin {
         Command::Observe(seen) => Origin::Node(seen.node),
         Command::HoldSecretKey { node, .. } | Command::FilesChanged { node, .. } => Origin::Node(*node),
         Command::RecordCalls(told) => Origin::Node(told.node),
-        Command::Fence(FenceCommand::ReportWatchdog { node, .. }) => Origin::Node(*node),
+        Command::Fence(FenceCommand::ReportWatchdog { node, .. })
+        | Command::Lease(LeaseCommand::NoteRestart { node, .. }) => Origin::Node(*node),
         Command::Hook(HookCommand::Progress { .. })
         | Command::Scaling { command: ScalingCommand::Set { .. }, .. }
         | Command::Job { command: JobCommand::Fire(_), .. } => Origin::Leader,
@@ -91,7 +92,12 @@ fn origin(command: &Command) -> Origin {
         | Command::NoteAgent { .. }
         | Command::CorrectClock { .. }
         | Command::RaiseFeatures { .. }
-        | Command::Lease(LeaseCommand::Retime(_) | LeaseCommand::Settle(_))
+        | Command::Lease(
+            LeaseCommand::Retime(_)
+            | LeaseCommand::Settle(_)
+            | LeaseCommand::AwaitHosts(_)
+            | LeaseCommand::NoteContact { .. },
+        )
         | Command::Fence(FenceCommand::Finish { .. } | FenceCommand::WatchdogExpired(_))
         | Command::ApplyPlan(_) => Origin::Leader,
     }

@@ -7,7 +7,7 @@ use muster_core::detector::SessionHealth;
 use muster_core::lease::LeaseTiming;
 use muster_core::problem::kind;
 use muster_core::state::node::Node;
-use muster_core::state::session::Session;
+use muster_core::state::session::{Contact, Session};
 use muster_core::time::closing_age_ms;
 use muster_proto::v1;
 
@@ -40,6 +40,11 @@ impl LeaseState {
 pub(super) fn timing_in_use(session: &Session, health: Option<&SessionHealth>) -> LeaseTiming {
     let is_old = health.and_then(|health| health.guard).is_some_and(|guard| guard.lease.is_none());
     if is_old { session.timing.into() } else { session.current_terms().timing }
+}
+
+/// Whether only a fence can end the session of a restarted host within the normal lease (LEASES.md R26).
+fn awaits_confirmation(session: &Session) -> bool {
+    session.contact == Contact::Restarted && session.current_terms().may_exceed_ttl()
 }
 
 impl View<'_> {
@@ -101,15 +106,23 @@ impl View<'_> {
             ),
         ];
         let pending = remedies.into_iter().filter_map(|(wanted, remedy)| {
-            let sessions =
-                self.state.sessions.values().filter(|session| self.lease_state(session) == Some(wanted));
+            let sessions = self.state.sessions.values().filter(|session| !awaits_confirmation(session));
+            let sessions = sessions.filter(|session| self.lease_state(session) == Some(wanted));
             let names: Vec<String> = sessions.map(|session| self.state.name_of(session.node)).collect();
             let more = names.len().checked_sub(NODES_NAMED + 1).map(|more| format!(" and {} more", more + 1));
             let named = names.get(..NODES_NAMED).unwrap_or(&names).join(", ") + &more.unwrap_or_default();
             let message = format!("these hosts do not hold the configured lease: {named}; {remedy}");
             (!names.is_empty()).then(|| cluster_problem(kind::LEASE_PENDING, message))
         });
-        paused.into_iter().chain(pending).collect()
+        let restarted = self.state.sessions.values().filter(|session| awaits_confirmation(session)).map(|session| {
+            let node = self.state.name_of(session.node);
+            let message = format!(
+                "{node} has restarted, and runs nothing until the long lease of its previous session expires; if the \
+                 host was reset and is not a clone of a running one, run 'musterctl node fence {node} --confirm'"
+            );
+            v1::Problem { node, ..cluster_problem(kind::LEASE_PENDING, message) }
+        });
+        paused.into_iter().chain(restarted).chain(pending).collect()
     }
 
     /// The links from a node's guard to each address of the other voters that have several.

@@ -8,7 +8,7 @@ use muster_core::id::NodeId;
 use muster_core::lease::voter::AgentHeard;
 use muster_core::scheduler;
 use muster_core::state::node::{LostCause, Node};
-use muster_core::state::session::Session;
+use muster_core::state::session::{Contact, Session};
 use muster_proto::v1;
 
 use super::{View, leases};
@@ -75,7 +75,8 @@ impl View<'_> {
     /// Without a quorum the leases say nothing about a voter; whether it answers does.
     fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> &'static str {
         if !self.lacks_quorum || node.session.is_none() || !self.state.membership.contains(node.id) {
-            state_of(node, health)
+            let is_overdue = self.state.session_of(node.id).is_some_and(|it| it.contact != Contact::Heard);
+            if is_overdue { "suspect" } else { state_of(node, health) }
         } else if self.live_status.voters_alive.contains(&node.id) {
             "alive"
         } else {

@@ -1,6 +1,7 @@
 //! Lists the problems that agents have reported and those derived from the state.
 
 use muster_core::id::NodeId;
+use muster_core::problem::local_data::LocalData;
 use muster_core::problem::{HostReport, Problem, kind};
 use muster_core::scheduler;
 use muster_core::spec::HostPath;
@@ -57,8 +58,26 @@ impl View<'_> {
             .chain(derived)
             .chain(self.replication_problems())
             .chain(self.job_problems())
+            .chain(self.local_data_problems())
             .take(MAX_LISTED)
             .collect()
+    }
+
+    /// In a cluster of one node, no service can move or fail over.
+    fn local_data_problems(&self) -> impl Iterator<Item = v1::Problem> + '_ {
+        let services =
+            self.state.services.values().filter(|service| service.wanted && self.state.nodes.len() > 1);
+        let problems = services.filter_map(|service| {
+            let data = LocalData::of(self.state, &service.spec)?;
+            Some(v1::Problem {
+                service: service.spec.name.to_string(),
+                advisory: data.pinned_to.is_some(),
+                ..cluster_problem(kind::LOCAL_DATA, data.problem(self.state).message)
+            })
+        });
+        // Advice must not push a failure past the limit of the list.
+        let (advice, failures): (Vec<_>, Vec<_>) = problems.partition(|problem| problem.advisory);
+        failures.into_iter().chain(advice)
     }
 
     /// Returns whether a voter that is up can also store log entries.

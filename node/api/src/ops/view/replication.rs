@@ -107,6 +107,11 @@ impl<'a> View<'a> {
             offset,
             lsn: if is_postgres { lsn(offset) } else { String::new() },
         };
+        let is_verified = set.is_verified(context, id);
+        let unrecorded = member.report.position.filter(|_| !is_verified).map(|at| {
+            let timeline = at.timeline;
+            format!("its log ends on timeline {timeline}, which Muster did not start, so it does not count in elections")
+        });
         v1::ReplicaStatus {
             instance: format!("{}/{id}", spec.name),
             node: self.optional_name(member.node),
@@ -119,7 +124,7 @@ impl<'a> View<'a> {
             state: report
                 .map_or(if is_first_start { "starting" } else { "down" }, |report| report.activity.as_str())
                 .to_owned(),
-            position: member.report.position.map(position),
+            position: member.report.position.filter(|at| is_verified && at.has_offset()).map(position),
             lag: set.lag(context, id).filter(|_| {
                 primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id)
             }),
@@ -128,7 +133,7 @@ impl<'a> View<'a> {
             message: report.and_then(|report| report.message.clone()).unwrap_or_default(),
             problem: set
                 .live_report(context, id)
-                .and_then(|report| report.problem.clone())
+                .and_then(|report| report.problem.clone().or(unrecorded))
                 .unwrap_or_default(),
             stale: report.is_some() && assessment.is_stale(id),
             retiring: member.is_retiring,

@@ -167,6 +167,21 @@ fn service<'a>(status: &'a v1::ClusterStatus, name: &str) -> &'a v1::ServiceStat
 }
 
 #[test]
+fn a_slow_link_between_two_voters_costs_the_margin_and_makes_the_third_zone_critical() {
+    let mut log = Log::of_three();
+    let nodes: Vec<NodeId> = log.state.nodes.keys().copied().collect();
+    let report = muster_core::problem::HostReport { slow_voters: [nodes[2]].into(), ..Default::default() };
+    log.state.nodes.get_mut(&nodes[1]).unwrap().report = report.into();
+    let status = log.status();
+    let voting = status.voting.unwrap();
+    assert_eq!(
+        (status.margin, voting.survives_any_zone, voting.critical_zones),
+        (0, false, vec!["a".to_owned()])
+    );
+    assert!(status.problems.iter().all(|problem| problem.kind != "voters"), "{:?}", status.problems);
+}
+
+#[test]
 fn a_healthy_cluster_has_a_margin_and_headroom() {
     let mut log = Log::of_three();
     log.declare("db", Mode::Exclusive);

@@ -87,7 +87,7 @@ impl View<'_> {
             state.nodes.values().filter(|node| node.session.is_some() && state.is_eligible_voter(node));
         let zones: std::collections::BTreeSet<_> =
             eligible.filter_map(|node| self.labels.get(&node.id)?.get("zone")).collect();
-        let by_design = redundancy(state, |_| true).critical_zones;
+        let by_design = redundancy(state, |_| true).majority_zones;
         let is_avoidable = zones.len() >= ZONES_NEEDED && voting.target > 1 && voting.settled;
         let uneven = by_design.first().filter(|_| is_avoidable).map(|zone| {
             let remedy = match state.voting.count {

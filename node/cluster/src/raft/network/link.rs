@@ -14,8 +14,6 @@ use tonic::transport::{Channel, Endpoint};
 use crate::raft::types::Peer;
 use muster_auth::dial::Dial;
 
-/// How long a TCP connection may take to come up: a dead host must not slow the others down.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// A connection without any traffic is probed this often, to notice a host that vanished without a word.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the answer to such a probe may take.
@@ -39,11 +37,11 @@ pub struct DialError {
 ///
 /// # Errors
 /// [`DialError`] when the address can't be one.
-pub fn endpoint(address: &str) -> Result<Endpoint, DialError> {
+pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, DialError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| DialError { address: address.to_owned(), detail: error.to_string() })?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(connect_timeout)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
@@ -59,6 +57,7 @@ pub type Locate = Arc<dyn Fn(u64) -> Vec<String> + Send + Sync>;
 struct Maker {
     dialer: Arc<dyn Dial>,
     locate: Locate,
+    connect_timeout: Duration,
 }
 
 /// The connections to one peer.
@@ -105,7 +104,7 @@ impl Link {
                 lines.channels.push(old.swap_remove(kept));
                 continue;
             }
-            match endpoint(address) {
+            match endpoint(address, self.maker.connect_timeout) {
                 Ok(settings) => {
                     let expected = Expected::Node(NodeId(self.id));
                     let channel = self.maker.dialer.dial(&settings, address, expected);
@@ -148,8 +147,8 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(dialer: Arc<dyn Dial>, locate: Locate) -> Self {
-        Self { maker: Arc::new(Maker { dialer, locate }), links: Mutex::default() }
+    pub(super) fn new(dialer: Arc<dyn Dial>, locate: Locate, connect_timeout: Duration) -> Self {
+        Self { maker: Arc::new(Maker { dialer, locate, connect_timeout }), links: Mutex::default() }
     }
 
     /// The link to a peer.

@@ -180,14 +180,6 @@ impl DriverTable for ContainerSpec {
         self.options.check(at, self.network.as_deref())
     }
 
-    fn warning(&self, at: &str) -> Option<String> {
-        let is_local = |volume: &&String| !volume.starts_with('/');
-        let volume = self.volumes.iter().find(is_local)?.split(':').next()?;
-        Some(format!(
-            "{at}.volumes: each host has its own '{volume}'; the data does not move with the service"
-        ))
-    }
-
     fn own_check(&self) -> Option<&'static HealthSpec> {
         Some(&IS_STARTED)
     }

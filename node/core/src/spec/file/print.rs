@@ -81,6 +81,7 @@ fn placement(spec: &PlacementSpec) -> PlacementEntry {
             .collect(),
         spread: spec.spread.clone(),
         max_per_node: spec.max_per_node,
+        portable_data: spec.portable_data.clone(),
         with: spec.with.clone(),
         apart: spec.apart.clone(),
         after: spec.after.clone(),

@@ -156,6 +156,7 @@ fn placement(entry: PlacementEntry) -> Result<PlacementSpec, SpecError> {
         prefer: entry.prefer.into_iter().map(preference).collect::<Result<_, SpecError>>()?,
         spread: entry.spread,
         max_per_node: entry.max_per_node,
+        portable_data: entry.portable_data,
         with: entry.with,
         apart: entry.apart,
         after: entry.after,

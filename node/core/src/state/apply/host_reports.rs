@@ -16,6 +16,11 @@ impl State {
         report: &Arc<HostReport>,
         events: &mut Vec<Event>,
     ) -> Applied {
+        let mut report = HostReport::clone(report);
+        if !self.has_features(features::LEVEL_14_SAFE_OPERATIONS) {
+            // Older agents do not decode this field, so it must not affect the limits either.
+            report.slow_voters.clear();
+        }
         if !report.is_within_limits() {
             return Err(Refusal::Limit {
                 what: "problems of limited length in a host's report",
@@ -23,9 +28,8 @@ impl State {
             });
         }
         // Older agents do not store the links.
-        let down_links =
-            report.down_links.clone().filter(|_| self.has_features(features::LEVEL_9_LINK_REPORTS));
-        let report = &Arc::new(HostReport { down_links, ..HostReport::clone(report) });
+        report.down_links.take_if(|_| !self.has_features(features::LEVEL_9_LINK_REPORTS));
+        let report = &Arc::new(report);
         let node = self.nodes.get_mut(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         let before = std::mem::replace(&mut node.report, Arc::clone(report));
         let event = |kind, prefix: &str, problem: &Problem| Event {

@@ -1,14 +1,15 @@
-//! Commands that change the lease terms of open sessions (LEASES.md R15, R16).
+//! Commands that change the lease terms of open sessions (LEASES.md R15, R16), or record their contact (R25, R26).
 
 use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
-use crate::id::{Epoch, SessionId};
+use crate::id::{Epoch, NodeId, SessionId};
 use crate::lease::rules::Sound;
-use crate::lease::terms::{LeaseTiming, MAX_LEASE_MS, PauseWindow};
+use crate::lease::terms::{LeaseTiming, MAX_LEASE_MS, PauseWindow, Terms};
 use crate::refusal::Refusal;
 use crate::scheduler::span;
 use crate::state::State;
 use crate::state::pause::{LeaseCommand, MAX_REASON_BYTES, Pause};
+use crate::state::session::Contact;
 use crate::time::Timestamp;
 
 impl State {
@@ -18,7 +19,57 @@ impl State {
             LeaseCommand::Resume { expired } => Ok(self.resume(*expired, events)),
             LeaseCommand::Retime(sessions) => Ok(self.retime(sessions, events)),
             LeaseCommand::Settle(confirmed) => Ok(self.settle(confirmed)),
+            LeaseCommand::AwaitHosts(true) => self.await_hosts(),
+            LeaseCommand::AwaitHosts(false) => Ok(self.stop_awaiting_hosts()),
+            LeaseCommand::NoteContact { overdue, heard } => Ok(self.note_contact(overdue, heard)),
+            LeaseCommand::NoteRestart { node, session, guard_exited } => {
+                self.note_restart(*node, *session, *guard_exited, events)
+            }
         }
+    }
+
+    /// R25. There is no event, because a host that stays silent is reported as lost a moment later.
+    fn note_contact(&mut self, overdue: &[SessionId], heard: &[SessionId]) -> Effect {
+        let overdue = overdue.iter().map(|id| (id, Contact::Overdue));
+        let mut effect = Effect::NONE;
+        for (id, contact) in overdue.chain(heard.iter().map(|id| (id, Contact::Heard))) {
+            if let Some(session) = self.sessions.get_mut(id)
+                && (session.contact == Contact::Heard) != (contact == Contact::Heard)
+            {
+                session.contact = contact;
+                effect = Effect::TOPOLOGY;
+            }
+        }
+        effect
+    }
+
+    /// R26. A report about a session whose heartbeats arrive comes from a clone, and has no effect.
+    fn note_restart(
+        &mut self,
+        node: NodeId,
+        id: SessionId,
+        guard_exited: bool,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        let epoch = Epoch(self.revision.0);
+        let session = self.sessions.get_mut(&id).filter(|session| session.node == node);
+        let session = session.ok_or(Refusal::NoSuchSession(id))?;
+        let terms = session.current_terms();
+        let shortens = guard_exited && terms.may_exceed_ttl();
+        if session.contact == Contact::Heard || (session.contact == Contact::Restarted && !shortens) {
+            return Ok(Effect::NONE);
+        }
+        session.contact = Contact::Restarted;
+        if shortens {
+            session.terms = Some(Terms { epoch, ..Terms::initial(terms.timing) });
+            let message = format!(
+                "the previous guard of node {} has exited: session {id} expires after the normal lease",
+                self.name_of(node)
+            );
+            let event = self.node_event(EventKind::LeasesChanged, node, message);
+            events.push(event.with("lease_ttl_ms", terms.timing.ttl_ms));
+        }
+        Ok(Effect::TOPOLOGY)
     }
 
     fn start_pause(&mut self, length_ms: u32, reason: &str, events: &mut Vec<Event>) -> Applied {

@@ -105,6 +105,9 @@ impl State {
         if node.session.is_some() {
             return Err(Refusal::NodeAlive(name));
         }
+        if self.has_features(features::LEVEL_14_SAFE_OPERATIONS) {
+            self.check_no_holds(node)?;
+        }
         if !host_is_off {
             self.check_left_behind(node)?;
         }
@@ -185,6 +188,19 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
+    /// R21: a removal is no evidence that the host is off, so it must not release a held slot.
+    ///
+    /// # Errors
+    /// [`Refusal::AwaitsFence`] names the instances that wait for a fence of the node.
+    pub fn check_no_holds(&self, node: &Node) -> Result<(), Refusal> {
+        let holds = self.fencing.holds.iter().filter(|(_, hold)| hold.node == node.id);
+        let held: Vec<String> = holds.map(|(slot, _)| slot.to_string()).collect();
+        if held.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::AwaitsFence { node: node.name.clone(), instances: held.join(", ") })
+    }
+
     /// Whether something may still run on a node without a session: adrift instances of services that are not exclusive. One
     /// that was forgotten could become exclusive, and be placed, beside them.
     ///
@@ -242,6 +258,7 @@ impl State {
         self.features = to;
         // What older rules left behind.
         self.finish_removals(events);
+        self.resolve_earlier_failures();
         let message = format!(
             "all agents support feature level {to}, which is now active: older agents can no longer join"
         );

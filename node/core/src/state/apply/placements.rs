@@ -13,6 +13,7 @@ use crate::plan::{Action, ActionKind, Plan, Target};
 use crate::refusal::Refusal;
 use crate::scheduler::{Fit, Occupancy};
 use crate::spec::{Fence, Mode};
+use crate::state::session::Contact;
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
@@ -138,6 +139,9 @@ impl State {
         let session = target.session.and_then(|e| self.sessions.get(&e)).ok_or("the session is not open")?;
         if session.node != target.node {
             return Err("the session belongs to another node".into());
+        }
+        if session.contact != Contact::Heard {
+            return Err("the node's lease is overdue".into());
         }
         let held = self.slots.get(slot).map_or(&[][..], |s| &s.placements);
         let refused = match service.spec.mode {

@@ -7,13 +7,14 @@ use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
+use crate::problem::kind;
 use crate::promotion::rules::Sound;
 use crate::promotion::{Change, Context, ElectionCause, MemberId, Quorum, ReplicaSet};
 use crate::refusal::Refusal;
 use crate::spec::{PostgresSpec, ServiceSpec};
-use crate::state::State;
 use crate::state::failover::FailoverCause;
 use crate::state::replica_sets::{MAX_REPLICA_SETS, PromotionCommand};
+use crate::state::{State, features};
 
 /// One change can enable another, such as a new member that changes the context. Longer chains end at the next entry.
 const MAX_ROUNDS: usize = 4;
@@ -176,6 +177,25 @@ impl State {
             set.request_replacement(context, slot.index, to)?;
             Ok((set.next_member != before).then_some(Change::Replacing(slot.index)))
         })
+    }
+
+    /// P13: tells the restored sets about the instances that hosts have reported as unknown, before those are stopped.
+    pub(super) fn note_unrecorded_instances(&mut self) {
+        if !self.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
+            return;
+        }
+        for node in self.nodes.values() {
+            let unknown =
+                node.report.problems.iter().filter(|problem| problem.kind == kind::UNKNOWN_INSTANCE);
+            for name in unknown.filter_map(|problem| problem.service.as_ref()) {
+                // On the host of a recorded member, it is that member under a later placement.
+                if let Some(set) =
+                    self.replica_sets.get_mut(name).filter(|set| set.member_on(node.id).is_none())
+                {
+                    Arc::make_mut(set).note_unrecorded_instance();
+                }
+            }
+        }
     }
 
     pub(super) fn advance_replica_sets(&mut self, events: &mut Vec<Event>) {

@@ -136,6 +136,7 @@ impl State {
             });
         }
         self.raise_features(features::LEVEL_9_BACKUPS, &mut Vec::new())?;
+        self.stop_awaiting_hosts();
         for session in self.sessions.clone().keys() {
             self.close_session(*session, LostCause::Silent, None, &mut Vec::new());
         }

@@ -153,6 +153,7 @@ impl State {
             )));
         }
         self.resume_schedules(restore.source_time);
+        self.note_unrecorded_instances();
         self.restore = Some(Arc::new(Restore { finished: Some(self.now), ..restore }));
         events.push(self.event(EventKind::RestoreFinished, "the disaster recovery is finished".to_owned()));
         Ok(Effect::TOPOLOGY)

@@ -17,7 +17,7 @@ use crate::state::image::is_pulling;
 use crate::state::job::{RunOutcome, RunResult};
 use crate::state::node::{Lost, LostCause};
 use crate::state::service::Service;
-use crate::state::session::Session;
+use crate::state::session::{Contact, Session};
 use crate::state::slot::{InstanceState, Phase};
 use crate::state::{State, features};
 use crate::time::Timestamp;
@@ -58,6 +58,7 @@ impl State {
             enforcement: open.enforcement,
             reopens: Reopens(0),
             opened: self.now,
+            contact: Contact::Heard,
             agent_gone: None,
             agent_not_replicating: false,
             missing: BTreeSet::new(),
@@ -71,7 +72,8 @@ impl State {
             node.session = Some(id);
             node.lost = None;
         });
-        self.rebind_orphaned(open.node, id, &open.inventory);
+        self.rebind_orphaned(open.node, id, &open.inventory, events);
+        self.awaited_hosts.remove(&open.node);
         self.finish_removals(events);
         let message = format!("node {} is alive (session {id})", self.name_of(open.node));
         events.push(self.node_event(EventKind::NodeAlive, open.node, message).with("session", id));
@@ -80,9 +82,16 @@ impl State {
 
     /// R13: what the guard still runs at the recorded generation is bound to the new session without a restart;
     /// what it does not run any more is gone.
-    fn rebind_orphaned(&mut self, node: NodeId, session: SessionId, inventory: &[(SlotId, Generation)]) {
-        let here: Vec<_> = self.placements_on(node).map(|(slot, p)| (slot.clone(), p.generation)).collect();
-        for (slot, generation) in here {
+    fn rebind_orphaned(
+        &mut self,
+        node: NodeId,
+        session: SessionId,
+        inventory: &[(SlotId, Generation)],
+        events: &mut Vec<Event>,
+    ) {
+        let here: Vec<_> = self.placements_on(node).map(|(slot, p)| (slot.clone(), p.clone())).collect();
+        for (slot, before) in here {
+            let generation = before.generation;
             if inventory.iter().any(|(s, g)| *s == slot && *g == generation) {
                 let now = self.now;
                 self.edit_placement(&slot, generation, |p| {
@@ -93,6 +102,9 @@ impl State {
                         p.observed.since = now;
                     }
                 });
+                if self.is_presumed_running(&slot, &before) {
+                    self.repeat_observation(&slot, &before, events);
+                }
             } else {
                 self.forget_placement(&slot, generation);
             }
@@ -188,6 +200,9 @@ impl State {
     ) -> Applied {
         // Older agents don't read it.
         let looked = if self.has_features(features::LEVEL_5_HOST_PROBES) { looked } else { Revision(0) };
+        let stores_timeouts = self.has_features(features::LEVEL_14_SAFE_PLACEMENT);
+        let is_stored = |path: &&HostPath| stores_timeouts || !matches!(path, HostPath::TimedOut(_));
+        let missing: &BTreeSet<HostPath> = &missing.iter().filter(is_stored).cloned().collect();
         let session = self.sessions.get(&id).filter(|s| s.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
         let (lacked, known) = (session.missing.clone(), session.looked);
@@ -200,6 +215,7 @@ impl State {
             session.missing.clone_from(missing);
             session.looked = known.max(looked);
         }
+        self.resolve_failures_by_paths(node, &lacked, missing);
         let name = self.name_of(node);
         // How far an image is fetched is no event.
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
@@ -243,6 +259,26 @@ impl State {
         service.wanted && self.slots_of(&service.spec.name).count() < wanted
     }
 
+    /// R13: unbinds a non-exclusive instance from its closed session.
+    fn orphan(&mut self, slot: &SlotId, generation: Generation) {
+        let now = self.now;
+        let min_healthy = self.services.get(&slot.service).map(|s| s.spec.update.min_healthy);
+        let placement = self.slots.get(slot).and_then(|entry| entry.placement(generation));
+        let is_lost = !placement.is_some_and(|p| self.is_presumed_running(slot, p));
+        self.edit_placement(slot, generation, |p| {
+            // An instance that has passed its trial is not tried again when it returns.
+            p.on_trial &= !p.has_run_for(min_healthy.unwrap_or_default(), now);
+            // A revoked instance stays revoked: its agent stops it when it returns.
+            if !p.is_revoking() {
+                p.phase = Phase::Orphaned { since: now };
+            }
+            p.session = None;
+            if is_lost {
+                (p.observed.state, p.observed.since) = (InstanceState::Lost, now);
+            }
+        });
+    }
+
     /// Ends a session: frees the exclusive slots of its node and marks the other instances adrift (R13).
     pub(super) fn close_session(
         &mut self,
@@ -257,6 +293,9 @@ impl State {
             n.session = None;
             n.lost = Some(Lost { since: now, cause });
         });
+        if cause == LostCause::PoweredOff {
+            self.awaited_hosts.remove(&node);
+        }
         let (cause, how) = match cause {
             LostCause::Fenced => (FailoverCause::LeaseReleased, "released its lease cleanly"),
             LostCause::PoweredOff => (FailoverCause::HostFenced, "is lost: its host was confirmed to be off"),
@@ -285,18 +324,7 @@ impl State {
             if self.is_exclusive(&slot.service) {
                 self.forget_placement(&slot, generation);
             } else {
-                let min_healthy = self.services.get(&slot.service).map(|s| s.spec.update.min_healthy);
-                self.edit_placement(&slot, generation, |p| {
-                    // What has shown that it can is not judged again when it comes back.
-                    p.on_trial &= !p.has_run_for(min_healthy.unwrap_or_default(), now);
-                    // A revoked instance stays revoked: its agent ends it when it comes back.
-                    if !p.is_revoking() {
-                        p.phase = Phase::Orphaned { since: now };
-                    }
-                    p.session = None;
-                    p.observed.state = InstanceState::Lost;
-                    p.observed.since = now;
-                });
+                self.orphan(&slot, generation);
             }
             let message = format!("instance {slot} was lost with node {}", self.name_of(node));
             events.push(

@@ -2,8 +2,10 @@
 //! `tests/core`.
 
 mod access;
+mod awaited_hosts;
 mod declarations;
 mod host_reports;
+mod local_data;
 mod nodes;
 mod placements;
 mod reports;

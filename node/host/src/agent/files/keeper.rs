@@ -223,6 +223,7 @@ impl Keeper {
         Some(StartOrder {
             id: self.id.clone(),
             generation: self.generation,
+            token: self.generation,
             session: placement.session.unwrap_or(SessionId(0)),
             node: self.files.node_name.clone(),
             binding: Binding::Free,

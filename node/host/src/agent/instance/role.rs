@@ -2,11 +2,12 @@
 
 use muster_core::command::Command;
 use muster_core::id::{NodeId, SessionId};
-use muster_core::lifecycle::{Report as Seen, TaskState};
+use muster_core::lifecycle::{Happened, Report as Seen, TaskState};
 use muster_core::promotion::{Activity, Data, Report};
 use muster_core::spec::TaskSpec;
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::slot::InstanceState;
+use tokio::time::Instant;
 
 use super::Instance;
 use crate::agent::replica::Runner;
@@ -45,6 +46,21 @@ impl Instance {
         let (placed, report) = (self.placed_now()?, self.replica_report()?);
         let primary = placed.primary.filter(|primary| primary.is_open && primary.run == report.run)?;
         (report.activity == Activity::Primary && !placed.is_revoked).then_some(primary.session)
+    }
+
+    /// A runner whose disk hangs ends its run without exiting. Its task counts as failed, so that the tasks of the primary are stopped.
+    pub(super) fn stop_tasks_of_ended_run(&mut self, now: Instant) {
+        let primary = self.placed_now().and_then(|placed| placed.primary);
+        let has_ended =
+            primary.zip(self.replica_report()).is_some_and(|(primary, report)| report.run != primary.run);
+        let Some(life) = self.life.as_mut().filter(|_| has_ended) else { return };
+        let mut tasks = life.spec.tasks.iter().zip(life.cycle.tasks());
+        let any_runs =
+            tasks.any(|(task, state)| task.only_primary && matches!(state, TaskState::Running { .. }));
+        if let Some(index) = life.spec.tasks.iter().position(TaskSpec::is_replicated).filter(|_| any_runs) {
+            life.tasks[index].unhealthy = Some("its server was killed".to_owned());
+            life.on(Happened::Health(index, false), now);
+        }
     }
 
     /// P3: reports once that the run which was elected has exited, with every task of the primary.

@@ -127,6 +127,7 @@ impl Instance {
                 life.on(Happened::Reported(seen.clone()), now);
             }
         }
+        self.stop_tasks_of_ended_run(now);
         self.advance(run, now, view, node)
     }
 
@@ -215,6 +216,11 @@ impl Instance {
         let order = StartOrder {
             id: TaskId { slot: self.slot.clone(), task: spec.name.clone() },
             generation: life.generation,
+            token: placed
+                .primary
+                .filter(|_| spec.only_primary)
+                .and_then(|p| p.token)
+                .unwrap_or(life.generation),
             session: placed.session.unwrap_or(SessionId(0)),
             node: node.clone(),
             binding: placed.binding(&spec),

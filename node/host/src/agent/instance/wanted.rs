@@ -62,6 +62,8 @@ pub(in crate::agent) struct PrimaryRole {
     pub timeline: u64,
     /// The run of the database task that was elected.
     pub run: u64,
+    /// The fencing token of the tasks of the primary.
+    pub token: Option<Generation>,
     pub session: SessionId,
     pub is_open: bool,
 }
@@ -90,6 +92,7 @@ impl Wanted {
                 Some(PrimaryRole {
                     timeline: set.timeline,
                     run: primary.run,
+                    token: primary.token,
                     session: primary.session,
                     is_open: primary.is_open,
                 })

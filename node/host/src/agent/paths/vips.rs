@@ -14,6 +14,7 @@ use muster_guard::lan::GatewayProbe;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::timeouts::MIN_LIMIT;
 use super::{HostPaths, TOLD_MAX};
 use crate::driver::{LookError, StartOrder};
 use muster_base::blocking;
@@ -137,7 +138,7 @@ impl HostPaths {
         }
         let begun = clock::monotonic();
         // An older guard refuses the request, which says nothing about the gateway.
-        let is_silent = matches!(self.look(&[probe.to_path()]).await, Ok(Some(1)));
+        let is_silent = matches!(self.look(&[probe.to_path()], MIN_LIMIT).await, Ok(Some(1)));
         // An answer is as old as the request. Otherwise, on a busy host, a holder that has just lost its gateway could be
         // restarted on an answer from before the fault.
         let at = if is_silent { clock::monotonic() } else { begun };

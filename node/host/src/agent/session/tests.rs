@@ -78,6 +78,20 @@ fn only_the_guard_that_asked_gets_the_grant_and_only_once() {
 }
 
 #[test]
+fn another_guard_is_reported_once_the_session_is_overdue() {
+    let (mut state, session) = opened();
+    let successor = GuardView { boot: Some(BootId(6)), ..view(None, LeasePhase::None) };
+    let note = Step::NoteRestart { session, holder: BOOT, is_noted: false };
+    for (contact, step) in
+        [(Contact::Heard, Step::Rest), (Contact::Overdue, note), (Contact::Restarted, Step::Rest)]
+    {
+        state.sessions.get_mut(&session).unwrap().contact = contact;
+        assert_eq!(next_step(&state, NODE, &successor), step, "{contact:?}");
+        assert_eq!(next_step(&state, NODE, &view(Some(session), LeasePhase::Valid)), Step::Rest);
+    }
+}
+
+#[test]
 fn a_host_that_gets_no_lease_asks_for_sessions_ever_more_seldom() {
     let mut in_vain = SessionBackoff::default();
     let pauses: Vec<u64> = (0..9)
@@ -99,7 +113,8 @@ async fn a_host_without_a_lease_waits_for_its_time_or_for_other_voters() {
     for (changes_voters, waited) in [(false, 30), (true, 3)] {
         let (states, state) = watch::channel(Arc::new(founded()));
         let (guard, (_views, view)) = (crate::guard_link::no_guard(), watch::channel(GuardView::default()));
-        let mut keeper = SessionKeeper { node: NODE, guard, state, view, submit: Arc::new(Nobody) };
+        let lock = GuardLock::in_directory(std::path::Path::new("/nonexistent"));
+        let mut keeper = SessionKeeper { node: NODE, guard, lock, state, view, submit: Arc::new(Nobody) };
         let began = tokio::time::Instant::now();
         keeper.hold_back(Duration::ZERO).await;
         assert!(began.elapsed().is_zero());

@@ -30,27 +30,58 @@ async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
     assert_eq!((placement.observed.restarts, world.cluster.failure(&slot("db"))), (0, None));
 }
 
-#[tokio::test]
-async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_missing() {
+#[tokio::test(start_paused = true)]
+async fn a_check_that_times_out_is_retried_slowly_and_costs_no_failover_target_at_first() {
+    let (world, agent) = World::with_session().await;
+    let path = HostPath::Unit("db.service".to_owned());
+    let mut spec = service("db", Mode::Exclusive, &["server"]);
+    spec.tasks[0].needs = [path.clone()].into();
+    world.cluster.declare(spec);
+    let session = || world.cluster.state().session_of(NODE).unwrap().clone();
+    let pass = |seconds| tokio::time::sleep(Duration::from_secs(seconds));
+    until("the first check", || session().looked.0 > 0).await;
+
+    world.guard.set_strange(&path, None);
+    let before = world.guard.looks();
+    pass(35).await;
+    assert_eq!(session().missing, [].into());
+    assert_eq!(agent.unresponsive_paths(), ["db.service".to_owned()].into());
+    assert!(world.guard.looks() - before <= 8, "at most one check every five seconds");
+    pass(20).await;
+    assert_eq!(session().missing, [path.timed_out()].into());
+
+    // The host answers again, but more slowly than the first limit allows.
+    world.guard.set_strange(&path, Some(ExitHow::Code(0)));
+    world.guard.set_look_time(Duration::from_secs(8));
+    world.cluster.place(&slot("db"));
+    pass(90).await;
+    assert_eq!((session().missing, agent.unresponsive_paths()), Default::default());
+    assert_eq!(world.guard.starts("server"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_system_that_does_not_answer_is_the_only_one_that_is_reported() {
     let (world, _agent) = World::with_session().await;
     let [there, hangs] = ["/etc", "/srv"].map(|path| HostPath::Mounted(path.to_owned()));
     let mut spec = service("db", Mode::Exclusive, &["server"]);
-    spec.tasks[0].needs = [there, hangs.clone()].into();
+    spec.tasks[0].needs = [there.clone(), hangs.clone()].into();
     world.guard.set_strange(&hangs, None);
     world.cluster.declare(spec);
     world.cluster.place(&slot("db"));
     let missing = || world.cluster.state().session_of(NODE).unwrap().missing.clone();
-    until("the lack to be noted", || !missing().is_empty()).await;
-    assert_eq!(missing(), [hangs.clone()].into());
+    tokio::time::sleep(Duration::from_secs(50)).await;
+    assert_eq!((missing(), world.guard.starts("server")), ([hangs.timed_out()].into(), 0));
+    let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message).unwrap();
+    assert!(told.ends_with("the check of /srv timed out"), "{told}");
 
     // What is no answer says nothing about the host.
-    world.guard.set_strange(&hangs, Some(ExitHow::Code(127)));
+    world.guard.set_strange(&there, Some(ExitHow::Code(127)));
     let waits = || {
         let told = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
         told.is_some_and(|m| m.ends_with("the guard's response does not match the request"))
     };
     until("the instance to say so", waits).await;
-    assert_eq!(missing(), [hangs].into());
+    assert_eq!(missing(), [hangs.timed_out()].into());
 }
 
 #[tokio::test(start_paused = true)]

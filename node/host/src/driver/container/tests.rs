@@ -25,6 +25,7 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
     StartOrder {
         id: TaskId { slot: SlotId { service: service.clone(), index: 2 }, task: spec.name.clone() },
         generation: Generation(9),
+        token: Generation(9),
         session: SessionId(7),
         node: NodeName::new("n1").unwrap(),
         binding: Binding::Exclusive,

@@ -46,6 +46,7 @@ fn order_of(exec: ExecSpec) -> StartOrder {
     StartOrder {
         id: TaskId { slot: SlotId { service: service.clone(), index: 2 }, task: task.name.clone() },
         generation: Generation(9),
+        token: Generation(9),
         session: SessionId(7),
         node: NodeName::new("n1").unwrap(),
         binding: Binding::Exclusive,

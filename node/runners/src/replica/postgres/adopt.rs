@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use muster_core::promotion::Settings;
 
 use super::tools::{self, ControlData};
-use super::{Layout, config, lock_file, remove_file, replace_file};
+use super::{Layout, config, lock_file, remove_file, replace_file, unlogged};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::say;
@@ -26,7 +26,8 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     let debian = find_debian_cluster(Path::new(DEBIAN_CLUSTERS), version, data);
     check_autostart(data)?;
     lock_file::release(data).await?;
-    if let Some(reason) = unsupported(data, &ControlData::read(layout).await?) {
+    let control = ControlData::read(layout).await?;
+    if let Some(reason) = unsupported(data, &control) {
         return Err(refuse(reason));
     }
     let own = data.join("postgresql.conf");
@@ -53,6 +54,8 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
         )?;
         say(format_args!("copied the settings of {} to {}", cluster.display(), own.display()));
     }
+    // After a crash, PostgreSQL must empty the unlogged tables.
+    if control.state() == "shut down" { unlogged::hide(layout) } else { unlogged::reveal(layout) }?;
     say("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
     Ok(())
 }
@@ -83,7 +86,7 @@ fn unsupported(data: &Path, control: &ControlData) -> Option<String> {
         .into_iter()
         .find(|name| data.join(name).exists());
     let is_link = |entry: fs::DirEntry| entry.path().is_symlink();
-    let reason = if marker.is_some() || control.text("Database cluster state").ends_with("recovery") {
+    let reason = if marker.is_some() || control.state().ends_with("recovery") {
         "it is a standby or an unfinished restore; adopt the primary, or finish the recovery and stop the server"
     } else if control.text("wal_level setting") == "minimal" {
         "it last ran with wal_level = minimal; start it once with wal_level = replica, and stop it"

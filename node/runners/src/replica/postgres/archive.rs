@@ -8,6 +8,7 @@ use muster_core::promotion::{Fork, Position};
 
 use super::{Layout, history, remove_file, replace_file};
 use crate::replica::backend::Error;
+use crate::replica::data_dir::write_durably;
 use crate::replica::{process, say};
 
 /// The time limit of one `restore_command`.
@@ -16,6 +17,10 @@ const RESTORE_TIME: Duration = Duration::from_secs(300);
 /// `restore_command` runs only while this file exists, and only for segments that it does not list.
 fn gate(layout: &Layout) -> PathBuf {
     layout.state.join("restore-gate")
+}
+
+pub(super) fn is_gate_open(layout: &Layout) -> bool {
+    layout.spec.archive.is_some() && gate(layout).exists()
 }
 
 /// Wraps `restore_command`. The archive also holds abandoned timelines, and records of a failed primary that its successor
@@ -28,17 +33,9 @@ pub(super) fn gated(layout: &Layout, command: &str) -> String {
 /// Lets a standby read the archive, except the segments in which a timeline was left. The next timeline has a copy of their
 /// valid part.
 pub(super) fn open_gate(layout: &Layout, forks: &[Fork], segment_bytes: u64) -> Result<(), Error> {
-    if layout.spec.archive.is_none() || gate(layout).exists() {
-        return Ok(());
-    }
-    let mut ancestor = forks.last().map(|fork| fork.timeline);
-    let mut excluded = String::new();
-    for fork in forks.iter().rev() {
-        if ancestor == Some(fork.timeline) {
-            excluded += &(history::segment_name(fork.parent, segment_bytes) + "\n");
-            ancestor = Some(fork.parent.timeline);
-        }
-    }
+    let excluded: String = history::ancestry(forks)
+        .map(|fork| history::segment_name(fork.parent, segment_bytes) + "\n")
+        .collect();
     replace_file(&gate(layout), &excluded)
 }
 
@@ -51,6 +48,9 @@ pub(super) fn close_gate(layout: &Layout) -> Result<(), Error> {
 pub(super) async fn complete(layout: Layout, timeline: u64, segment_bytes: u64) -> Result<(), Error> {
     let Some((_, command)) = &layout.spec.archive else { return Ok(()) };
     let ancestors = history::ancestors(&layout.wal(), timeline)?;
+    if let Some(fork) = ancestors.last() {
+        keep_partial_segment(&layout, &history::segment_name(*fork, segment_bytes)).await.unwrap_or_else(say);
+    }
     let mut offset = ancestors.last().map_or(0, |fork| fork.offset);
     let mut oldest = ancestors.last().map_or(timeline, |fork| fork.timeline);
     while let Some(previous) = offset.checked_sub(segment_bytes) {
@@ -71,6 +71,21 @@ pub(super) async fn complete(layout: Layout, timeline: u64, segment_bytes: u64) 
         queue_if_missing(&layout, command, &history::file_name(earlier)).await?;
     }
     Ok(())
+}
+
+/// With an archive, a promotion renames the last segment of the previous timeline. If that timeline began in the same segment, a
+/// standby that is two timelines behind needs the file under its own name. The copy is marked as archived, because it is incomplete.
+async fn keep_partial_segment(layout: &Layout, name: &str) -> Result<(), Error> {
+    let wal = layout.wal();
+    let (partial, copy) = (wal.join(format!("{name}.partial")), layout.state.join("segment.new"));
+    if !partial.exists() {
+        return Ok(());
+    }
+    tokio::fs::copy(&partial, &copy).await.map_err(Error::io("copy", &partial))?;
+    let file = tokio::fs::File::open(&copy).await.map_err(Error::io("read", &copy))?;
+    file.sync_all().await.map_err(Error::io("write", &copy))?;
+    write_durably(&wal.join(format!("archive_status/{name}.done")), b"")?;
+    fs::rename(&copy, wal.join(name)).map_err(Error::io("rename", &copy))
 }
 
 /// Returns whether the archive lacks the file.

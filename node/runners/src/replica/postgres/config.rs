@@ -26,6 +26,7 @@ const MAX_SOCKET_DIR_BYTES: usize = 107 - "/.s.PGSQL.65535".len();
 /// Where clients look for the socket by default.
 const SYSTEM_SOCKET_DIR: &str = "/run/postgresql";
 const SOCKET_DIRS: &str = "unix_socket_directories";
+const WAL_KEEP_SIZE: &str = "1GB";
 /// Declared parameters override these.
 const DEFAULTS: [(&str, &str); 9] = [
     ("fsync", "on"),
@@ -33,7 +34,7 @@ const DEFAULTS: [(&str, &str); 9] = [
     ("synchronous_commit", "on"),
     ("listen_addresses", "*"),
     ("password_encryption", "scram-sha-256"),
-    ("wal_keep_size", "1GB"),
+    ("wal_keep_size", WAL_KEEP_SIZE),
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
     ("wal_sender_timeout", "5s"),
@@ -65,7 +66,10 @@ pub(super) struct Inputs<'a> {
     pub role: &'a Role,
     pub member: MemberId,
     pub quorum: &'a Quorum,
-    pub is_urgent: bool,
+    /// The retry interval during a failover.
+    pub urgent_retry: Option<Duration>,
+    /// Whether the standby may read the archive now.
+    pub reads_archive: bool,
     /// The major version.
     pub version: u32,
 }
@@ -134,11 +138,13 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
         }
         Role::Detached | Role::Primary => (String::new(), IDLE_RETRY),
     };
-    let retry = if inputs.is_urgent { URGENT_RETRY } else { retry };
+    let retry = inputs.urgent_retry.unwrap_or(retry);
     let sockets = socket_dirs(layout, inputs.parameters);
     let sockets: Vec<_> =
         sockets.iter().map(|path| format!("\"{}\"", path.to_string_lossy().replace('"', "\"\""))).collect();
     let archive = layout.spec.archive.as_ref();
+    // Every search for WAL starts a shell while the command is set. Version 13 needs a restart to change it.
+    let restore = archive.filter(|_| inputs.reads_archive || inputs.version < 14);
     let mut all = vec![
         ("data_directory", layout.data.display().to_string()),
         ("hba_file", hba_path(layout).display().to_string()),
@@ -150,7 +156,7 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
         ("recovery_min_apply_delay", "0".to_owned()),
         ("recovery_target_timeline", "latest".to_owned()),
         ("archive_command", archive.map(|(command, _)| command.clone()).unwrap_or_default()),
-        ("restore_command", archive.map(|(_, command)| archive::gated(layout, command)).unwrap_or_default()),
+        ("restore_command", restore.map(|(_, command)| archive::gated(layout, command)).unwrap_or_default()),
         ("primary_conninfo", primary),
         ("synchronous_standby_names", standby_names(inputs.quorum, inputs.role)),
         ("wal_retrieve_retry_interval", format!("{}ms", retry.as_millis())),
@@ -173,8 +179,12 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
 /// `postgresql.conf`.
 pub(super) fn server_file(layout: &Layout, inputs: &Inputs<'_>) -> String {
     let archive_mode = ("archive_mode", if layout.spec.archive.is_some() { "on" } else { "off" });
-    let defaults = DEFAULTS.into_iter().chain([archive_mode]);
     let declared = inputs.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    // A former primary keeps its slots, but their clients have left.
+    let kept = declared.clone().find(|(name, _)| name.eq_ignore_ascii_case("wal_keep_size"));
+    let slot_limit = ("max_slot_wal_keep_size", kept.map_or(WAL_KEEP_SIZE, |(_, size)| size));
+    let slot_limit = matches!(inputs.role, Role::Following(_)).then_some(slot_limit);
+    let defaults = DEFAULTS.into_iter().chain([archive_mode]).chain(slot_limit);
     let reserved = reserved(layout, inputs);
     let all = defaults.chain(declared).chain(reserved.iter().map(|(name, value)| (*name, value.as_str())));
     // The last value of each name remains.

@@ -19,6 +19,14 @@ const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE
     EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS has_logical_slots, \
     EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) entry \
     WHERE entry ~* '^synchronous_commit=(?!(on|true|yes|1|remote_apply)$)') AS has_weak_commits, \
+    (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend') >= current_setting('max_connections')::int \
+    - (SELECT sum(setting::int) FROM pg_settings WHERE name IN ('superuser_reserved_connections', 'reserved_connections')) AS is_full, \
+    (SELECT min(subname::text) FROM pg_subscription \
+    WHERE subenabled AND subsynccommit !~* '^(on|true|yes|1|remote_apply)$') AS weak_subscription, \
+    (SELECT min(slot_name::text) FROM pg_replication_slots WHERE NOT active AND pg_is_in_recovery() \
+    AND pg_last_wal_replay_lsn() - restart_lsn > pg_size_bytes(current_setting('wal_keep_size')) \
+    + pg_size_bytes(current_setting('max_wal_size')) AND current_setting('max_slot_wal_keep_size') <> current_setting('wal_keep_size')) \
+    AS abandoned_slot, \
     EXISTS (SELECT FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%') AS has_tablespaces";
 
 #[derive(Default)]
@@ -70,8 +78,23 @@ impl Postgres {
         let tablespaces = (is_primary && row.is_true("has_tablespaces")).then(|| {
             "standbys cannot be copied again while a tablespace exists; move its objects to pg_default and drop it".to_owned()
         });
+        let subscription = Some(row.text("weak_subscription")).filter(|name| is_primary && !name.is_empty()).map(|name| {
+            format!(
+                "subscription {name:?} confirms rows to its publisher before a standby has them, so a failover loses them; \
+                 run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)"
+            )
+        });
+        let full = row.is_true("is_full").then(|| {
+            "the server has reached max_connections and refuses new clients; close some connections or raise the limit".to_owned()
+        });
+        let slot = Some(row.text("abandoned_slot")).filter(|name| !name.is_empty()).map(|name| {
+            format!("the unused replication slot {name} keeps WAL on this standby; run SELECT pg_drop_replication_slot('{name}') there")
+        });
         self.health.problem = low_space(&self.layout.data)
             .or(archiver)
+            .or(full)
+            .or(subscription)
+            .or(slot)
             .or_else(|| weak_override(&self.layout.data))
             .or(tablespaces);
         self.health.message = (is_primary && row.is_true("has_logical_slots"))

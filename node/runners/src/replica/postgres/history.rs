@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_core::promotion::Position;
+use muster_core::promotion::{Fork, Position};
 
 use super::remove_file;
 use super::sql::parse_lsn;
@@ -30,6 +30,18 @@ pub(super) fn segment_name(at: Position, segment_bytes: u64) -> String {
     format!("{:08X}{:08X}{:08X}", at.timeline, at.offset >> 32, (at.offset & 0xffff_ffff) / segment_bytes)
 }
 
+/// The forks that lead to the latest timeline, newest first.
+pub(super) fn ancestry(forks: &[Fork]) -> impl Iterator<Item = &Fork> {
+    let mut wanted = forks.last().map(|fork| fork.timeline);
+    forks.iter().rev().filter(move |fork| {
+        let is_ancestor = wanted == Some(fork.timeline);
+        if is_ancestor {
+            wanted = Some(fork.parent.timeline);
+        }
+        is_ancestor
+    })
+}
+
 /// The timelines that have a history file.
 fn list(wal: &Path) -> Result<BTreeSet<u64>, Error> {
     let timeline = |entry: fs::DirEntry| {
@@ -47,6 +59,15 @@ pub(super) fn ancestors(wal: &Path, timeline: u64) -> Result<Vec<Position>, Erro
     };
     let text = fs::read(&path).map_err(Error::io("read", &path))?;
     Ok(String::from_utf8_lossy(&text).lines().filter_map(entry).collect())
+}
+
+/// `from`, followed by the start of each later timeline that the server would follow.
+pub(super) fn starts_from(wal: &Path, from: Position) -> Result<Vec<Position>, Error> {
+    let Some(newest) = list(wal)?.last().copied() else { return Ok(vec![from]) };
+    let ends = ancestors(wal, newest)?;
+    let successors = ends.iter().skip(1).map(|end| end.timeline).chain([newest]);
+    let starts = ends.iter().zip(successors).map(|(end, timeline)| Position { timeline, offset: end.offset });
+    Ok([from].into_iter().chain(starts.filter(|start| start.timeline > from.timeline)).collect())
 }
 
 fn remove(wal: &Path, timeline: u64) -> Result<(), Error> {
@@ -129,6 +150,8 @@ mod tests {
         assert_eq!(ancestors(wal, 4).unwrap(), []);
 
         repair(wal).unwrap();
+        let at = |timeline, offset| Position { timeline, offset };
+        assert_eq!(starts_from(wal, at(1, 8)).unwrap(), [at(1, 8), at(3, 0x10), at(5, 0x1_0000_0020)]);
         assert_eq!(list(wal).unwrap(), (2..6).collect());
         assert!(matches!(reserve(wal, 5), Err(Error::Fatal(_))));
         remove_later(wal, 3).unwrap();

@@ -11,7 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::config::{self, Role, STANDBY_PREFIX};
 use super::sql::Row;
-use super::{Background, Layout, POLL_INTERVAL, Postgres, REPLICATION_ROLE, archive, history};
+use super::{
+    Background, Layout, POLL_INTERVAL, Postgres, REPLICATION_ROLE, archive, history, tools, unlogged,
+};
 use crate::replica::backend::{Error, Observation};
 use crate::replica::say;
 
@@ -47,14 +49,25 @@ impl Postgres {
             None => self.stop_receiving(directive).await?,
         };
         self.role = Role::Primary;
-        self.apply_quorum(directive).await?;
+        let accepts_connections = self.running.is_ready;
+        if accepts_connections {
+            self.apply_quorum(directive).await?;
+        } else {
+            self.configure_by_signal(directive).await?;
+        }
         let wal = self.layout.wal();
         history::reserve(&wal, directive.timeline)?;
         let promotion = async {
-            self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;
+            if accepts_connections {
+                self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;
+            } else {
+                tools::promote(&self.layout).await?;
+                self.wait_until_ready(directive).await?;
+            }
             while self.session.row("SELECT pg_is_in_recovery() AS waits").await?.is_true("waits") {
                 sleep(POLL_INTERVAL).await;
             }
+            unlogged::reveal(&self.layout)?;
             if !self.running.raised.is_empty() {
                 self.restart_as_primary(directive).await?;
             }
@@ -82,6 +95,10 @@ impl Postgres {
     async fn restart_as_primary(&mut self, directive: &Directive) -> Result<(), Error> {
         say(format_args!("restarting PostgreSQL, to lower {}", self.running.raised.join(", ")));
         self.shut_down().await;
+        self.wait_until_ready(directive).await
+    }
+
+    async fn wait_until_ready(&mut self, directive: &Directive) -> Result<(), Error> {
         loop {
             match self.require_ready(directive).await {
                 Err(Error::Pending(_)) => sleep(POLL_INTERVAL).await,

@@ -6,19 +6,21 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::time::Duration;
 
 use muster_core::promotion::Directive;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::config::{self, Role};
 use super::tools::{self, ControlData};
-use super::{Layout, Postgres, adopt, archive, history, lock_file};
+use super::{Layout, Postgres, REPLICATION_ROLE, adopt, archive, history, lock_file, unlogged};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::say;
+use crate::replica::{process_tree, say};
 
 /// The time limit of an immediate shutdown.
 const ABORT_TIME: Duration = Duration::from_secs(10);
-/// A server that accepts no connections after this time is reported as a problem.
-const SLOW_START: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for replication clients other than the standbys. PostgreSQL would wait until a logical one has
+/// confirmed the end of the WAL.
+const CLIENT_TIME: Duration = Duration::from_millis(500);
 /// The parameters that must not be lower on a standby than on its primary, with their labels in `pg_controldata`.
 const CAPACITIES: [(&str, &str); 5] = [
     ("max_connections", "max_connections setting"),
@@ -39,8 +41,9 @@ pub(super) struct Running {
     pub raised: Vec<&'static str>,
     /// The values of [`CAPACITIES`] in effect.
     capacities: [u64; 5],
-    is_ready: bool,
-    started: Option<tokio::time::Instant>,
+    pub is_ready: bool,
+    /// Whether it was ever configured to follow a primary.
+    pub has_followed: bool,
     /// The configured `synchronous_standby_names`.
     standby_names: String,
     /// Whether every WAL sender is known to use that value.
@@ -50,18 +53,6 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// A standby never accepts connections if its WAL ends inside a transaction with many subtransactions.
-    pub fn check_start_time(&self) -> Result<(), Error> {
-        if self.is_ready || self.started.is_none_or(|at| muster_base::clock::monotonic() < at + SLOW_START) {
-            return Ok(());
-        }
-        Err(Error::Failed(format!(
-            "PostgreSQL accepts no connections {} s after its start. If its log shows that it waits for WAL, it cannot \
-             finish alone: run 'musterctl service reinit' for this node once another instance is the primary",
-            SLOW_START.as_secs()
-        )))
-    }
-
     /// Records the value of `synchronous_standby_names` that is about to be loaded.
     pub fn note_standby_names(&mut self, names: String) {
         self.senders_are_current &= names == self.standby_names;
@@ -76,6 +67,8 @@ impl Postgres {
         if self.server.is_started() {
             return Ok(());
         }
+        // The short retry interval cannot be ended on a server that accepts no connections.
+        self.urgent_until = muster_base::clock::monotonic();
         let layout = self.layout.clone();
         adopt::check_autostart(&layout.data)?;
         lock_file::release(&layout.data).await?;
@@ -85,7 +78,7 @@ impl Postgres {
         self.running = Running {
             version,
             segment_bytes: control.number("Bytes per WAL segment")?.max(1),
-            started: Some(muster_base::clock::monotonic()),
+            has_followed: matches!(self.role, Role::Following(_)),
             senders_are_current: true,
             commits_wait: !standby_names.is_empty(),
             standby_names,
@@ -95,13 +88,20 @@ impl Postgres {
         write_password_file(&layout)?;
         archive::close_gate(&layout)?;
         history::repair(&layout.wal())?;
+        // Unlogged tables must be emptied once the adopted data may change, or may have changed.
+        if self.running.has_followed
+            || !control.state().contains("shut down") && !layout.standby_signal().exists()
+        {
+            unlogged::reveal(&layout)?;
+        }
+        self.prepare_for_restores().unwrap_or_else(say);
         self.configure_offline(directive).await?;
         for directory in config::socket_dirs(&layout, self.settings.parameters()) {
             lock_file::release_socket(&layout.socket_in(&directory)).await;
         }
         let mut command = tools::postgres(&layout, &self.config_path());
         command.args(self.choose_capacities(&control).await?);
-        let signal = layout.data.join("standby.signal");
+        let signal = layout.standby_signal();
         if self.role != Role::Primary && !signal.exists() {
             write_durably(&signal, b"")?;
         }
@@ -155,11 +155,28 @@ impl Postgres {
         Err(Error::Pending("PostgreSQL is starting, and replays its WAL".to_owned()))
     }
 
+    /// The processes of the postmaster whose title has this word, such as `startup`.
+    pub(super) fn processes(&self, kind: &str) -> Vec<(Pid, String)> {
+        let children = self.server.pid().map(process_tree::children).unwrap_or_default();
+        let titled = children.into_iter().map(|pid| (pid, process_tree::title(pid)));
+        titled.filter(|(_, title)| title.contains(&format!(": {kind} "))).collect()
+    }
+
     /// Performs a fast shutdown, or an immediate one if that exceeds `stop_timeout`.
     pub(super) async fn shut_down(&mut self) {
         self.session.close();
         self.running.is_ready = false;
-        if self.server.stop(Signal::SIGINT, self.stop_timeout).await {
+        let patience = CLIENT_TIME.min(self.stop_timeout);
+        if self.server.stop(Signal::SIGINT, patience).await {
+            return;
+        }
+        let standby = format!(": walsender {REPLICATION_ROLE} ");
+        for (sender, _) in
+            self.processes("walsender").into_iter().filter(|(_, title)| !title.contains(&standby))
+        {
+            let _already_gone = kill(sender, Signal::SIGTERM);
+        }
+        if self.server.stop(Signal::SIGINT, self.stop_timeout - patience).await {
             return;
         }
         say("the fast shutdown has exceeded stop_timeout; shutting down immediately");

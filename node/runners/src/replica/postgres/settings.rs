@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::promotion::{Directive, Settings};
+use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::{self, Inputs};
-use super::{POLL_INTERVAL, Postgres, replace_file, tools};
+use super::{POLL_INTERVAL, Postgres, archive, replace_file, tools};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
 use crate::replica::say;
@@ -120,7 +121,8 @@ impl Postgres {
             role: &self.role,
             member: directive.member,
             quorum: &directive.quorum,
-            is_urgent: clock::monotonic() < self.urgent_until,
+            urgent_retry: (clock::monotonic() < self.urgent_until).then_some(self.urgent_retry),
+            reads_archive: archive::is_gate_open(&self.layout),
             version: self.running.version,
         };
         config::server_file(&self.layout, &inputs)
@@ -258,6 +260,27 @@ impl Postgres {
         }
         self.settings.loaded = Some(files);
         Ok(())
+    }
+
+    /// The same for a server that accepts no connections. On return, the postmaster has forwarded the reload.
+    pub(super) async fn configure_by_signal(&mut self, directive: &Directive) -> Result<(), Error> {
+        self.settings.resolve_peers(directive).await;
+        self.running.note_standby_names(config::standby_names(&directive.quorum, &self.role));
+        self.write_files(&self.files(directive))?;
+        self.server.signal(Signal::SIGHUP);
+        self.session.ping().await
+    }
+
+    /// Lets a base backup be restored without the parameters of the service. With `hot_standby`, the recovery would stop unless
+    /// `max_connections` and similar parameters are as high as they were on the primary.
+    pub(super) fn prepare_for_restores(&self) -> Result<(), Error> {
+        const LINE: &str = "hot_standby = off # Added by Muster, for restores of base backups. Muster itself overrides it.\n";
+        let path = self.layout.data.join("postgresql.conf");
+        let text = fs::read(&path).map_err(Error::io("read", &path))?;
+        if String::from_utf8_lossy(&text).contains(LINE) {
+            return Ok(());
+        }
+        write_durably(&path, &[&text, &b"\n"[..], LINE.as_bytes()].concat())
     }
 
     /// Returns a failure as a problem: a server that cannot reload its configuration still serves clients.

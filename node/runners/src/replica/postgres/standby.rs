@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use muster_base::clock;
+use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Directive, Order, Position};
 use tokio::time::{Instant, sleep};
 
 use super::config::{Role, URGENT_RETRY};
 use super::sql::Row;
 use super::tools::{self, Source};
-use super::{Background, POLL_INTERVAL, Postgres, archive, history, upstream};
+use super::{Background, POLL_INTERVAL, Postgres, archive, history, unlogged, upstream, wal_end};
 use crate::replica::backend::{Backend, Error, Observation};
 use crate::replica::say;
 
@@ -17,6 +18,10 @@ use crate::replica::say;
 const URGENT_TIME: Duration = Duration::from_secs(2);
 /// `detach` returns `Pending` after this time, so that its progress is reported.
 const DETACH_TIME: Duration = Duration::from_millis(500);
+/// The limit up to which the short retry interval grows.
+const LONGEST_URGENT_RETRY: Duration = Duration::from_millis(640);
+/// A server that accepts no connections has replayed its WAL if its startup process has slept for this long.
+const ASLEEP_TIME: Duration = Duration::from_secs(1);
 /// A standby that is not streaming reads the archive after this time, and examines the primary at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The wait event of a startup process that has found no more WAL in any source.
@@ -41,8 +46,13 @@ pub(super) struct State {
     probe: Option<Background<Source>>,
     /// The position at which the primary was last found to lack the next segment.
     stalled_at: Option<u64>,
+    /// The end of its WAL when it began to follow.
+    followed_from: Option<u64>,
     needs_copy: bool,
     problem: Option<String>,
+    /// The activity of the startup process of a server that accepts no connections, and since when it is unchanged.
+    asleep: Option<(u64, Instant)>,
+    wal_end: Option<Background<Position>>,
 }
 
 /// The moment from which the startup process was seen idle at one position.
@@ -54,8 +64,8 @@ struct Idle {
 
 impl Idle {
     /// Whether it has searched for WAL again since then. On a busy host, the elapsed time alone does not prove that.
-    fn has_retried(&self, sleeps: Option<u64>) -> bool {
-        clock::monotonic() >= self.since + 3 * URGENT_RETRY
+    fn has_retried(&self, sleeps: Option<u64>, retry: Duration) -> bool {
+        clock::monotonic() >= self.since + 3 * retry
             && self.sleeps.zip(sleeps).is_none_or(|(before, now)| now >= before + 2)
     }
 }
@@ -64,6 +74,12 @@ impl Idle {
 fn count_sleeps(pid: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse().ok()
+}
+
+/// The same, if the process is sleeping now, and not for a disk.
+fn count_sleeps_if_asleep(pid: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    count_sleeps(pid).filter(|_| status.contains("State:\tS"))
 }
 
 impl Postgres {
@@ -84,19 +100,23 @@ impl Postgres {
     }
 
     pub(super) async fn stop_receiving(&mut self, directive: &Directive) -> Result<Position, Error> {
-        (self.role, self.standby) = (Role::Detached, State::default());
-        archive::close_gate(&self.layout)?;
-        let ready = self.require_ready(directive).await;
-        if matches!(ready, Err(Error::Pending(_))) {
-            self.running.check_start_time()?;
+        if self.role != Role::Detached {
+            (self.role, self.standby, self.urgent_retry) = (Role::Detached, State::default(), URGENT_RETRY);
         }
-        ready?;
-        self.urgent_until = clock::monotonic() + URGENT_TIME;
-        self.configure(directive).await?;
-        // From here on, the startup process reloads its configuration before it can start another receiver.
-        self.session.ping().await?;
-        let offset = self.finish_replay(directive).await?;
-        let position = Position { timeline: self.session.replay_timeline().await?, offset };
+        self.standby.response = None;
+        archive::close_gate(&self.layout)?;
+        let position = match self.require_ready(directive).await {
+            Err(Error::Pending(message)) => self.read_wal_end().await?.ok_or(Error::Pending(message))?,
+            Err(error) => return Err(error),
+            Ok(()) => {
+                self.urgent_until = clock::monotonic() + URGENT_TIME.max(5 * self.urgent_retry);
+                self.configure(directive).await?;
+                // From here on, the startup process reloads its configuration before it can start another receiver.
+                self.session.ping().await?;
+                let offset = self.finish_replay(directive).await?;
+                Position { timeline: self.session.replay_timeline().await?, offset }
+            }
+        };
         if history::has_later(&self.layout.wal(), position.timeline)? {
             // The server aims for a timeline that it has not reached. It could neither follow a primary on another branch,
             // nor record the correct parent when promoted.
@@ -110,14 +130,39 @@ impl Postgres {
         Ok(position)
     }
 
+    /// The position of a server that has replayed its WAL and still accepts no connections. Its sleep only chooses the moment: the
+    /// position is read from the WAL itself.
+    async fn read_wal_end(&mut self) -> Result<Option<Position>, Error> {
+        if self.running.has_followed {
+            // Without a connection, only a restart proves that its receiver has stopped.
+            self.shut_down().await;
+            return Ok(None);
+        }
+        if self.standby.wal_end.is_some() {
+            return Background::take(&mut self.standby.wal_end).await.transpose();
+        }
+        let startup = self.processes("startup").pop();
+        let (sleeps, now) =
+            (startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string())), clock::monotonic());
+        let unchanged = self.standby.asleep.filter(|(before, _)| Some(*before) == sleeps);
+        self.standby.asleep = unchanged.or(sleeps.map(|sleeps| (sleeps, now)));
+        if self.standby.asleep.take_if(|(_, since)| now >= *since + ASLEEP_TIME).is_some() {
+            say(
+                "PostgreSQL accepts no connections until it receives more WAL; reading its position with pg_waldump",
+            );
+            self.standby.wal_end = Some(Background::spawn(wal_end::find(self.layout.clone())));
+        }
+        Ok(None)
+    }
+
     /// Waits until every complete record has been replayed, and returns the end of the last one.
     async fn finish_replay(&mut self, directive: &Directive) -> Result<u64, Error> {
-        let deadline = clock::monotonic() + DETACH_TIME;
-        let mut idle: Option<Idle> = None;
+        let deadline = clock::monotonic() + DETACH_TIME.max(5 * self.urgent_retry);
+        let (mut idle, mut first): (Option<Idle>, _) = (None, None);
         loop {
             let row = self.status().await?;
             let (received, replayed) = (row.lsn("received").unwrap_or(0), row.lsn("replayed").unwrap_or(0));
-            let event = row.text("wait_event");
+            let (event, first) = (row.text("wait_event"), *first.get_or_insert(replayed));
             if row.is_true("is_paused") {
                 self.restart_if_too_small(directive).await?;
                 self.session.rows("SELECT pg_wal_replay_resume()").await?;
@@ -130,11 +175,15 @@ impl Postgres {
                 let sleeps = count_sleeps(row.text("pid"));
                 idle.take_if(|idle| idle.replayed != replayed);
                 let idle = idle.get_or_insert(Idle { replayed, since: clock::monotonic(), sleeps });
-                if replayed >= received || idle.has_retried(sleeps) {
+                if replayed >= received || idle.has_retried(sleeps, self.urgent_retry) {
                     return Ok(replayed);
                 }
             }
             if clock::monotonic() >= deadline {
+                if idle.is_none() && replayed == first {
+                    // The startup process waits only if a search for WAL takes less than the retry interval.
+                    self.urgent_retry = (2 * self.urgent_retry).min(LONGEST_URGENT_RETRY);
+                }
                 let left = received.saturating_sub(replayed).div_ceil(1 << 20);
                 return Err(Error::Pending(format!("replaying the received WAL; about {left} MiB remain")));
             }
@@ -145,15 +194,25 @@ impl Postgres {
     pub(super) async fn start_receiving(&mut self, directive: &Directive) -> Result<(), Error> {
         let now = clock::monotonic();
         self.role = Role::Following(upstream(directive)?.to_owned());
-        self.standby = State { next_probe: Some(now + PROBE_INTERVAL), ..State::default() };
+        let followed_from =
+            self.standby.response.map(|position| position.offset).filter(|_| self.server.is_started());
+        self.standby = State { next_probe: Some(now + PROBE_INTERVAL), followed_from, ..State::default() };
+        self.urgent_retry = URGENT_RETRY;
+        if unlogged::are_hidden(&self.layout) {
+            self.shut_down().await;
+        }
         if !self.server.is_started() {
-            self.urgent_until = now;
             return self.launch(directive).await;
         }
         self.urgent_until = now + URGENT_TIME;
         self.health.postpone();
-        self.require_ready(directive).await?;
-        self.configure(directive).await
+        self.running.has_followed = true;
+        match self.require_ready(directive).await {
+            Ok(()) => self.configure(directive).await,
+            // It may need the primary's WAL before it accepts connections.
+            Err(Error::Pending(_)) => self.configure_by_signal(directive).await,
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn observe_standby(&mut self, directive: &Directive) -> Result<Observation, Error> {
@@ -166,10 +225,29 @@ impl Postgres {
         };
         let is_due = self.standby.next_probe.is_some_and(|due| clock::monotonic() >= due);
         // The archive is often slow, and the server would try it before the primary.
-        if let Some(forks) = forks.filter(|_| is_due) {
+        if let Some(forks) = forks.filter(|_| is_due && self.layout.spec.archive.is_some())
+            && !archive::is_gate_open(&self.layout)
+        {
             archive::open_gate(&self.layout, forks, self.running.segment_bytes)?;
+            // It may need the archive before it accepts connections.
+            if self.server.is_started() && !self.running.is_ready {
+                self.configure_by_signal(directive).await?;
+            }
         }
-        self.require_ready(directive).await?;
+        match (self.require_ready(directive).await, self.standby.followed_from) {
+            (Err(Error::Pending(message)), Some(offset)) => {
+                let is_waiting = self.processes("walreceiver").is_empty();
+                self.examine_primary(directive, offset, is_waiting).await?;
+                let sample = Sample { needs_copy: self.standby.needs_copy, ..Sample::default() };
+                return Ok(Observation {
+                    sample,
+                    message: Some(message),
+                    problem: self.standby.problem.clone(),
+                    doubt: None,
+                });
+            }
+            (ready, _) => ready?,
+        }
         let mut observation =
             Observation { problem: self.try_configure(directive).await?, ..Observation::default() };
         let row = self.status().await?;
@@ -180,7 +258,8 @@ impl Postgres {
         if forks.is_none() {
             return Ok(observation);
         }
-        let position = row.number("received_tli").zip(row.lsn("flushed_lsn"));
+        // Until new WAL arrives, the receiver reports the start of the segment that it has requested.
+        let position = row.number("received_tli").zip(row.lsn("flushed_lsn").max(row.lsn("replayed")));
         // A receiver also has this status for a moment before the primary refuses its request.
         let has_advanced =
             self.standby.stalled_at.is_none_or(|stalled| row.lsn("flushed_lsn") > Some(stalled));
@@ -191,7 +270,8 @@ impl Postgres {
             observation.sample.is_streaming = true;
             observation.sample.position = position.map(|(timeline, offset)| Position { timeline, offset });
         } else {
-            self.examine_primary(directive, &row).await?;
+            let offset = row.lsn("received").max(row.lsn("replayed")).unwrap_or(0);
+            self.examine_primary(directive, offset, row.text("wait_event") == OUT_OF_WAL).await?;
             observation.sample.needs_copy = self.standby.needs_copy;
             observation.problem = observation.problem.or_else(|| self.standby.problem.clone());
         }
@@ -199,11 +279,16 @@ impl Postgres {
     }
 
     /// Finds out why the standby is not streaming. An unreachable primary is never a reason for a copy.
-    async fn examine_primary(&mut self, directive: &Directive, status: &Row) -> Result<(), Error> {
+    async fn examine_primary(
+        &mut self,
+        directive: &Directive,
+        offset: u64,
+        is_waiting: bool,
+    ) -> Result<(), Error> {
         let now = clock::monotonic();
         match Background::take(&mut self.standby.probe).await {
             Some(Ok(source)) if source.timeline == Some(directive.timeline) => {
-                self.compare(&source, status).await
+                self.compare(&source, directive, offset, is_waiting).await
             }
             Some(Ok(_)) => self.standby.problem = None,
             Some(Err(error)) => self.standby.problem = Some(error.to_string()),
@@ -212,19 +297,31 @@ impl Postgres {
         if now >= *self.standby.next_probe.get_or_insert(now + PROBE_INTERVAL) && self.standby.probe.is_none()
         {
             let (layout, host) = (self.layout.clone(), upstream(directive)?.to_owned());
+            let segment = self.next_fork_segment(directive, offset).unwrap_or_default();
             self.standby.next_probe = Some(now + PROBE_INTERVAL);
             self.standby.probe =
-                Some(Background::spawn(async move { tools::inspect_primary(&layout, &host).await }));
+                Some(Background::spawn(
+                    async move { tools::inspect_primary(&layout, &host, &segment).await },
+                ));
         }
         Ok(())
     }
 
-    async fn compare(&mut self, source: &Source, status: &Row) {
-        let offset = status.lsn("received").max(status.lsn("replayed")).unwrap_or(0);
+    /// The file from which the primary sends the end of the standby's timeline: the first segment of the next one.
+    fn next_fork_segment(&self, directive: &Directive, offset: u64) -> Option<String> {
+        let Order::Follow { forks, .. } = &directive.order else { return None };
+        let bytes = self.running.segment_bytes;
+        let fork = history::ancestry(forks).filter(|fork| fork.parent.offset > offset).last()?;
+        (fork.parent.offset / bytes == offset / bytes)
+            .then(|| history::segment_name(Position { timeline: fork.timeline, offset }, bytes))
+    }
+
+    async fn compare(&mut self, source: &Source, directive: &Directive, offset: u64, is_waiting: bool) {
         let segment = history::segment_name(Position { timeline: 0, offset }, self.running.segment_bytes);
-        let is_removed = segment.get(8..).is_some_and(|needed| needed < source.oldest_segment.as_str());
+        let is_removed = segment.get(8..).is_some_and(|needed| needed < source.oldest_segment.as_str())
+            || self.next_fork_segment(directive, offset).is_some_and(|name| source.missing == Some(name));
         // The archive may still supply the segment, so the standby must also have stopped advancing.
-        let is_stalled = self.standby.stalled_at == Some(offset) && status.text("wait_event") == OUT_OF_WAL;
+        let is_stalled = self.standby.stalled_at == Some(offset) && is_waiting;
         let cause = if self.identity().await.is_some_and(|own| own != source.identity) {
             Some("the primary has another system identifier")
         } else {

@@ -5,14 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
+use super::sql::parse_lsn;
 use super::{Layout, config};
 use crate::replica::backend::{Error, Progress};
 use crate::replica::process::{self, Job, Output};
 use crate::replica::say;
+use muster_core::promotion::Position;
 use muster_core::spec::driver::postgres::OLDEST_VERSION;
 
 /// The time limit of a program that only reads a few values.
@@ -21,6 +24,8 @@ const QUICK_TIME: Duration = Duration::from_secs(15);
 const INITDB_TIME: Duration = Duration::from_secs(600);
 /// The time limit of `pg_rewind`.
 const REWIND_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The time limit of `pg_waldump`, which reads the WAL since the last checkpoint.
+const WALDUMP_TIME: Duration = Duration::from_secs(3600);
 /// The longest silence of `pg_basebackup`, which prints nothing during the primary's checkpoint and its own final flush.
 const BACKUP_SILENCE: Duration = Duration::from_secs(3600);
 const MAX_LINE_BYTES: usize = 16 * 1024;
@@ -43,10 +48,14 @@ fn tool(layout: &Layout, name: &str) -> Command {
 /// A program that connects to the primary. `option` introduces the connection string.
 fn client(layout: &Layout, name: &str, option: &str, host: &str) -> Command {
     let mut command = tool(layout, name);
-    command.arg(option).arg(config::connection_string(layout, host, APPLICATION));
-    command
-        .env("PGPASSWORD", &layout.password)
-        .env("PGOPTIONS", "-c wal_sender_timeout=60s -c statement_timeout=0");
+    // A replication connection can run simple queries too, and does not count towards `max_connections`, which waiting commits
+    // may have used up.
+    let kind = if name == "psql" { " replication=database" } else { "" };
+    command.arg(option).arg(config::connection_string(layout, host, APPLICATION) + kind);
+    command.env("PGPASSWORD", &layout.password).env(
+        "PGOPTIONS",
+        "-c wal_sender_timeout=60s -c statement_timeout=0 -c search_path=pg_catalog,pg_temp",
+    );
     command
 }
 
@@ -119,6 +128,55 @@ impl ControlData {
             .parse()
             .map_err(|_| Error::Failed(format!("pg_controldata does not print {label:?}")))
     }
+
+    /// The position that two fields give.
+    pub fn position(&self, timeline: &str, location: &str) -> Result<Position, Error> {
+        let offset = parse_lsn(self.text(location));
+        let offset =
+            offset.ok_or_else(|| Error::Failed(format!("pg_controldata does not print {location:?}")))?;
+        Ok(Position { timeline: self.number(timeline)?, offset })
+    }
+
+    pub fn state(&self) -> &str {
+        self.text("Database cluster state")
+    }
+}
+
+/// The line of `pg_waldump` for the last valid record of a timeline, if one begins at or after `start`.
+pub(super) async fn last_wal_record(layout: &Layout, start: Position) -> Result<Option<String>, Error> {
+    let mut command = tool(layout, "pg_waldump");
+    command.arg("--path").arg(layout.wal()).arg(format!("--timeline={}", start.timeline));
+    command.arg(format!("--start={:X}/{:X}", start.offset >> 32, start.offset & 0xffff_ffff));
+    let mut job = Job::spawn(&mut command)?;
+    let read = async {
+        let (mut last, mut stderr) = (None, String::new());
+        // The line of one commit can be longer than the output that `process::run` keeps.
+        let mut lines =
+            BufReader::new(job.0.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe)?).split(b'\n');
+        while let Some(line) = lines.next_segment().await? {
+            last = Some(line).filter(|line| line.starts_with(b"rmgr: ")).or(last);
+        }
+        job.0.stderr.take().ok_or(std::io::ErrorKind::BrokenPipe)?.read_to_string(&mut stderr).await?;
+        std::io::Result::Ok((last, Output { status: job.0.wait().await?, stdout: String::new(), stderr }))
+    };
+    let result = timeout(WALDUMP_TIME, read).await.unwrap_or_else(|late| Err(late.into()));
+    let (last, output) = result.map_err(|error| Error::Failed(format!("pg_waldump failed: {error}")))?;
+    let last =
+        last.map(|line| String::from_utf8_lossy(line.get(..MAX_LINE_BYTES).unwrap_or(&line)).into_owned());
+    // It always exits with an error at the end of the WAL. Any other error could hide later records.
+    let is_end = ["error in WAL record", "could not find"].iter().any(|text| output.stderr.contains(text));
+    if is_end && output.status.code().is_some() {
+        Ok(last)
+    } else {
+        output.success("pg_waldump").map(|_| last)
+    }
+}
+
+/// Tells a standby to end its recovery, without a connection.
+pub(super) async fn promote(layout: &Layout) -> Result<(), Error> {
+    let mut command = tool(layout, "pg_ctl");
+    command.args(["promote", "--no-wait", "--pgdata"]).arg(&layout.data);
+    process::run(&mut command, QUICK_TIME).await?.success("pg_ctl").map(drop)
 }
 
 pub(super) async fn initdb(layout: &Layout, target: &Path) -> Result<(), Error> {
@@ -200,15 +258,20 @@ pub(super) struct Source {
     pub timeline: Option<u64>,
     /// The name of its oldest WAL segment, without the timeline.
     pub oldest_segment: String,
+    /// The segment that was asked about, if the primary lacks it.
+    pub missing: Option<String>,
 }
 
-pub(super) async fn inspect_primary(layout: &Layout, host: &str) -> Result<Source, Error> {
-    const QUERY: &str = "SET search_path = pg_catalog, pg_temp; SELECT system_identifier, \
+/// `segment` is the name of a WAL file to look for, or empty.
+pub(super) async fn inspect_primary(layout: &Layout, host: &str, segment: &str) -> Result<Source, Error> {
+    let query = format!(
+        "SELECT system_identifier, \
         CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END, \
-        (SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_dir('pg_wal', true, false) name WHERE name ~ '^[0-9A-F]{24}$') \
-        FROM pg_control_system()";
+        (SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_dir('pg_wal', true, false) name WHERE name ~ '^[0-9A-F]{{24}}$'), \
+        pg_stat_file('pg_wal/{segment}', true) IS NULL FROM pg_control_system()"
+    );
     let mut command = client(layout, "psql", "--dbname", host);
-    let output = process::run(command.args(["-XAtqw", "-c", QUERY]), QUICK_TIME).await?;
+    let output = process::run(command.args(["-XAtqw", "-c", &query]), QUICK_TIME).await?;
     let text = output.success("psql").map_err(|error| {
         Error::Failed(format!(
             "cannot query the primary at {host}: {error}; check the network and hba; after a change of the secret, run \\password muster_replication in psql on the primary"
@@ -222,5 +285,6 @@ pub(super) async fn inspect_primary(layout: &Layout, host: &str) -> Result<Sourc
         identity: u64::from_ne_bytes(identity.to_ne_bytes()).to_string(),
         timeline: u64::from_str_radix(next(), 16).ok(),
         oldest_segment: next().to_owned(),
+        missing: (next() == "t").then(|| segment.to_owned()),
     })
 }

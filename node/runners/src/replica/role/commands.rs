@@ -14,6 +14,8 @@ use crate::replica::process;
 
 /// The exit status of a command that is to be run again (`EX_TEMPFAIL`).
 const NOT_READY: i32 = 75;
+/// The exit status of a command that the server has refused because it has reached its connection limit (`EX_UNAVAILABLE`).
+const FULL: i32 = 69;
 /// The exit status with which a standby asks for a full copy.
 const NEEDS_COPY: i32 = 76;
 /// The pause after a command was not ready grows by the first of these, up to the second.
@@ -44,8 +46,8 @@ impl fmt::Display for Verb {
 pub(super) enum Outcome {
     /// It succeeded with this output.
     Done(String),
-    /// It asks for a full copy, for this reason.
-    NeedsCopy(String),
+    /// It asks for a full copy.
+    NeedsCopy { reason: String, output: String },
 }
 
 /// The commands of one task.
@@ -95,7 +97,13 @@ impl Commands {
         }
         self.pause = Duration::ZERO;
         if output.status.code() == Some(NEEDS_COPY) {
-            return Ok(Outcome::NeedsCopy(reason.unwrap_or_else(|| format!("{verb} gave no reason"))));
+            let reason = reason.unwrap_or_else(|| format!("{verb} gave no reason"));
+            return Ok(Outcome::NeedsCopy { reason, output: output.stdout });
+        }
+        if output.status.code() == Some(FULL) {
+            return Err(Error::Full(
+                reason.unwrap_or_else(|| "the server has reached its connection limit".to_owned()),
+            ));
         }
         let result = output.success(&verb.to_string());
         result.map(Outcome::Done).map_err(|error| Error::Failed(printable(&error.to_string())))

@@ -55,23 +55,37 @@ async fn only_a_successful_status_is_a_response() {
     let directive = directive(Order::Respond);
     script(&data, "status", "echo 2 7; echo replaying >&2; exit 75");
     assert_eq!(backend.detach(&directive).await, Err(Error::Pending("replaying".to_owned())));
-    for failing in ["echo 2 7; exit 1", "echo 2 7; exit 76", "echo OK; echo 2 7", "yes 2 7 | head -n 100000"]
-    {
+    for failing in ["echo 2 7; exit 1", "exit 76", "echo OK; echo 2 7", "yes 2 7 | head -n 100000"] {
         script(&data, "status", failing);
         assert!(matches!(backend.detach(&directive).await, Err(Error::Failed(_))), "{failing}");
     }
     script(&data, "status", "echo 2 7");
-    assert_eq!(backend.detach(&directive).await, Ok(Position { timeline: 2, offset: 7 }));
+    let position = Position { timeline: 2, offset: 7 };
+    assert_eq!(backend.detach(&directive).await, Ok(Response { position, doubt: None }));
+    script(&data, "status", "echo 2 7; echo 'own writes' >&2; exit 76");
+    assert_eq!(
+        backend.detach(&directive).await,
+        Ok(Response { position, doubt: Some("own writes".to_owned()) })
+    );
 }
 
 #[tokio::test]
-async fn a_standby_that_lost_records_does_not_respond() {
+async fn a_full_server_is_not_taken_for_an_unresponsive_one() {
+    let (data, mut backend) = backend();
+    let directive = directive(Order::Lead { barrier: 1, is_switching: false, is_first: false });
+    script(&data, "position", "echo 'too many clients' >&2; exit 69");
+    let error = backend.observe(&directive, Activity::Primary).await.unwrap_err();
+    assert_eq!(error, Error::Full("too many clients".to_owned()));
+}
+
+#[tokio::test]
+async fn the_response_of_a_standby_that_lost_records_does_not_count() {
     let (data, mut backend) = backend();
     script(&data, "position", "echo 3 9; echo streaming");
     assert!(backend.observe(&following(), Activity::Connecting).await.unwrap().sample.is_streaming);
     script(&data, "status", "echo 3 8");
-    let error = backend.detach(&directive(Order::Respond)).await.unwrap_err();
-    assert!(error.to_string().contains("lost records"), "{error}");
+    let doubt = backend.detach(&directive(Order::Respond)).await.unwrap().doubt.unwrap();
+    assert!(doubt.contains("lost records"), "{doubt}");
 }
 
 #[tokio::test]

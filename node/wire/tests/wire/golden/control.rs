@@ -68,6 +68,7 @@ fn promotions() -> impl Iterator<Item = PromotionCommand> {
         pending_restart: vec!["a".to_owned()],
         message: Some("b".to_owned()),
         problem: Some("c".to_owned()),
+        ..Report::default()
     });
     [
         PromotionCommand::Report {

@@ -19,6 +19,11 @@ pub fn in_place(cluster: &mut Cluster) -> Played {
     existing.append("postgresql.conf", "include 'tuning.conf'")?;
     existing.start(cluster)?;
     db.sql(cluster, &existing.node, "CREATE TABLE old AS SELECT generate_series(1, 1000) AS id")?;
+    db.sql(
+        cluster,
+        &existing.node,
+        "CREATE UNLOGGED TABLE carts (id serial PRIMARY KEY); INSERT INTO carts DEFAULT VALUES",
+    )?;
 
     let keys = Keys { postgres: format!("adopt = {:?}\n", existing.node), ..Keys::default() };
     db.apply(cluster, &keys)?;
@@ -27,6 +32,7 @@ pub fn in_place(cluster: &mut Cluster) -> Played {
     existing.stop(cluster)?;
     ensure(db.primary(cluster)? == existing.node, "another node became the first primary")?;
     let writer = Writer::start(cluster, &db)?;
+    db.until_sql(cluster, &existing.node, "SELECT count(*) FROM carts", "1")?;
 
     until_problem(cluster, &db, &foreign.node, "did not create or adopt")?;
     ensure(foreign.data.join("precious").exists(), "the foreign directory was changed")?;
@@ -42,6 +48,8 @@ pub fn in_place(cluster: &mut Cluster) -> Played {
     writer.verify(cluster, &db)?;
 
     pause(cluster, &db, &existing.node)?;
+    // A standby has the table, without its rows.
+    db.until_sql(cluster, &db.primary(cluster)?, "SELECT count(*) FROM carts", "0")?;
     writer.verify(cluster, &db)?;
     lose_wal(cluster, &db)?;
     writer.verify(cluster, &db)

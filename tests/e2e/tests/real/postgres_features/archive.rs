@@ -29,6 +29,9 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     backup.run(cluster, "pg_basebackup", &["-h", &socket, "-c", "fast", "--no-sync"])?;
 
     // The first primary fails before it has archived the segment with this row.
+    let spawns_no_shell =
+        "SELECT setting = '' OR context = 'postmaster' FROM pg_settings WHERE name = 'restore_command'";
+    everywhere(cluster, &db, spawns_no_shell, "t")?;
     let outage = archive.join(format!("fails-on-{first}"));
     std::fs::write(&outage, "").map_err(HarnessError::io("breaking the archive"))?;
     db.sql(cluster, &first, "INSERT INTO steps VALUES ('b')")?;
@@ -39,6 +42,9 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     let second = db.successor(cluster, &first)?;
     cluster.host(&first)?.start()?;
     until_archived(&archive, &unarchived)?;
+    let is_kept = "SELECT bool_and(pg_stat_file('pg_wal/' || left(name, 24), true) IS NOT NULL) \
+                   FROM pg_ls_dir('pg_wal') name WHERE name LIKE '%.partial'";
+    db.until_sql(cluster, &second, is_kept, "t")?;
 
     db.sql(cluster, &second, "INSERT INTO steps VALUES ('d')")?;
     let target = db.sql(cluster, &second, "SELECT clock_timestamp()")?;
@@ -65,7 +71,8 @@ fn keys(db: &Database, archive: &Path) -> Keys {
          restore_command = 'cp {archive}/%f %p'\n\
          tls = {{ certificate = '{root}/tls.crt', key = '{root}/tls.key', ca = '{root}/tls.crt' }}\n"
     );
-    Keys { postgres, ..Keys::default() }
+    // This exceeds the default with which the base backup is restored.
+    Keys { postgres, parameters: "max_connections = 120".to_owned(), ..Keys::default() }
 }
 
 fn until_archived(archive: &Path, name: &str) -> Played {

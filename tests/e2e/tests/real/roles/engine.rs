@@ -156,6 +156,27 @@ impl Engine {
         if self == Self::Redis { Ok(()) } else { self.as_owner(cluster, data, script) }
     }
 
+    /// Runs a statement as the administrator of the server whose data directory is `data`.
+    pub fn administer(self, cluster: &Cluster, data: &Path, statement: &str) -> Played {
+        let script = match self {
+            Self::Redis => format!(
+                "REDISCLI_AUTH='{}' {} -s muster.sock {statement}",
+                PASSWORD.replace('\'', r"'\''"),
+                redis_client()
+            ),
+            Self::MariaDb => format!("mariadb --no-defaults -u mysql -S ./muster.sock -e '{statement}'"),
+        };
+        self.as_owner(cluster, data, &script)
+    }
+
+    /// Leaves a MariaDB client that holds a read lock until it is disconnected, or for two minutes.
+    pub fn lock_tables(self, cluster: &Cluster, data: &Path) -> Played {
+        let script = "setsid mariadb --no-defaults -u mysql -S ./muster.sock --unbuffered \
+            -e 'LOCK TABLES shop.item READ; SELECT 1; DO SLEEP(120)' >../locked 2>&1 </dev/null &
+            until [ -s ../locked ]; do sleep 0.05; done; grep -qx 1 ../locked; rm ../locked";
+        self.as_owner(cluster, data, script)
+    }
+
     /// Leaves the data of a stopped stand-alone server with [`EXISTING_ROW`] in `data`.
     pub fn create_existing_data(self, cluster: &Cluster, data: &Path) -> Played {
         let script = match self {

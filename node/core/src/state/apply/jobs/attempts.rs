@@ -88,6 +88,7 @@ impl State {
                 node,
                 at,
                 message: result.message,
+                is_resolved: false,
             });
         }
     }

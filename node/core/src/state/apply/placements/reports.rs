@@ -89,7 +89,8 @@ impl State {
     fn remember_failure(&mut self, stopped: &Stopped, message: &str, events: &mut Vec<Event>) {
         // Of a slot that nobody wants any more nothing is remembered: its service could never be removed.
         if self.wants(&stopped.slot) {
-            let failure = Failure { node: stopped.node, at: self.now, message: message.to_owned() };
+            let failure =
+                Failure { node: stopped.node, at: self.now, message: message.to_owned(), is_resolved: false };
             let slot = self.slots.entry(stopped.slot.clone()).or_default();
             slot.failures.push(failure);
             if slot.failures.len() > KEPT_FAILURES {
@@ -129,6 +130,9 @@ impl State {
         self.edit_placement(&seen.slot, seen.generation, |p| p.observed = observed);
         if told {
             events.push(self.observation_event(seen, old.restarts));
+        }
+        if seen.state == InstanceState::Running {
+            self.resolve_failure(&seen.slot, seen.node);
         }
         self.record_observation(seen, events);
         let ended = self.evaluate_observation(seen, &before, events);

@@ -6,6 +6,7 @@ use super::super::wanted::PrimaryRole;
 use super::*;
 
 const RUN: u64 = 7;
+const TOKEN: Generation = Generation(900);
 
 /// A database with a virtual IP for its primary. `is_open`: `None` for a standby.
 fn wanted(is_open: Option<bool>) -> Wanted {
@@ -16,7 +17,13 @@ fn wanted(is_open: Option<bool>) -> Wanted {
     let vip = Driver::Vip(VipSpec::new("10.0.0.50".parse().unwrap()));
     spec.tasks.push(TaskSpec { only_primary: true, ..TaskSpec::new(TaskName::new("address").unwrap(), vip) });
     let mut wanted = placed(spec);
-    let role = is_open.map(|is_open| PrimaryRole { timeline: 5, run: RUN, session: SESSION, is_open });
+    let role = is_open.map(|is_open| PrimaryRole {
+        timeline: 5,
+        run: RUN,
+        token: Some(TOKEN),
+        session: SESSION,
+        is_open,
+    });
     wanted.placed.as_mut().unwrap().primary = role;
     wanted
 }
@@ -60,6 +67,7 @@ fn the_tasks_of_the_primary_start_only_beside_the_elected_run_once_it_is_open() 
         panic!("the virtual IP is not started")
     };
     assert_eq!((order.id.task.as_str(), order.binding), ("address", Binding::Exclusive));
+    assert_eq!((order.generation, order.token), (PLACED_AT, TOKEN));
 }
 
 #[test]
@@ -85,4 +93,18 @@ fn a_restarted_agent_reports_a_primary_whose_task_was_restarted_meanwhile() {
         reporting(wanted(Some(false)), run, Activity::Starting).primary_exit(NodeId(1), &leased()).is_some()
     };
     assert_eq!([RUN, RUN + 1].map(has_exited), [false, true]);
+}
+
+#[test]
+fn a_run_that_ends_without_an_exit_is_reported_once_its_virtual_ip_is_gone() {
+    let mut instance = reporting(wanted(Some(true)), RUN, Activity::Primary);
+    let address = TaskName::new("address").unwrap();
+    assert!(matches!(next(&mut instance), Next::Do(_, Step::Start(_))));
+    instance.take_result(PLACED_AT, StepResult::Start(address.clone(), Ok(())), Instant::now());
+    let report = promotion::Report { run: RUN + 1, ..promotion::Report::default() };
+    instance.take_replica_report(instance.runner().unwrap(), report);
+    assert!(matches!(next(&mut instance), Next::Do(_, Step::Stop { task, .. }) if task == address));
+    assert_eq!(instance.primary_exit(NodeId(1), &leased()), None);
+    exits(&mut instance, "address");
+    assert!(instance.primary_exit(NodeId(1), &leased()).is_some());
 }

@@ -141,11 +141,16 @@ impl Writer {
         )?;
         self.never_two()
     }
+
+    /// Ends the load.
+    pub fn stop(&self) {
+        self.shared.stopped.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.shared.stopped.store(true, Ordering::Relaxed);
+        self.stop();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Determines until when this node's state counts as current.
+//! Determines until when this node's state counts as current, for the DNS server and the load balancer.
 //!
 //! The result is a deadline, so it also passes while this task or the whole agent is stalled. It is the earlier of two times:
 //!
@@ -14,27 +14,28 @@ use muster_core::problem::Problem;
 use muster_core::state::State;
 use muster_core::time::Timing;
 use muster_guard::protocol::LeasePhase;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// The deadline is extended so many times in a lease, so that a few late rounds do not let it pass.
 const ROUNDS_PER_LEASE: u32 = 8;
 /// The longest time between two rounds. It bounds the delay until a node that has regained contact answers again.
 const MAX_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Keeps `current_until` of the DNS status up to date.
-pub(super) async fn track(handles: &Handles) {
-    loop {
-        let state = handles.published.state.borrow().clone();
-        let lease = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
-        let interval = (lease / ROUNDS_PER_LEASE).min(MAX_INTERVAL);
-        let previous = handles.dns.lock().current_until;
-        let by_contact = contact_deadline(handles, &state, previous, lease).await;
-        if let Some(deadline) = by_contact.or(previous) {
-            let by_lease = lease_deadline(handles, interval).await;
-            handles.dns.lock().current_until = Some(by_lease.map_or(deadline, |end| end.min(deadline)));
-        }
-        sleep(interval).await;
-    }
+/// Returns the time between two calls of [`current_until`].
+pub(crate) fn interval(handles: &Handles) -> Duration {
+    (lease_of(&handles.published.state.borrow()) / ROUNDS_PER_LEASE).min(MAX_INTERVAL)
+}
+
+/// Returns the deadline that follows `previous`; `None` until the state has been current once.
+pub(crate) async fn current_until(handles: &Handles, previous: Option<Instant>) -> Option<Instant> {
+    let state = handles.published.state.borrow().clone();
+    let deadline = contact_deadline(handles, &state, previous, lease_of(&state)).await.or(previous)?;
+    let by_lease = lease_deadline(handles, interval(handles)).await;
+    Some(by_lease.map_or(deadline, |end| end.min(deadline)))
+}
+
+fn lease_of(state: &State) -> Duration {
+    state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl()
 }
 
 /// Returns `None` if the node is not following a leader now, or has not caught up with it.

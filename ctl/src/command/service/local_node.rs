@@ -1,0 +1,26 @@
+//! Finds the name of this host's node, without requiring a cluster.
+
+use std::time::Duration;
+
+use crate::run::Run;
+
+/// A local agent responds from its own state well within this time.
+const AGENT_TIME: Duration = Duration::from_secs(3);
+
+/// Asks the local agent. Without one, returns [`default_name`].
+pub async fn name(run: &mut Run) -> String {
+    // A client with a certificate may be connected to the agent of another host.
+    if run.own.is_none() {
+        run.wait_at_most(AGENT_TIME);
+        if let Ok(status) = run.client.get_status(true).await {
+            return status.answered_by;
+        }
+    }
+    default_name()
+}
+
+/// The name that an agent on this host would use by default.
+pub fn default_name() -> String {
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    host.to_string_lossy().split('.').next().unwrap_or_default().to_lowercase()
+}

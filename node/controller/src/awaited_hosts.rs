@@ -1,0 +1,44 @@
+//! Starts and ends the wait for the hosts whose leases expired during a loss of the quorum (LEASES.md R13).
+
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::command::Command;
+use muster_core::state::pause::LeaseCommand;
+use muster_core::state::{State, features};
+
+use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
+
+/// The time that a host gets to reconnect and open a session. The instances of a host that failed during the outage stay ready
+/// for this long.
+const AWAIT_HOSTS_FOR: Duration = Duration::from_secs(3);
+/// No host holds a lease if no heartbeat has arrived for this many heartbeat intervals.
+const SILENT_INTERVALS: u32 = 4;
+
+impl Controller {
+    /// Starts the wait before sessions are closed, if all hosts have stopped sending heartbeats. When only some hosts have
+    /// failed, the heartbeats of the others continue, even during an election.
+    pub(super) async fn await_hosts_after_outage(&self, state: &State) {
+        let Some(cluster) = &state.cluster else { return };
+        let limit = Duration::from_millis(cluster.timing.heartbeat_ms.into()) * SILENT_INTERVALS;
+        let is_silent = self.lease_voter.since_last_ack().is_none_or(|age| age >= limit);
+        let is_awaited = state.sessions.values().all(|session| state.awaited_hosts.contains(&session.node));
+        if is_silent && !is_awaited && state.has_features(features::LEVEL_14_AWAITED_HOSTS) {
+            let proposal = self.propose(Proposed::AwaitHosts, Command::Lease(LeaseCommand::AwaitHosts(true)));
+            // A slow commit still precedes the proposals that follow.
+            let _outcome = tokio::time::timeout(PROPOSAL_REPEAT, proposal).await;
+        }
+    }
+
+    /// Ends the wait once it has lasted for [`AWAIT_HOSTS_FOR`] under this leader.
+    pub(super) fn stop_awaiting_hosts(&self, leading: &mut Leading, state: &State) {
+        let now = clock::monotonic();
+        leading.awaiting_since =
+            (!state.awaited_hosts.is_empty()).then(|| leading.awaiting_since.unwrap_or(now));
+        if leading.awaiting_since.is_some_and(|since| now - since >= AWAIT_HOSTS_FOR)
+            && leading.proposed.is_due(now, Proposed::AwaitHosts, PROPOSAL_REPEAT)
+        {
+            self.propose(Proposed::AwaitHosts, Command::Lease(LeaseCommand::AwaitHosts(false)));
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Keeps instances ready while their hosts replace the sessions that expired during a loss of the quorum (LEASES.md R13).
+//!
+//! Such an outage ends every lease, so the closing of a session is no evidence that its host has failed. An orphaned instance
+//! on an awaited host keeps its observed state until the host opens a session or the leader ends the wait.
+
+use super::{Applied, Effect};
+use crate::command::Observation;
+use crate::event::Event;
+use crate::id::SlotId;
+use crate::spec::OnQuorumLoss;
+use crate::state::slot::{InstanceState, Placement};
+use crate::state::{State, features};
+
+impl State {
+    pub(super) fn await_hosts(&mut self) -> Applied {
+        self.require_features(features::LEVEL_14_AWAITED_HOSTS)?;
+        self.awaited_hosts.extend(self.sessions.values().map(|session| session.node));
+        Ok(Effect::CHANGED)
+    }
+
+    /// The instances of the hosts that have not returned are lost.
+    pub(super) fn stop_awaiting_hosts(&mut self) -> Effect {
+        if self.awaited_hosts.is_empty() {
+            return Effect::NONE;
+        }
+        let now = self.now;
+        for node in std::mem::take(&mut self.awaited_hosts) {
+            let kept = self
+                .placements_on(node)
+                .filter(|(_, p)| p.session.is_none() && p.observed.state == InstanceState::Running);
+            for (slot, generation) in kept.map(|(slot, p)| (slot.clone(), p.generation)).collect::<Vec<_>>() {
+                self.edit_placement(&slot, generation, |p| {
+                    (p.observed.state, p.observed.since) = (InstanceState::Lost, now);
+                });
+            }
+        }
+        Effect::TOPOLOGY
+    }
+
+    /// Whether an instance was last seen running on an awaited host, and does not stop when its lease expires.
+    pub(in crate::state) fn is_presumed_running(&self, slot: &SlotId, placement: &Placement) -> bool {
+        self.awaited_hosts.contains(&placement.node)
+            && placement.observed.state == InstanceState::Running
+            && !placement.is_revoking()
+            && self.services.get(&slot.service).is_some_and(|service| {
+                let spec = service.declaration_of(placement);
+                !spec.mode.needs_lease() && spec.on_quorum_loss == OnQuorumLoss::Continue
+            })
+    }
+
+    /// Repeats the last report of an instance that its guard still runs, so that it is ready without a gap. The agent corrects
+    /// the report if the instance's health has changed.
+    pub(super) fn repeat_observation(&mut self, slot: &SlotId, last: &Placement, events: &mut Vec<Event>) {
+        let seen = Observation {
+            slot: slot.clone(),
+            node: last.node,
+            generation: last.generation,
+            state: last.observed.state,
+            restarts: last.observed.restarts,
+            message: last.observed.message.clone(),
+            restarted_for: None,
+        };
+        let observed = self.observe(&seen, events);
+        debug_assert!(observed.is_ok(), "the placement was read from the slot");
+    }
+}

@@ -1,0 +1,118 @@
+//! Notices a data disk that completes no writes, and ends the run of a primary on such a disk.
+//!
+//! Processes that wait for a disk cannot exit, so the guard would never see the task end. The runner therefore kills the server
+//! itself and reports a new run, which tells the agent that the elected one is over (P3).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_base::clock;
+use muster_core::promotion::{Activity, Directive, Report};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::process::{self, Job};
+use super::{process_tree, say};
+
+/// The pause between two test writes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// A write that takes this long is reported.
+const SLOW_WRITE: Duration = Duration::from_secs(5);
+/// A primary ends after a write has taken this long. It exceeds the freeze of a snapshot and a typical multipath failover.
+const HUNG_WRITE: Duration = Duration::from_secs(30);
+/// How often the conditions are examined while a write is outstanding.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The condition of the data disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Disk {
+    /// No write has been outstanding for long.
+    #[default]
+    Working,
+    /// A write is overdue.
+    Stalled,
+    /// The server was killed because of that.
+    Abandoned,
+}
+
+impl Disk {
+    /// Adds the condition to a report of the supervisor, which may itself be waiting for the disk.
+    pub fn amend(self, report: &mut Report) {
+        let consequence = match self {
+            Self::Working => return,
+            Self::Stalled => "",
+            Self::Abandoned => {
+                let Report { run, copy, data, reinit, is_unverified, next_member, .. } = *report;
+                let run = run.wrapping_add(1).max(1);
+                *report = Report { run, copy, data, reinit, is_unverified, next_member, ..Report::default() };
+                ", so the server was killed; it starts again when the disk responds"
+            }
+        };
+        report.problem = Some(format!(
+            "the disk of the data directory completes no writes{consequence}; check the host's storage"
+        ));
+    }
+}
+
+/// Writes to the disk at intervals.
+pub(super) struct Monitor {
+    /// The file to write.
+    pub file: PathBuf,
+    pub condition: watch::Sender<Disk>,
+    pub reports: watch::Receiver<Report>,
+    pub directives: watch::Receiver<Option<Directive>>,
+    /// Cancelled when the task is about to be killed.
+    pub out_of_time: CancellationToken,
+}
+
+impl Monitor {
+    /// Returns when the disk responds again after the server was killed.
+    pub async fn run(self) {
+        while *self.condition.borrow() != Disk::Abandoned {
+            sleep(PROBE_INTERVAL).await;
+            self.probe().await;
+            self.change(Disk::Stalled, Disk::Working);
+        }
+    }
+
+    fn change(&self, from: Disk, to: Disk) -> bool {
+        self.condition.send_if_modified(|now| {
+            let is_due = *now == from;
+            if is_due {
+                *now = to;
+            }
+            is_due
+        })
+    }
+
+    /// The write is made by a child process, because the runner could not exit while one of its threads waits for the disk.
+    /// A write that fails is left to the server, which reports it.
+    async fn probe(&self) {
+        let mut command = process::command("dd");
+        command.args(["if=/dev/zero", "bs=512", "count=1", "conv=notrunc,fsync"]);
+        let Ok(mut job) = Job::spawn(command.arg(format!("of={}", self.file.display()))) else { return };
+        let started = clock::monotonic();
+        while timeout(TICK, job.0.wait()).await.is_err() {
+            let waited = clock::monotonic() - started;
+            if waited >= SLOW_WRITE {
+                self.change(Disk::Working, Disk::Stalled);
+            }
+            let is_due = self.out_of_time.is_cancelled() || (waited >= HUNG_WRITE && self.may_step_down());
+            if is_due && *self.condition.borrow() == Disk::Stalled {
+                // The server is killed first: the report of the new run is the statement that it no longer runs.
+                process_tree::kill_descendants(process::pid_of(&job.0));
+                self.change(Disk::Stalled, Disk::Abandoned);
+                say(format_args!(
+                    "killed the server, because its disk has completed no write for {} s",
+                    waited.as_secs()
+                ));
+            }
+        }
+    }
+
+    fn may_step_down(&self) -> bool {
+        matches!(self.reports.borrow().activity, Activity::Promoting | Activity::Primary)
+            && self.directives.borrow().as_ref().is_some_and(|directive| directive.may_step_down)
+    }
+}

@@ -1,0 +1,40 @@
+//! The descendants of the runner, read from `/proc`.
+
+use std::fs;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, getpid};
+
+/// The children of all threads of a process.
+pub(super) fn children(parent: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+    let lists: Vec<String> =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    lists
+        .iter()
+        .flat_map(|list| list.split_whitespace())
+        .filter_map(|pid| pid.parse().ok())
+        .map(Pid::from_raw)
+        .collect()
+}
+
+/// The command line of a process. PostgreSQL names the role of each of its processes there.
+pub(super) fn title(pid: Pid) -> String {
+    String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).into_owned()
+}
+
+/// Sends SIGKILL to all descendants except `spared`. One that waits for a disk exits only when that wait ends, but runs no
+/// further instruction.
+pub(super) fn kill_descendants(spared: Option<Pid>) {
+    let (mut pending, mut stopped) = (children(getpid()), Vec::new());
+    while let Some(pid) = pending.pop() {
+        // A stopped process starts no further child, and its children are not given to another parent.
+        if Some(pid) != spared && kill(pid, Signal::SIGSTOP).is_ok() {
+            pending.extend(children(pid));
+            stopped.push(pid);
+        }
+    }
+    for pid in stopped {
+        let _already_gone = kill(pid, Signal::SIGKILL);
+    }
+}

@@ -70,6 +70,11 @@ bench-postgres *ARGS:
 mutants *ARGS:
     .ci/mutants {{ARGS}}
 
+# Faults and operations against databases, jobs and their clients for so many minutes (docs/internals/soak.md); needs root.
+campaign MINUTES="60" *ARGS:
+    cargo build --release -p muster -p musterctl
+    MUSTER_BIN_DIR="${CARGO_TARGET_DIR:-target}/release" tests/blackbox/run campaign {{MINUTES}} {{ARGS}}
+
 # The long forms of the tests for so many minutes, and one table (docs/internals/soak.md); needs root and micromamba.
 soak MINUTES="60" *ARGS:
     just real-long
@@ -78,6 +83,7 @@ soak MINUTES="60" *ARGS:
     MUSTER_LONG=1 cargo test --workspace --test promotion --test balancer --test import --test firing --test schedule
     cargo build --release -p muster -p musterctl -p muster-fullstack --features muster-fullstack/tools
     cargo run --release -p muster-tools --features tools --bin soak -- {{MINUTES}} {{ARGS}}
+    {{ if ARGS =~ "--only" { "" } else { "just campaign " + MINUTES } }}
 
 # The core simulation for so many minutes, on all processors: counts, and every seed in which something went wrong.
 survey MINUTES="60":

@@ -1,0 +1,238 @@
+"""Hosts with a power switch, a disk for the databases, and a link that can be delayed."""
+
+import contextlib
+import ctypes
+import os
+import shutil
+import signal
+import subprocess
+import threading
+import uuid
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from cluster import environment, run
+from hosts import Host, Hosts
+from support import binary, is_running, send_signal, wait_for
+
+# Three voters and a spare, so that an instance of a database with three copies can move.
+HOSTS = 4
+DNS_PORT = 8600
+# The images are sparse. A disk must never be nearly full, because `check` would report that.
+DISK_SIZE = "6G"
+DISK_OWNERS = {"postgres": "postgres", "mariadb": "mysql", "redis": "redis"}
+# Seconds that systemd gives the guard to stop.
+STOP_TIMEOUT = 45
+
+_CLONE_NEWNS = 0x20000
+_BOOT = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && mount -t tmpfs none /dev/shm && exec "$@"'
+# The hosts have no systemd. These are its responses to the script `handoff` during a shutdown.
+_SYSTEMCTL = '#!/bin/sh\ncase $1 in list-jobs) echo stop ;; show) cat "{pid_file}" 2>/dev/null || echo 0 ;; esac\n'
+
+
+def make_mounts_private() -> None:
+    """Gives this process its own mount namespace, so that no mount outlives it. Call it before starting a thread."""
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNS) != 0:
+        raise OSError(ctypes.get_errno(), "cannot create a mount namespace; the campaign needs root")
+    run("mount", "--make-rprivate", "/")
+
+
+def write_script(path: Path, text: str) -> Path:
+    """Writes a program that every user can run."""
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(text)
+    path.chmod(0o755)
+    return path
+
+
+class Machine(Host):
+    """A host that gets a new boot ID and an empty run directory when it is switched on."""
+
+    cluster: "Site"
+
+    def __init__(self, cluster: "Site", number: int) -> None:
+        super().__init__(cluster, number)
+        self.disk = self.dir / "disk"
+        self.bridge = "sw0"
+        self._boot_id = self.dir / "boot_id"
+        # Exists while the host has no power. The fence agent reads it.
+        self.off_marker = self.dir / "off"
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the host has power."""
+        return not self._is_off
+
+    def create_disk(self) -> None:
+        """Mounts an ext4 file system with a directory for each database."""
+        self.disk.mkdir(parents=True)
+        image = self.dir / "disk.img"
+        run("mkfs.ext4", "-q", "-T", "largefile", "-N", "65536", "-J", "size=16", image, DISK_SIZE)
+        run("mount", "-o", "loop,discard,noinit_itable", image, self.disk)
+        for name, owner in DISK_OWNERS.items():
+            (self.disk / name).mkdir()
+            shutil.chown(self.disk / name, owner, owner)
+
+    def freeze_disk(self) -> None:
+        """Blocks every write to the databases' file system."""
+        run("fsfreeze", "--freeze", self.disk)
+
+    def thaw_disk(self) -> None:
+        """Reverses `freeze_disk`, if the disk is frozen."""
+        run("fsfreeze", "--unfreeze", self.disk, check=False)
+
+    def start(self, wait: bool = True) -> None:
+        """Switches the host on if it is off, and starts the agent if it is not running."""
+        with self.cluster.power_lock:
+            if self._is_off or not self._boot_id.exists():
+                self._boot_id.write_text(f"{uuid.uuid4()}\n")
+                shutil.rmtree(self.socket.parent, ignore_errors=True)
+                self.off_marker.unlink(missing_ok=True)
+                self._is_off = False
+                self.cluster.switch.ip(f"link set {self.name} master {self.bridge}")
+                self.heal()
+            if not self.agent_pid():
+                agent = [binary("muster"), "agent", "--config", str(self.config), "--start-guard", "always"]
+                command = self.namespace.command(
+                    "unshare", "--mount", "--ipc", "sh", "-c", _BOOT, self._boot_id, *agent
+                )
+                with self.log.open("ab") as log:
+                    self._agent = subprocess.Popen(
+                        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment(), cwd="/"
+                    )
+        if wait:
+            self.wait_ready()
+
+    def halt(self) -> None:
+        """Disconnects the host and stops its processes, so that none of them can react to the power cut."""
+        with self.cluster.power_lock:
+            if self.is_on and hasattr(self, "namespace"):
+                self.cut()
+                send_signal(self.namespace.pids(), signal.SIGSTOP)
+
+    def kill(self) -> None:
+        """Cuts the power."""
+        with self.cluster.power_lock:
+            if self.is_on and hasattr(self, "namespace"):
+                self.halt()
+                # A process that waits for a frozen file system cannot exit.
+                self.thaw_disk()
+                super().kill()
+                self.off_marker.touch()
+
+    def stop_agent(self) -> None:
+        """Does the work of `systemctl stop muster`."""
+        _terminate(self.agent_pid())
+
+    def shut_down(self) -> str:
+        """Stops the units in the order of systemd, and switches the host off. Returns the output of `handoff`."""
+        output = self.handoff("leave")
+        self.stop_agent()
+        _terminate(self.guard_pid())
+        self.kill()
+        return output
+
+    @property
+    def is_drained_by_shutdown(self) -> bool:
+        """Whether `handoff return` has a drain to end."""
+        return (self.data_dir / "handoff-drain").exists()
+
+    def handoff(self, action: str) -> str:
+        """Runs the script of `muster-handoff.service`, and returns its output."""
+        tools = self.dir / "bin"
+        write_script(tools / "systemctl", _SYSTEMCTL.format(pid_file=self.socket.parent / "guard.pid"))
+        write_script(
+            tools / "musterctl", f'#!/bin/sh\nexec "{binary("musterctl")}" --endpoint unix:{self.socket} "$@"\n'
+        )
+        variables = [f"PATH={tools}:{os.environ['PATH']}", f"MUSTER_NODE__DATA_DIR={self.data_dir}"]
+        done = run("env", *variables, "sh", self.cluster.dir / "deploy/handoff", action, check=False)
+        return done.stdout + done.stderr
+
+    @contextlib.contextmanager
+    def delayed(self, delay_ms: int) -> Iterator[None]:
+        """Delays the host's packets in each direction. It uses VDE, because not every kernel has netem."""
+        switch, log = self.cluster.switch, self.cluster.dir / "vde.log"
+        bridge, inner, outer = (f"{prefix}-{self.name}" for prefix in ("slow", "in", "out"))
+        hub = self.dir / f"vde-{uuid.uuid4().hex[:8]}"
+        with contextlib.ExitStack() as stack:
+            switch.ip(f"link add {bridge} type bridge forward_delay 0 mcast_snooping 0", f"link set {bridge} up")
+            stack.callback(switch.ip, f"link delete {bridge}")
+            for tap, master in ((inner, bridge), (outer, "sw0")):
+                switch.ip(f"tuntap add {tap} mode tap", f"link set {tap} master {master} up")
+                stack.callback(switch.ip, f"link delete {tap}")
+            # Both programs exit at the end of their standard input.
+            for tap, program in (
+                (inner, f"vde_switch --hub --tap {inner} --sock {hub}"),
+                (outer, f"wirefilter -v {hub}:tap://{outer} -d {delay_ms}"),
+            ):
+                stack.enter_context(switch.background(["sh", "-c", f"sleep infinity | {program}"], log))
+                self._wait_for_tap(tap, hub)
+            self._move_link(bridge)
+            stack.callback(self._move_link, "sw0")
+            yield
+
+    def _wait_for_tap(self, tap: str, hub: Path) -> None:
+        def is_open() -> bool:
+            return "LOWER_UP" in self.cluster.switch.run("ip", "link", "show", tap).stdout and (hub / "ctl").exists()
+
+        wait_for(is_open, f"VDE to open {tap}")
+
+    def _move_link(self, bridge: str) -> None:
+        with self.cluster.power_lock:
+            self.bridge = bridge
+            self.cluster.switch.ip(f"link set {self.name} master {bridge}")
+
+    @contextlib.contextmanager
+    def refused(self, port: int) -> Iterator[None]:
+        """Resets the host's connections to a TCP port of other hosts, until the host loses its power."""
+        table = f"inet port{port}"
+        chain = f"add chain {table} out {{ type filter hook output priority 0; }}"
+        with self.cluster.power_lock:
+            self.run("nft", f"add table {table}; {chain}; add rule {table} out tcp dport {port} reject with tcp reset")
+        try:
+            yield
+        finally:
+            with self.cluster.power_lock:
+                self.run("nft", f"delete table {table}", check=False)
+
+
+def _terminate(pid: int | None) -> None:
+    if pid:
+        send_signal([pid], signal.SIGTERM)
+        with contextlib.suppress(AssertionError):
+            wait_for(lambda: not is_running(pid), "the process to exit", STOP_TIMEOUT)
+        if is_running(pid):
+            send_signal([pid], signal.SIGKILL)
+
+
+class Site(Hosts):
+    """The machines of one cluster. All files are in memory. `deploy` is the source of the shipped scripts."""
+
+    nodes: Sequence[Machine]
+
+    def __init__(self, deploy: Path) -> None:
+        super().__init__(0, config=lambda node: f'[dns]\nlisten = "{node.ip}:{DNS_PORT}"')
+        # The fence device switches hosts from another thread.
+        self.power_lock = threading.RLock()
+        self.nodes = [Machine(self, number) for number in range(1, HOSTS + 1)]
+        self._deploy = deploy
+
+    def _create_network(self) -> None:
+        run("mount", "-t", "tmpfs", "-o", "mode=755", "none", self.dir)
+        self._cleanup.callback(run, "umount", "--lazy", self.dir)
+        shutil.copytree(self._deploy / "roles", self.dir / "deploy")
+        shutil.copy(self._deploy / "systemd/handoff", self.dir / "deploy")
+        for machine in self.nodes:
+            machine.create_disk()
+        super()._create_network()
+
+    def node(self, name: str) -> Machine:
+        return {machine.name: machine for machine in self.nodes}[name]
+
+    def cut_power(self, machines: Sequence[Machine]) -> None:
+        """Cuts the power of several hosts at the same moment."""
+        with self.power_lock:
+            for machine in machines:
+                machine.halt()
+            for machine in machines:
+                machine.kill()

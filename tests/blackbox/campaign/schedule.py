@@ -1,0 +1,136 @@
+"""The operations, and the rounds that a seed selects from them."""
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from campaign import faults, statements
+from campaign.databases import ENGINES
+from campaign.step import Step
+
+# A cluster is replaced after so many rounds, which keeps a reproduction short.
+ROUNDS_PER_SEED = 8
+PAIR_SHARE = 0.4
+# The share of the rounds that end with the loss of a host, if `check` passes.
+HOST_LOSS_SHARE = 0.5
+
+
+class Use(Enum):
+    """The place that an operation can have in a pair."""
+
+    ANY = auto()
+    FIRST = auto()
+    # It takes the whole cluster down.
+    SECOND = auto()
+    # It follows a runbook that assumes no other fault.
+    ALONE = auto()
+
+
+@dataclass(frozen=True)
+class Operation:
+    """A fault or an action of an operator."""
+
+    name: str
+    run: Callable[[Step], float]
+    use: Use = Use.ANY
+    # With a list, each of these engines gets its own round. Otherwise the seed chooses one.
+    engines: Sequence[str] = ()
+    # The operation may leave `check` passing, so the host of the primary is lost while it lasts.
+    is_latent: bool = False
+
+
+SQL = ("postgres", "mariadb")
+OPERATIONS = [
+    Operation("crash", faults.crash),
+    Operation("partition", faults.partition),
+    Operation("switchover", faults.switchover),
+    Operation("move", faults.move, engines=ENGINES),
+    Operation("drain", faults.drain),
+    Operation("fence", faults.fence),
+    Operation("failed-fence", faults.failed_fence, Use.ALONE),
+    Operation("pause", faults.pause, Use.FIRST),
+    Operation("pause-without-network", faults.pause_without_network, Use.ALONE),
+    Operation("pause-with-dead-host", faults.pause_with_dead_host, Use.ALONE),
+    Operation("pause-with-power-cut", faults.pause_with_power_cut, Use.SECOND),
+    Operation("power-cut", faults.power_cut, Use.SECOND),
+    Operation("shutdown", faults.shutdown, Use.SECOND),
+    Operation("restore", faults.restore, Use.SECOND),
+    Operation("lose-two-copies", faults.lose_two_copies, Use.ALONE),
+    Operation("slow-link", faults.slow_link, Use.FIRST, is_latent=True),
+    Operation("frozen-primary-disk", faults.frozen_primary_disk, Use.FIRST, ENGINES),
+    Operation("frozen-standby-disk", faults.frozen_standby_disk, Use.FIRST, is_latent=True),
+    Operation("full-connections", statements.fill_connections, Use.FIRST, ENGINES),
+    Operation("waiting-commits", statements.fill_with_waiting_commits, Use.FIRST, SQL),
+    Operation("maintain-primary", statements.maintain_primary, engines=ENGINES, is_latent=True),
+    Operation("maintain-standby", statements.maintain_standby, engines=ENGINES, is_latent=True),
+    Operation("lock-standby", statements.lock_standby, Use.FIRST, SQL, is_latent=True),
+    Operation("pg-promote", statements.promote_by_hand, engines=["postgres"], is_latent=True),
+    Operation("slot", statements.abandon_slot, Use.FIRST, ["postgres"], is_latent=True),
+    Operation("batch", statements.open_batch, Use.FIRST, ["postgres"], is_latent=True),
+]
+# The combinations that are most likely to go wrong occur as often as each single operation.
+PAIRS = ["batch+power-cut", "move+restore", "crash+restore", "pg-promote+crash", "maintain-standby:mariadb+crash"]
+
+
+@dataclass(frozen=True)
+class Plan:
+    """One round: one or two operations against a database, and the seed of their choices."""
+
+    operations: Sequence[Operation]
+    engine: str
+    seed: int
+    ends_with_host_loss: bool
+
+    def __str__(self) -> str:
+        first, *others = (operation.name for operation in self.operations)
+        return "+".join([f"{first}:{self.engine}", *others])
+
+
+# The operations of a round, and the engines that it can have.
+Entry = tuple[list[Operation], Sequence[str]]
+
+
+def _can_follow(first: Operation, second: Operation, engine: str) -> bool:
+    is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
+    return is_allowed and engine in (second.engines or ENGINES)
+
+
+def _matching(word: str) -> list[Operation]:
+    exact = [operation for operation in OPERATIONS if operation.name == word]
+    return exact or [operation for operation in OPERATIONS if word in operation.name]
+
+
+def _entries(pattern: str) -> list[Entry]:
+    """Expands `WORD[:ENGINE][+WORD]`."""
+    head, _, tail = pattern.partition("+")
+    word, _, only_engine = head.partition(":")
+    entries: list[Entry] = []
+    for first in _matching(word):
+        engines = [engine for engine in first.engines or ENGINES if only_engine in ("", engine)]
+        if tail:
+            for second in _matching(tail):
+                entries.append(([first, second], [each for each in engines if _can_follow(first, second, each)]))
+        else:
+            entries += [([first], [engine]) for engine in engines] if first.engines else [([first], engines)]
+    if not (entries := [entry for entry in entries if entry[1]]):
+        raise ValueError(
+            f"no operation matches '{pattern}'; the operations are {', '.join(o.name for o in OPERATIONS)}"
+        )
+    return entries
+
+
+def plans(seed: int, patterns: Sequence[str]) -> list[Plan]:
+    """Returns the rounds of a seed. Over consecutive seeds, every entry occurs once in each pass through the list."""
+    entries = [entry for pattern in patterns or ["", *PAIRS] for entry in _entries(pattern)]
+    rounds = []
+    for index in range(seed * ROUNDS_PER_SEED, (seed + 1) * ROUNDS_PER_SEED):
+        cycle, place = divmod(index, len(entries))
+        operations, engines = random.Random(f"cycle {cycle}").sample(entries, len(entries))[place]
+        choices = random.Random(f"round {index}")
+        engine = choices.choice(engines)
+        if not patterns and len(operations) == 1 and choices.random() < PAIR_SHARE:
+            seconds = [second for second in OPERATIONS if _can_follow(operations[0], second, engine)]
+            operations = [*operations, *choices.sample(seconds, min(1, len(seconds)))]
+        rounds.append(Plan(operations, engine, choices.getrandbits(32), choices.random() < HOST_LOSS_SHARE))
+    return rounds

@@ -1,5 +1,4 @@
-//! Talks to the cluster through any agent: finds one that answers, and tries again with the same request id
-//! until the time is over.
+//! The cluster client: finds an agent that responds, and retries with the same request ID until the timeout expires.
 
 use std::cell::Cell;
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! One function for each verb.
+//! The implementation of the subcommands, one function each.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What the shell offers at a TAB: the names of what is there, asked of the nearest agent.
+//! Dynamic shell completion: fetches the names of existing objects from the nearest agent.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,6 +1,6 @@
-//! Where the agents are: `--endpoint`, then `--context`, then `MUSTER_CONTEXT`, then the user's configuration,
-//! then the local agent's socket. A context also holds the user's key and certificate; `--endpoint` alone takes them from
-//! the context that would be used without it.
+//! Resolves the agents to connect to, in this order: `--endpoint`, `--context`, `MUSTER_CONTEXT`, the user's configuration, the
+//! local agent's socket. A context also holds the user's key and certificate; with only `--endpoint`, they come from the
+//! context that would otherwise be used.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Lets the operator change a text in an editor.
+//! Opens a text in the operator's editor.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

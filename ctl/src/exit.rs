@@ -1,4 +1,4 @@
-//! The exit statuses: stable, scripts depend on them.
+//! Exit statuses. They are stable, because scripts depend on them.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What can go wrong, each with its exit status, stable code and remedy.
+//! Errors, each with an exit status, a stable code and a remedy.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Service files: TOML, JSON or YAML, several services in one, `-` for stdin. What is wrong is named with the
-//! file, the line and the key.
+//! Reads service files: TOML, JSON or YAML, with one or more services; `-` means stdin. Errors name the file, line and key.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -1,4 +1,5 @@
-//! Service files made of what runs programs elsewhere. Whatever Muster can't express stands in the file, with the reason.
+//! Converts the configuration of other tools to service files. Settings that Muster cannot express are listed in the output,
+//! each with a reason.
 
 use std::collections::BTreeMap;
 use std::path::Path;

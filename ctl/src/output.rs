@@ -1,4 +1,4 @@
-//! The only printer: data on stdout as a table, JSON, YAML or names; notes and errors on stderr.
+//! All output: data on stdout as a table, JSON, YAML or names; notes and errors on stderr.
 
 use std::io::{self, IsTerminal, Write};
 

@@ -1,4 +1,4 @@
-//! What a waiting command shows: one changing line on stderr, and only on a terminal.
+//! The progress line of a waiting command: updated in place on stderr, and shown only on a terminal.
 
 use crate::output::plain::one_line;
 use std::time::Duration;

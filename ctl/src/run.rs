@@ -1,4 +1,4 @@
-//! What every verb works with: the cluster, the printer, and how long there is time.
+//! The context of every subcommand: the cluster client, the printer and the timeout.
 
 use std::io::BufRead;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The terminal that is typed at, in another mode than its own.
+//! Temporarily changes the mode of the user's terminal.
 
 use std::io::{self, IsTerminal};
 

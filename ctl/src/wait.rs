@@ -1,4 +1,4 @@
-//! Waiting for the cluster to become what was asked for, by looking at its status again and again.
+//! Polls the cluster's status until it reaches the desired state.
 
 use std::time::Duration;
 

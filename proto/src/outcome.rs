@@ -1,4 +1,4 @@
-//! Tells from the error of a write whether the write may have been applied.
+//! Determines from the error of a write whether the write may have been applied.
 
 use tonic::{Code, Status};
 

@@ -1,4 +1,4 @@
-//! What is asked of instances that run: `service signal` and its siblings.
+//! Arguments of the subcommands that act on running instances, such as `service signal`.
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;

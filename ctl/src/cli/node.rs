@@ -1,4 +1,4 @@
-//! `node …` and `drain`.
+//! Arguments of `node …` and `drain`.
 
 use std::time::Duration;
 

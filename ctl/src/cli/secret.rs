@@ -1,4 +1,4 @@
-//! `secret …`
+//! Arguments of `secret …`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! One method for each call. Writes carry the request id.
+//! One client method per API call. Writes carry the request ID.
 
 use muster_proto::v1 as pb;
 

@@ -1,4 +1,4 @@
-//! A command beside a task.
+//! The client side of `service exec`, which runs a command in a task's environment.
 
 use muster_proto::v1 as pb;
 use muster_proto::v1::exec_input::Input;

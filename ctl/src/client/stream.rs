@@ -1,4 +1,4 @@
-//! Streams: events that resume where they broke off, and the output of tasks.
+//! Streaming calls: events, which resume after a disconnect, and task logs.
 
 use muster_proto::v1 as pb;
 use muster_wire::{LogPositions, TAIL_LINES};

@@ -1,4 +1,4 @@
-//! `audit`: who did what.
+//! `audit`: shows the audit trail.
 
 use std::time::Duration;
 

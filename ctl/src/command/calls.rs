@@ -1,4 +1,4 @@
-//! What is asked of instances that run.
+//! The subcommands that act on running instances.
 
 use muster_proto::v1 as pb;
 use muster_view::calls::Called;

@@ -1,4 +1,4 @@
-//! `cert …`.
+//! `cert …`: manages certificates.
 
 mod pem;
 

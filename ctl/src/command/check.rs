@@ -1,4 +1,4 @@
-//! `check`: what needs attention, before it hurts.
+//! `check`: reports problems that need attention before they cause an outage.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

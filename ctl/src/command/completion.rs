@@ -1,4 +1,4 @@
-//! `completion`.
+//! `completion`: shell completion.
 
 use clap_complete::env::{Bash, EnvCompleter, Fish, Zsh};
 

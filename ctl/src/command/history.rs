@@ -1,4 +1,4 @@
-//! `service history`: what happened to services, and what their declarations changed.
+//! `service history`: shows the events of services and the changes to their specs.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `service logs`.
+//! `service logs`: shows the output of a service's tasks.
 
 use std::collections::HashMap;
 

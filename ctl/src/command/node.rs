@@ -1,4 +1,4 @@
-//! `node …`, `drain`, `undrain`.
+//! `node …`, `drain` and `undrain`: manage nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `raft …`.
+//! `raft …`: shows the Raft status and transfers the leadership.
 
 use muster_proto::v1 as pb;
 use muster_view::raft::Raft;

@@ -1,4 +1,5 @@
-//! `secret …`. A value is never an argument: those can be read by every user of this host, and stay in histories.
+//! `secret …`: manages secrets. A value is never passed as an argument, because arguments are visible to every user of the host
+//! and are saved in shell histories.
 
 use std::io::{IsTerminal, Read};
 use std::path::Path;

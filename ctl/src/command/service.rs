@@ -1,4 +1,4 @@
-//! `service …`.
+//! `service …`: manages services.
 
 use muster_core::id::ServiceName;
 use muster_core::spec::file::ServiceFile;

@@ -1,4 +1,4 @@
-//! `status`.
+//! `status`: shows an overview of the cluster.
 
 use std::time::Duration;
 

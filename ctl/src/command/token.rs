@@ -1,4 +1,4 @@
-//! `token …`.
+//! `token …`: manages join tokens.
 
 use std::net::SocketAddr;
 

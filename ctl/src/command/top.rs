@@ -1,4 +1,4 @@
-//! `top`: the status and the last events on one screen, drawn anew again and again; for programs, one object a line.
+//! `top`: shows the status and recent events on one screen that refreshes periodically. Machine-readable output has one object per line.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `user …`: the key is made here and never leaves this host but in the context file.
+//! `user …`: manages users. The private key is generated locally and leaves this host only in the context file.
 
 mod token;
 

@@ -1,4 +1,4 @@
-//! What a file is written in.
+//! Determines the syntax of a service file.
 
 use muster_text::{ParseError, Syntax};
 

@@ -1,4 +1,4 @@
-//! Asks a resource agent of this host what it takes.
+//! Queries a resource agent on this host for the parameters that it accepts.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! Procfiles, as Foreman and Heroku read them: `NAME: COMMAND`, a process type a line.
+//! Imports Procfiles as Foreman and Heroku read them: one `NAME: COMMAND` line per process type.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! Text of users, tasks and strangers on the terminal: it is shown, never obeyed.
+//! Escapes control characters in text from users, tasks and unauthenticated clients before it reaches the terminal.
 //!
-//! An escape sequence could hide a line or write another one, a line break could begin a row of its own.
+//! An escape sequence could hide or forge a line, and a line break could forge a table row.
 
 use std::borrow::Cow;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! Tables that fit the screen: columns give way in a fixed order, the last one wraps.
+//! Fits tables to the terminal width: columns shrink or are dropped in a fixed order, and the last one wraps.
 
 use super::plain::one_line;
 use super::{COLUMNS, Screen};

@@ -1,4 +1,4 @@
-//! YAML in which every text comes back as it was.
+//! Writes YAML in which every string parses back unchanged.
 
 use serde::Serialize;
 use serde_yaml_ng::{Error, Value, to_string, to_value};

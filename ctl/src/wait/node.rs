@@ -1,4 +1,4 @@
-//! When a node, or the cluster, is as it was asked to be.
+//! Wait conditions for nodes and for the cluster.
 
 use muster_proto::v1 as pb;
 

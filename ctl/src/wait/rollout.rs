@@ -1,4 +1,4 @@
-//! What a rollout means for those who wait until a service runs.
+//! Interprets the state of a rollout for commands that wait for a service to run.
 
 use muster_proto::v1 as pb;
 

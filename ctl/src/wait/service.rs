@@ -1,4 +1,4 @@
-//! When a service is as it was asked to be.
+//! Wait conditions for services.
 
 use std::time::Duration;
 

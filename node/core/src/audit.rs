@@ -1,10 +1,10 @@
-//! Who did what: what `apply` keeps of every change that somebody caused, and of every call that was refused.
+//! The audit trail: `apply` records every requested change and every refused call, with the caller's identity.
 //!
 //! ```text
-//!   command of somebody ──▶ apply ──▶ record (applied, unchanged, refused) ┐
-//!   calls that never became one ──▶ RecordCalls, in batches ──▶ records ───┴▶ AuditTrail, a bounded ring each
+//!   command of a caller ──▶ apply ──▶ record (applied, unchanged, refused) ┐
+//!   calls that propose nothing ───▶ RecordCalls, in batches ──▶ records ───┴▶ AuditTrail, a bounded ring each
 //! ```
-//! Changes and refusals have rings of their own: no flood of refused calls pushes a change out.
+//! Changes and refusals use separate ring buffers, so a flood of refused calls cannot evict a change.
 
 mod control;
 mod describe;

@@ -1,4 +1,4 @@
-//! Points in time as people write them: in the Gregorian calendar and UTC.
+//! Converts points in time to and from Gregorian dates in UTC.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Invariants of the whole state, apart from the code that keeps them. An entry here is a bug in `apply`, or a
-//! snapshot that was damaged without its checksum noticing.
+//! Checks the invariants of the whole state, independently of the code that maintains them. A violation indicates a bug in
+//! `apply`, or snapshot corruption that the checksum did not detect.
 
 use std::collections::BTreeSet;
 use std::fmt;

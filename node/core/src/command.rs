@@ -1,4 +1,4 @@
-//! The replicated writes. A command in the log that an agent does not know stops that agent; none is skipped.
+//! The replicated commands. An agent that finds an unknown command in the log stops; it never skips one.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

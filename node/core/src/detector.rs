@@ -1,16 +1,16 @@
-//! The leader's failure detector: whose session has expired, and whom to ask to give it up (R5, R7, R9).
+//! The leader's failure detector: finds expired sessions and chooses which voters to ask for a promise (R5, R7, R9).
 //!
-//! It decides nothing about safety. It only chooses when to ask for what; the voters judge each promise by their
-//! own clocks, and every replica judges the close at apply. A detector with wrong ages asks too often or too late.
+//! Safety does not depend on the detector, which only chooses when to send each request. Voters validate each promise against
+//! their own clocks, and every replica validates the close at apply. Wrong ages only cause extra or late requests.
 //!
 //! ```text
 //!   ages of a majority, carried forward, reach W ─▶ AskPromise ─▶ promises of a majority ─▶ Close
 //!   some voter has promised, a majority keeps acking ─────────────────────────────────────▶ Reopen
 //! ```
 //!
-//! One lives as long as one leadership and starts empty: promises are asked for again, and given at once. The
-//! caller feeds it what it applies, runs [`Detector::poll`] after each input and at the latest after
-//! [`Detector::next_wakeup`], and carries out the [`Request`]s.
+//! Each leadership has its own detector, which starts empty: it requests earlier promises again, and voters repeat them
+//! immediately. The caller passes in the applied changes, calls [`Detector::poll`] after each input and no later than
+//! [`Detector::next_wakeup`], and executes the [`Request`]s.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! What `apply` tells the world: events for people, in the order of the log.
+//! The human-readable events that `apply` emits, in log order.
 
 use crate::id::ServiceName;
 use crate::id::{NodeName, Revision, SlotId};

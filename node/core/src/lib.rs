@@ -1,4 +1,4 @@
-//! The pure core of Muster: it decides, the shell acts.
+//! The pure core of Muster: it makes the decisions, and its callers perform the I/O.
 
 #![forbid(unsafe_code)]
 #![warn(clippy::iter_over_hash_type, clippy::float_arithmetic, clippy::wildcard_enum_match_arm)]

@@ -1,13 +1,13 @@
-//! The life of one instance on its node: tasks are started in the [`Order`] of their dependencies, stopped in reverse
-//! order, restarted at once and then with growing pauses, and given up after too many failures.
+//! The life cycle of one instance on its node. Tasks start in dependency [`Order`] and stop in reverse order. A failed task is
+//! restarted immediately, then with increasing backoff, and is abandoned after too many failures.
 //!
 //! ```text
-//!   what happened ─▶ Instance::on ─▶ what is known ─┐
+//!   an event ──────▶ Instance::on ─▶ known state ───┐
 //!                                                   ├─▶ Instance::step ─▶ one Action ─▶ the agent carries it out
 //!   the replicated state ─────────────▶ Desired ────┘
 //! ```
-//! The agent calls [`Instance::step`] until it answers [`Action::WaitUntil`] or [`Action::Idle`], carries out each
-//! action, and tells the instance what happened. Times are readings of one monotonic clock.
+//! The agent calls [`Instance::step`] until it returns [`Action::WaitUntil`] or [`Action::Idle`], executes each action, and
+//! reports the outcome to the instance. All times come from one monotonic clock.
 
 mod order;
 mod step;

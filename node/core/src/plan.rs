@@ -1,4 +1,4 @@
-//! A plan: immutable, complete, and naming the revision it was computed from.
+//! A scheduler plan: immutable, complete, and tagged with the revision from which it was computed.
 
 use crate::id::{Generation, NodeId, Revision, SessionId, SlotId};
 

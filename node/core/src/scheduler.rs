@@ -1,12 +1,12 @@
-//! Where instances should run: pure functions from a state to a plan.
+//! The scheduler: pure functions that compute a placement plan from a state.
 //!
 //! ```text
-//!            ┌─ tidy ─ place ─ retarget ─ drain ─ wishes ─ violations ─ rollout ─┐
-//!   State ─▶ Desk (a working copy, judged by apply) ◀── until nothing changes ───┘ ─▶ failback ─▶ Plan
+//!            ┌─ tidy ─ place ─ retarget ─ drain ─ requests ─ violations ─ rollout ─┐
+//!   State ─▶ PlanContext (a copy, validated by apply) ◀── until nothing changes ───┘ ─▶ failback ─▶ Plan
 //! ```
-//! Each pass asks a [`query`](placement_query::Question): filters refuse nodes and say why, scores decide between the
-//! rest. Same state and time, same plan. A plan that was applied leaves nothing to plan, with one exception: what was
-//! placed beside a service that moves in the same plan follows it in the next.
+//! Each pass runs a [`query`](placement_query::PlacementQuery): filters reject nodes with a reason, and scores rank the rest.
+//! The same state and time always produce the same plan. Applying a plan leaves nothing to plan, with one exception: an
+//! instance with affinity to a service that moves in the same plan follows it in the next plan.
 
 mod backoff;
 mod budget;

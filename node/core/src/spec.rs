@@ -1,4 +1,4 @@
-//! What operators declare: a service, its tasks, where it may run. Values here have been validated.
+//! Service specs: a service, its tasks and its placement constraints. Values of these types have been validated.
 //!
 //! The file format (TOML, JSON, YAML) is [`file`]; the grammar of `require` and `prefer` is [`selector`].
 

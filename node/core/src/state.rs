@@ -1,4 +1,4 @@
-//! The replicated state: what the log says so far. One file a table; `apply` is in [`apply`].
+//! The replicated state: the result of applying the log. Each table has its own file; `apply` is in [`apply`].
 //!
 //! Maps share structure, so that a clone is cheap: the scheduler, watchers and snapshots work on clones.
 

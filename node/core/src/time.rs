@@ -1,4 +1,4 @@
-//! Time as an argument: the core never reads a clock.
+//! Time types. The core takes the time as an argument and never reads a clock.
 
 use std::fmt;
 use std::time::Duration;

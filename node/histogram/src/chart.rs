@@ -1,4 +1,4 @@
-//! Several histograms, printed one below the other.
+//! Prints several histograms, one below the other.
 
 use std::fmt;
 

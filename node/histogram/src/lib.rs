@@ -1,10 +1,10 @@
-//! What openraft needs of the crate `base2histogram`, in its place: openraft records batch sizes and stage times in
-//! histograms of fixed buckets, and prints their percentiles.
+//! A replacement for the parts of the `base2histogram` crate that openraft uses. openraft records batch sizes and stage times
+//! in fixed-bucket histograms and prints their percentiles.
 //!
-//! The published crate (0.2.3) computes its lookup tables for all 16 widths when the first histogram is made and
-//! keeps them: 25 MiB of every agent, for tables of which one is used (`docs/decisions/0011-memory-of-the-agent.md`).
-//! This one has no tables: a bucket follows from the leading bits of its value. Same type and method names, so that
-//! dropping the `[patch.crates-io]` line is all it takes to return to the published crate.
+//! The published crate (0.2.3) builds and keeps lookup tables for all 16 widths when the first histogram is created. They cost
+//! 25 MiB per agent, although only one is used (`docs/decisions/0011-memory-of-the-agent.md`). This crate has no tables: it
+//! computes a bucket from the leading bits of the value. Type and method names are the same, so removing the
+//! `[patch.crates-io]` line restores the published crate.
 
 mod chart;
 mod percentile;

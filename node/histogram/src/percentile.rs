@@ -1,4 +1,4 @@
-//! The percentiles of a histogram, in one value.
+//! A summary of a histogram's percentiles.
 
 use std::fmt;
 

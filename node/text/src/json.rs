@@ -1,5 +1,4 @@
-//! JSON as a tree. What is no JSON is found by `serde_json` beforehand; here the lines are kept, and numbers as they are
-//! written.
+//! Parses JSON into a tree, preserving line numbers and the spelling of numbers. `serde_json` checks the syntax first.
 
 use serde::de::IgnoredAny;
 

@@ -1,9 +1,9 @@
-//! Files that people and their programs write: from bytes to text, to a tree that knows its lines, to the types of whoever
-//! asked. All that an operator hands to Muster is read here, so that a mark, a line end or a missing quote means the same
-//! everywhere.
+//! Reads configuration files: decodes bytes to text, parses it into a tree with line numbers, and deserializes that into the
+//! caller's types. All files that operators give to Muster are read here, so that byte order marks, line endings and missing
+//! quotes are handled consistently.
 //!
 //! ```text
-//! bytes ─decode─▶ text ─parse─▶ Document(s) ─read─▶ T, or Wrong { line, path, problem }
+//! bytes ─decode─▶ text ─parse─▶ Document(s) ─read─▶ T, or ParseError { line, path, problem }
 //! ```
 
 #![forbid(unsafe_code)]

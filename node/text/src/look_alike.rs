@@ -1,4 +1,4 @@
-//! Letters that look like quotes and spaces, and are none: word processors, web pages and chats put them there.
+//! Detects Unicode characters that resemble quotes and spaces, which word processors, web pages and chat clients insert.
 
 /// What begins and ends a block of code in Markdown.
 const FENCE: &str = "```";

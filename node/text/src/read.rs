@@ -1,5 +1,5 @@
-//! A tree as serde reads it. Whoever takes a text gets what was written, also if it has no quotes; what does not fit is told
-//! with its line and the keys that lead there.
+//! A serde deserializer for a tree. A string field receives the value as written, even if it is unquoted. A type mismatch is
+//! reported with its line and key path.
 
 mod access;
 mod decode_error;

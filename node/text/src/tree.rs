@@ -1,4 +1,4 @@
-//! What a text says, whatever its syntax, with the line of everything.
+//! A syntax-independent document tree in which every node has a line number.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! YAML as trees, one for each document: with anchors, merge keys, and scalars as they are written.
+//! Parses YAML into one tree per document. Supports anchors and merge keys, and preserves the spelling of scalars.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};

@@ -1,4 +1,4 @@
-//! The server's side of a handshake: from a TCP connection to somebody who is known, or who may only ask to join.
+//! The server side of the TLS handshake: identifies the peer of a TCP connection. An unauthenticated client may only request to join.
 
 use std::time::Duration;
 

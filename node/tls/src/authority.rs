@@ -1,4 +1,4 @@
-//! The cluster's CA: a key and a certificate that signs others.
+//! The cluster's CA: the key and certificate that sign other certificates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One certificate in DER: what it says, without any judgement whether that is true.
+//! A DER certificate: parses its fields without verifying it.
 
 use muster_core::id::{CertificateId, ClusterId};
 use muster_core::time::Timestamp;

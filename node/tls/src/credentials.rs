@@ -1,4 +1,4 @@
-//! What somebody shows: a key, its certificate with those of the CAs above it, and whom they trust in turn.
+//! TLS credentials: a private key, its certificate chain, and the trusted CAs.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What can be wrong with certificates and connections.
+//! Certificate and connection errors.
 
 /// Why a certificate, key or request can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

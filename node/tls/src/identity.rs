@@ -1,4 +1,4 @@
-//! Who speaks: what a certificate of this cluster says about its holder.
+//! The identity that a certificate of this cluster asserts for its holder.
 //!
 //! ```text
 //! muster://0123…cdef/node/7

@@ -5,8 +5,8 @@
 //!                                                                   │
 //!   HOST:PORT ── connect ──▶ TLS 1.3 ── accept ──▶ Identity: node ID, or user NAME with a role
 //! ```
-//! Nothing here knows what somebody may do: it finds out who speaks. **Architecture invariant:** rustls, webpki and
-//! rcgen appear only in this package. There is no other version than TLS 1.3, no early data, no plain connection.
+//! This crate authenticates peers; it does not authorize them. **Architecture invariant:** rustls, webpki and rcgen appear only
+//! in this package. Only TLS 1.3 is supported, without early data or plaintext connections.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! A pin: the hash of a CA's public key, by which somebody who has seen nothing else knows the CA again.
+//! A CA pin: the hash of a CA's public key, which lets a client with no other trust information recognize the CA.
 
 use std::fmt;
 

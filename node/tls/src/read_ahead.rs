@@ -1,4 +1,4 @@
-//! What is read from a connection at once.
+//! Buffers reads from a connection, so that a whole TLS record needs one system call.
 
 use tokio::io::{AsyncRead, BufReader};
 

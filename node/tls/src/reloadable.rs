@@ -1,4 +1,4 @@
-//! The credentials in use. A renewal replaces them for the handshakes that follow; connections that stand go on.
+//! Reloadable credentials. A renewal applies to later handshakes; established connections are not affected.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -1,4 +1,4 @@
-//! Keys, requests for certificates, and proofs that somebody holds a key.
+//! Private keys, certificate signing requests, and proofs of key possession.
 
 use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, SigningKey};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

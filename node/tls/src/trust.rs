@@ -1,4 +1,4 @@
-//! Whom a cluster trusts: the certificates of its CAs. While the CA is being replaced there are two.
+//! The CA certificates that a cluster trusts. There are two during a CA rotation.
 
 use muster_core::id::ClusterId;
 use muster_core::time::Timestamp;

@@ -1,4 +1,4 @@
-//! What TLS asks during a handshake: is this certificate one of ours?
+//! Verifies during the TLS handshake that the peer's certificate belongs to this cluster.
 
 use muster_core::time::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -1,5 +1,5 @@
-//! OCF resource agents, as Pacemaker runs them: scripts that start, watch and stop something, and say in their meta-data what they
-//! take.
+//! OCF resource agents, as Pacemaker runs them: scripts that start, monitor and stop a resource, and describe their parameters
+//! in their meta-data.
 
 use std::path::PathBuf;
 use std::time::Duration;

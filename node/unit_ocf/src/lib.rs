@@ -1,4 +1,4 @@
-//! How others declare services on a host. It is read here for whoever imports, checks or runs them; nothing is started.
+//! Parses systemd units and OCF resource agent definitions for the code that imports, checks or runs them. It starts no service.
 
 #![forbid(unsafe_code)]
 

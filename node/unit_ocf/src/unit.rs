@@ -1,7 +1,7 @@
 //! systemd's service units.
 //!
 //! ```text
-//! name ─load─▶ files ─settings─▶ keys and values ─work─▶ what is run, how, and what is left out
+//! name ─load─▶ files ─settings─▶ keys and values ─run_plan─▶ commands, their settings, and the ignored keys
 //! ```
 
 pub mod claim;

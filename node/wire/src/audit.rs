@@ -1,4 +1,4 @@
-//! The audit trail: who, and what an agent tells of its calls.
+//! Converts audit records, actors, and the calls that an agent reports.
 
 use muster_core::audit::{Actor, ActorRole, AuditOutcome, AuditRecord, RecordedCall, RecordedCalls};
 use muster_core::command::UserRole;

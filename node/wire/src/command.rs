@@ -1,4 +1,4 @@
-//! Commands: one arm each, both ways.
+//! Converts commands in both directions, with one match arm per command.
 
 use std::collections::BTreeSet;
 

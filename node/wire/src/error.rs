@@ -1,4 +1,4 @@
-//! Why bytes or a message could not be understood, and the small steps that every conversion is made of.
+//! Decoding errors, and the helpers that all conversions share.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Events, as watchers get them.
+//! Converts events to the form that watchers receive.
 
 use muster_core::event::Event;
 use muster_proto::v1;

@@ -1,5 +1,5 @@
-//! Conversions between the core's types and the wire format, in one place. Everything is total: what a peer or
-//! a disk hands over becomes a core type or a [`DecodeError`] that names the field, never a guess.
+//! All conversions between the core's types and the wire format. They are total: input from a peer or from disk becomes either
+//! a core type or a [`DecodeError`] that names the field. Nothing is guessed.
 //!
 //! Architecture invariant: no other package builds or reads the messages of `log.proto` field by field.
 

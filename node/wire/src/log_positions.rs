@@ -1,4 +1,4 @@
-//! How far the output of tasks was told, on either side of a stream of logs.
+//! The position that a log stream has reached in each task's output, tracked by both ends of the stream.
 
 use std::collections::BTreeMap;
 

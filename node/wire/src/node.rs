@@ -1,4 +1,4 @@
-//! Nodes: descriptions, roles, changes, tokens and the cluster's timing.
+//! Converts node descriptions, roles, changes, tokens and the cluster's timing.
 
 use bytes::Bytes;
 use muster_core::command::{AddNode, Bootstrap, DrainOptions, NodeChange, NodeDescription, Role, TokenGrant};

@@ -1,4 +1,4 @@
-//! Log entries: a proposal and its bytes.
+//! Encodes and decodes proposals, the payload of log entries.
 
 pub(crate) mod redact;
 

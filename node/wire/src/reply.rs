@@ -1,4 +1,4 @@
-//! Answers to writes, as followers forward them and snapshots keep them.
+//! Converts replies to writes, which followers forward and snapshots store.
 
 use muster_core::id::{NodeId, Revision, ServiceName, SessionId};
 use muster_core::refusal::{Refusal, RefusalClass, RefusalText};

@@ -1,4 +1,4 @@
-//! Secrets and the fingerprints of their keys.
+//! Converts secrets and the fingerprints of their keys.
 
 use bytes::Bytes;
 use muster_core::command::{Command, PutSecret, SealedValue, SecretWrite};

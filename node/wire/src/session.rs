@@ -1,4 +1,4 @@
-//! Sessions: how they are opened and closed.
+//! Converts the messages that open and close sessions.
 
 use bytes::Bytes;
 use muster_core::command::{CloseSession, OpenSession, SessionKey};

@@ -1,4 +1,4 @@
-//! Slots and what agents say about instances.
+//! Converts slots and the agents' reports on instances.
 
 use muster_core::command::{Observation, StopCause, Stopped};
 use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId};

@@ -1,4 +1,4 @@
-//! Declared services.
+//! Converts service specs.
 
 mod container;
 mod exec;

@@ -1,4 +1,4 @@
-//! CAs, users and their certificates.
+//! Converts CAs, users and their certificates.
 
 use std::sync::Arc;
 use std::time::Duration;

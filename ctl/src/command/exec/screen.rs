@@ -1,4 +1,4 @@
-//! The operator's terminal while a command beside a task has it: every key goes there, Ctrl-C too.
+//! Raw terminal mode for `service exec`: every key, including Ctrl-C, goes to the remote command.
 
 use std::io::{self, IsTerminal};
 

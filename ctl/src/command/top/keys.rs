@@ -1,4 +1,4 @@
-//! Keys as they are pressed: the terminal hands them over one by one, and does not show them.
+//! Reads single key presses from the terminal, without echo.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,4 @@
-//! Why a keyword has no equivalent.
+//! Explains why a keepalived keyword has no equivalent.
 
 use crate::import::mark::reason_for;
 

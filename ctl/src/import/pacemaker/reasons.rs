@@ -1,4 +1,4 @@
-//! Why an element, attribute or option has no equivalent.
+//! Explains why a Pacemaker element, attribute or option has no equivalent.
 
 use crate::import::mark::reason_for;
 

@@ -1,4 +1,4 @@
-//! Well-known programs that go to the background, and what keeps them from it.
+//! Well-known programs that daemonize, and the options that keep them in the foreground.
 
 /// The command that stays in the foreground; `None` where how is not known.
 pub(super) fn kept(command: &[String]) -> Option<Vec<String>> {

@@ -1,5 +1,5 @@
-//! What a command is in the operator's words, without anything secret: no key, no hash, no value of a secret or of an
-//! annotation, no environment of a task.
+//! Describes a command in the operator's terms. Omits everything sensitive: keys, hashes, the values of secrets and
+//! annotations, and task environments.
 
 use super::Actor;
 use crate::command::{

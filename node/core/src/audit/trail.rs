@@ -1,4 +1,4 @@
-//! The audit trail in the replicated state: the newest records, and how many there ever were.
+//! The audit trail in the replicated state: the most recent records and the total count.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The detector's decisions; with real voters it is tested in the simulation.
+//! Unit tests of the detector's decisions. The simulation tests it with real voters.
 
 use super::*;
 use crate::id::MembershipId;

@@ -1,4 +1,4 @@
-//! What the leader knows of one open session: the voters' last reports, carried forward, and their promises.
+//! The leader's view of one open session: the voters' latest age reports, extrapolated to the present, and their promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

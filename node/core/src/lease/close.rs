@@ -1,5 +1,5 @@
-//! What every replica judges alike when it applies an entry: R7, R8 and R9 of LEASES.md. Each function is pure;
-//! the state machine hands in its own values at that index.
+//! Validates R7, R8 and R9 of LEASES.md at apply, identically on every replica. The functions are pure; the state machine
+//! passes in its values at the entry's log index.
 
 use std::collections::BTreeSet;
 

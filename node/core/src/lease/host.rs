@@ -1,4 +1,4 @@
-//! The host's half of a lease, held by the guard: R1, R3, R4, R15 and 'Lapse' of LEASES.md.
+//! The host side of a lease, held by the guard: R1, R3, R4, R15 and 'Lapse' of LEASES.md.
 //!
 //! ```text
 //!            majority of acks            deadline − K, Closed,           nothing_left()        Closed
@@ -8,13 +8,13 @@
 //!     └── no majority within 2·TTL of the grant, Closed, end() ───┘
 //! ```
 //!
-//! Nothing leads back: killing is irrevocable, and a session that lapsed is never renewed. One thread owns the
-//! value; sending, noting an ack and asking for the phase allocate nothing. Only a new list of voters does.
+//! No transition is reversible: killing is irrevocable, and a lapsed session is never renewed. One thread owns the value.
+//! Sending, recording an ack and querying the phase do not allocate; only a new voter list does.
 //!
-//! The order in the guard's loop: read the clocks, call [`HostLease::heartbeat`] (it notes the send time), *then*
-//! send to [`HostLease::targets`]. For each datagram that comes back, read the clocks again and call
-//! [`HostLease::on_answer`]. After each send, and when an answer `renewed` the lease, arm the shim's kernel timer at
-//! [`HostLease::timer_boottime_ns`], as an absolute time.
+//! The guard's loop must read the clocks, call [`HostLease::heartbeat`] (which records the send time), and only *then* send to
+//! [`HostLease::targets`]. For each datagram received, it reads the clocks again and calls [`HostLease::on_answer`]. After each
+//! send, and when an answer has `renewed` the lease, it arms the shim's kernel timer at the absolute time
+//! [`HostLease::timer_boottime_ns`].
 
 mod adoption;
 mod epochs;

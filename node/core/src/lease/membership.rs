@@ -1,4 +1,4 @@
-//! Who grants leases: a membership as the state machine applied it (R2a, R3, R7).
+//! The voters that grant leases: a Raft membership as applied by the state machine (R2a, R3, R7).
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! What the datagrams between guards and voters mean (R1, R2, R4). Their bytes and their MAC are the wire's.
+//! The messages between guards and voters (R1, R2, R4). The wire crate defines their encoding and MAC.
 //!
 //! ```text
-//! guard ── Heartbeat ──▶ voter        every h, to each address of every voter heard of, under E's key
+//! guard ── Heartbeat ──▶ voter        every h, to each address of every known voter, under E's key
 //! guard ◀── Answer ───── voter        Ack, or Closed once E is closed in the voter's applied state
 //! guard ── Fenced ─────▶ voter        after a lapse, when nothing exclusive is left; every h until Closed
 //! ```

@@ -1,8 +1,8 @@
-//! The rules of LEASES.md as a parameter: production runs [`Sound`]; the mutants live in the tests.
+//! The rules of LEASES.md as a type parameter. Production uses [`Sound`]; the tests define the mutants.
 //!
-//! Every rule that the protocol marks *(m)*, that is, whose removal was shown to end with two holders, is one
-//! item here. A test that can't tell a mutant from [`Sound`] is itself broken; that is what this trait is for.
-//! The compiler removes every one of these branches from the production build.
+//! The trait has one item for each rule marked *(m)*, that is, each rule whose removal was shown to cause split brain. Its
+//! purpose is to verify the tests: one that cannot distinguish a mutant from [`Sound`] is broken. The compiler removes all of
+//! these branches from the production build.
 
 use std::fmt::Debug;
 

@@ -1,15 +1,14 @@
-//! The voter's half of all leases: R2, R5, R6, R9, R14 and R15 of LEASES.md.
+//! The voter side of all leases: R2, R5, R6, R9, R14 and R15 of LEASES.md.
 //!
-//! The caller keeps one value behind one lock and takes that lock for everything: each heartbeat, each promise,
-//! each apply and each append to the log (R2). It reads the clocks when it has the lock: what waited for it would be told
-//! with a time that is over. What is told in which order:
+//! The caller keeps a single value behind one lock, and takes the lock for every heartbeat, promise, apply and log append (R2).
+//! It must read the clocks after acquiring the lock; an earlier reading would be stale after the wait. The required calls are:
 //!
 //! - before an append with a membership entry goes to disk: [`VoterLease::membership_appended`]; after a
-//!   truncation: [`VoterLease::log_truncated`]; at start, with what the log holds: [`Applied::pending`];
+//!   truncation: [`VoterLease::log_truncated`]; at start-up, from the log's contents: [`Applied::pending`];
 //! - while applying, in log order: `list_applied`, `voter_up_applied`, `session_opened`, `session_reopened`,
 //!   `terms_applied`, `session_closed`, and after a batch [`VoterLease::applied_to`];
 //! - for a snapshot, instead of all of them: [`VoterLease::snapshot_installed`];
-//! - at least every 50 ms: [`VoterLease::tick`], or the voter takes its own pause for one.
+//! - at least every 50 ms: [`VoterLease::tick`], or the voter treats the gap as a stall of its own (R6).
 
 mod promise;
 mod session;

@@ -1,5 +1,4 @@
-//! The next thing to do for an instance. It acts first and reports when there is nothing more to do at once: a
-//! restart does not wait for a report.
+//! Chooses an instance's next action. Reports are sent only when no other action is due, so a restart never waits for a report.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where a task stands, and how it ended.
+//! The state of a task, and how it exited.
 
 use std::time::Duration;
 

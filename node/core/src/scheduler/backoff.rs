@@ -1,5 +1,5 @@
-//! Failures: where an instance failed lately it does not go, and when it failed everywhere it is tried again with
-//! growing pauses. Never a hot loop, never given up for good.
+//! Placement backoff: an instance avoids nodes where it failed recently. If it has failed on every node, it is retried with
+//! increasing delays, so it neither loops rapidly nor is abandoned.
 
 use std::time::Duration;
 

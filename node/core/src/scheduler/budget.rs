@@ -1,4 +1,4 @@
-//! What an answer may cost: whoever asked may go, and the message that carries it has an end.
+//! Limits the cost of a scheduler query: the caller may disconnect, and the response has a maximum size.
 
 use std::cell::Cell;
 

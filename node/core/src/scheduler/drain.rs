@@ -1,5 +1,5 @@
-//! Drains: everything moves away, replacements first where two may overlap; what has nowhere to go stays until
-//! the deadline.
+//! Moves all instances off draining nodes, starting the replacement first where overlap is allowed. An instance with no
+//! eligible target stays until the drain deadline.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Why an instance is where it is, and why not elsewhere.
+//! Explains why an instance is placed on its node and not on the others.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The filters: each says why a node cannot take an instance, or nothing.
+//! Placement filters: each returns the reason why a node cannot run an instance, if there is one.
 
 use super::backoff::refused_until;
 use super::occupancy::{Counting, Site};

@@ -1,5 +1,5 @@
-//! What a node must be like to take an instance, whatever the hour. The scheduler asks it of every node, and `apply` of the
-//! one that an assignment names: the state may have changed since that was planned.
+//! The time-independent conditions that a node must meet to run an instance. The scheduler checks them for every node. `apply`
+//! checks them again for the node that an assignment names, because the state may have changed since planning.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

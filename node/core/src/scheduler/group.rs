@@ -1,5 +1,5 @@
-//! Services that name each other with `with`, directly or through others, form a group: they are on one node, whoever
-//! comes there first leads, and the others follow.
+//! Affinity groups: services linked by `with`, directly or transitively, run on one node. The first one placed determines the
+//! node, and the others follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 

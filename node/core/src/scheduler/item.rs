@@ -1,4 +1,4 @@
-//! The one shape in which plan, simulate, explain, drain and rebalance answer.
+//! The result type shared by plan, simulate, explain, drain and rebalance.
 
 use super::budget::Budget;
 use super::explain::{candidates, why_unplaced};

@@ -1,4 +1,4 @@
-//! The plans that go with the closes of sessions.
+//! Computes the plans that accompany session closes.
 
 use std::collections::BTreeSet;
 

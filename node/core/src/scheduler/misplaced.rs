@@ -1,5 +1,5 @@
-//! Instances that are not where their declaration wants them: labels, capacities or declarations changed since they were
-//! placed. The next plan moves those that another node can take; the others stay and are told.
+//! Finds instances that violate their placement constraints because labels, capacities or specs changed after they were placed.
+//! The next plan moves those that another node can take; the others stay and are reported.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Instances that have to or should be elsewhere: wishes, violated declarations, better nodes, lost targets.
+//! Plans moves: to requested nodes, away from violated constraints, back to better nodes, and after the loss of a move's target.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What is on which node, and who must keep apart: asked of every node for every step, so it is gathered once and then
-//! kept in step with the state, by the scheduler's desk as by `apply`.
+//! An index of the instances on each node and of their anti-affinities. It is queried for every node at every step, so it is
+//! built once and then updated incrementally, both by the scheduler's `PlanContext` and by `apply`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

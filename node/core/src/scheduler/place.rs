@@ -1,4 +1,4 @@
-//! Vacant slots get a node.
+//! Assigns vacant slots to nodes.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Less important instances make room for a more important one that no node can take.
+//! Preemption: stops lower-priority instances for a higher-priority one that no node can take.
 //!
-//! The node on which that ends the least important ones is kept for it until it is there: nothing less important may
-//! come meanwhile. Each plan finds the same node again, since what was stopped there for it costs no more.
+//! The node with the lowest-priority victims is reserved until the instance is placed, and accepts no lower-priority instance
+//! meanwhile. Each plan chooses the same node again, because victims that were already stopped add no further cost.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Evening out on an operator's wish: what runs goes to clearly better nodes. Each instance moves once at most.
+//! Rebalances on an operator's request: moves running instances to clearly better nodes, each at most once.
 
 use super::budget::Budget;
 use super::moves::{relocate, settled};

@@ -1,4 +1,4 @@
-//! Why a node cannot take an instance.
+//! The reasons why a node cannot run an instance.
 
 use std::fmt;
 use std::time::Duration;

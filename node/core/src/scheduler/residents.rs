@@ -1,5 +1,5 @@
-//! How many instances of a service are at home on each node. Whoever places many of them asks each time, so that of the
-//! service that was asked for last the numbers are kept in step.
+//! Counts a service's instances on each node. Placing many instances queries the counts each time, so those of the most
+//! recently queried service are cached and updated incrementally.
 
 use std::cell::RefCell;
 

@@ -1,5 +1,5 @@
-//! Rollouts: instances that were placed before the last change to what runs are started anew, a few at a time. Each step
-//! waits until the new instances have been healthy for a while; `apply` ends a rollout when one of them fails.
+//! Rollouts: restarts the instances that were placed before the last change to the tasks, a few at a time. Each step waits
+//! until the new instances have been healthy for a while; `apply` ends a rollout when one of them fails.
 
 use super::fit::Fit;
 use super::moves::{ask, has_looked, relocate, restartable};

@@ -1,6 +1,5 @@
-//! The scores: integers whose sum decides between eligible nodes. Their sizes are apart by design: an operator's
-//! wish beats everything, then staying, then one instance a node, then the spread over a label, then preferences,
-//! then load.
+//! Placement scores: integers whose sum ranks the eligible nodes. Their magnitudes set the priority, from highest to lowest: an
+//! operator's request, staying on the current node, one instance per node, spread over a label, preferences, load.
 
 use std::fmt;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! What would happen: the scheduler's own plans, carried out on a copy of the state by hosts that always obey.
+//! Simulates scheduling: applies the scheduler's plans to a copy of the state, assuming that hosts execute every step.
 
 pub(super) mod preview;
 pub(super) mod replicas;

@@ -1,6 +1,6 @@
-//! Which loss of hosts would be the worst. Each is tried on a cluster at rest, and only what was on the lost hosts is planned
-//! anew; what the worst of them would do is then simulated in full. In a cluster without room to spare, of losses that are
-//! nearly as bad another one may be found than by planning everything each time.
+//! Finds the worst loss of hosts. Each candidate is tried on a cluster in steady state, replanning only the instances of the
+//! lost hosts; the worst one is then simulated in full. In a cluster without spare capacity, this may choose a different one of
+//! several nearly equal losses than full replanning would.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
-//! What has no place any more: instances of stopped services and surplus slots, superseded ones, and replacements
-//! of instances that came back.
+//! Removes unneeded instances: those of stopped services and surplus slots, superseded ones, and the replacements of instances
+//! that have returned.
 
 use super::plan_context::PlanContext;
 use crate::id::SlotId;

@@ -1,4 +1,4 @@
-//! When time alone changes the plan.
+//! Computes when the passage of time alone next changes the plan.
 
 use super::backoff::{REMEMBERED, refused_until, retry_at};
 use super::drain::deadline;

@@ -1,10 +1,10 @@
-//! Commands that have somebody else do the work. `docker run`, `systemctl start` and `ssh` end with the lease, as every task
-//! does; what they started belongs to a daemon or to another host, and goes on. For an exclusive service that is a second
-//! copy, so such a command is refused unless the service says that its operator fences what it starts.
+//! Detects commands that delegate their work. `docker run`, `systemctl start` and `ssh` are killed when the lease expires, like
+//! any task, but the work that they started belongs to a daemon or another host and keeps running. For an exclusive service
+//! that means split brain, so such a command is rejected unless the service declares that the operator fences that work.
 //!
 //! The same holds for programs that configure the kernel, such as `rpc.nfsd`, and for containers that get an engine's socket.
 //!
-//! It is a net for honest mistakes: a script that hides the call behind a file of its own passes.
+//! The check only catches honest mistakes: it does not detect a call inside a separate script file.
 
 mod sockets;
 

@@ -1,5 +1,5 @@
-//! What runs a task. Each driver has a file here, which holds all that is known of its table in service files: its type, how it is
-//! read, printed and checked, and what stands behind its end. Everybody else asks [`Driver`], which answers as a [`DriverTable`].
+//! Task drivers. Each driver's file here defines its table in service files: its type, how it is parsed, printed and validated,
+//! and how its termination is enforced. Other code uses [`Driver`], which dispatches to a [`DriverTable`].
 
 pub mod container;
 pub mod exec;

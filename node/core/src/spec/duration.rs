@@ -1,4 +1,4 @@
-//! Times as people write them: `30s`, `1h30m`, `250ms`, and ranges of them: `1s..30s`. Whole numbers only.
+//! Parses and prints durations (`30s`, `1h30m`, `250ms`) and duration ranges (`1s..30s`). Only whole numbers are allowed.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! The service file's structure, the same in TOML, JSON and YAML. The tables hold what was written; [`read`] makes
-//! a [`ServiceSpec`](super::ServiceSpec) of them and [`print`] goes back, leaving out what is the default.
+//! The structure of a service file, which is the same in TOML, JSON and YAML. The tables hold the values as written; [`read`]
+//! converts them to a [`ServiceSpec`](super::ServiceSpec), and [`print`] converts back, omitting defaults.
 
 pub mod amount;
 pub mod command;

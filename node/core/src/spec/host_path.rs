@@ -1,4 +1,4 @@
-//! What a task needs on its host: a file system that is mounted late, a unit, the image of a container.
+//! A task's requirements on its host, such as a file system that is mounted late, a unit or a container image.
 
 use std::fmt;
 

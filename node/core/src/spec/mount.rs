@@ -1,5 +1,5 @@
-//! File systems that are mounted for an instance and go with it: `mounts` of a task. Agents make a task of each
-//! ([`held`](super::driver::mount)), which runs before the first one that names it.
+//! A task's `mounts`: file systems that are mounted for an instance and move with it. Agents turn each into a
+//! [`mount`](super::driver::mount) task, which starts before the first task that uses it.
 
 mod check;
 pub(super) mod file;

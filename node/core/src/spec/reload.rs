@@ -1,4 +1,4 @@
-//! How a task is told to read its configuration anew: `reload` of a service file.
+//! `reload` in a service file: how a task is asked to reload its configuration.
 
 use std::fmt;
 

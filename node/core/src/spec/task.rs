@@ -1,4 +1,4 @@
-//! A task: one thing that a driver runs on a node.
+//! A task: the unit of work that a driver runs on a node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How the instances of a service go over to another declaration.
+//! The settings for rolling a service's instances over to a new spec.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the types cannot say about a service: checked before it is replicated, and again at apply.
+//! Validates the constraints on a service that its types cannot express, before replication and again at apply.
 
 mod start;
 

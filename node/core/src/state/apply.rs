@@ -1,5 +1,5 @@
-//! `apply`: one log entry's effect on the state. Total and pure: a bad command is a refusal, never a panic,
-//! and a refused command changes nothing but time, the client's record and the audit trail.
+//! `apply`: the effect of one log entry on the state. It is total and pure: an invalid command is refused and never panics. A
+//! refused command changes only the time, the client's record and the audit trail.
 
 mod certificates;
 pub use certificates::{LONGEST_USER_LIFE, NODE_CERTIFICATE_LIFE};

@@ -1,4 +1,4 @@
-//! Answers to retried writes: each client's last one.
+//! Stores the reply to each client's last write, so that retries are idempotent.
 
 use imbl::OrdMap;
 

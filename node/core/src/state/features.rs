@@ -1,17 +1,17 @@
-//! Feature levels: what agents of one version know that older ones don't.
+//! Feature levels: gate the behaviour that agents of older versions do not support.
 //!
-//! An entry of the log must do the same on every replica, whichever version applies it, also when an old log is read
-//! again. So a new rule holds only from the entry on that raises the *level in force* ([`State::features`]), which the
-//! leader proposes once every node's agent speaks that level. From then on no older agent can join.
+//! A log entry must have the same effect on every replica and in every version, including when an old log is replayed. A new
+//! rule therefore applies only from the entry that raises the *active level* ([`State::features`]). The leader proposes that
+//! entry once every node's agent supports the level. After that, older agents cannot join.
 //!
-//! | level | since then |
+//! | level | adds |
 //! |---|---|
 //! | 1 | |
-//! | 2 | agents know [`Command::NoteAgent`] |
-//! | 3 | agents know [`Command::RaiseFeatures`]; the rules that name [`LEVEL_3_STRICT_APPLY`] |
-//! | 4 | what declarations say of programs, updates and ports: [`LEVEL_4_TASK_OPTIONS`] |
-//! | 5 | an update waits until hosts have looked for what it needs, and leaves alone what runs it already: [`LEVEL_5_HOST_PROBES`] |
-//! | 6 | agents know other drivers than `exec`, and plans that come late are carried out in part: [`LEVEL_6_DRIVERS`] |
+//! | 2 | [`Command::NoteAgent`] |
+//! | 3 | [`Command::RaiseFeatures`]; the rules gated by [`LEVEL_3_STRICT_APPLY`] |
+//! | 4 | service spec options for programs, updates and ports: [`LEVEL_4_TASK_OPTIONS`] |
+//! | 5 | an update waits for hosts to probe its requirements, and skips up-to-date instances: [`LEVEL_5_HOST_PROBES`] |
+//! | 6 | drivers other than `exec`; late plans are applied in part: [`LEVEL_6_DRIVERS`] |
 //! | 7 | containers may have mounts: [`LEVEL_7_CONTAINER_MOUNTS`] |
 //! | 8 | [`LEVEL_8_VIP_CHECKS`], [`LEVEL_8_SAFE_ROLLOUTS`], [`LEVEL_8_NODE_PROBLEMS`], [`LEVEL_8_CLOCK_CORRECTION`], [`LEVEL_8_KEEP_SERVICES`] |
 //! | 9 | [`LEVEL_9_VOTER_COUNT`], [`LEVEL_9_LEASE_EPOCHS`], [`LEVEL_9_BACKUPS`], [`LEVEL_9_FAILOVER_RECORDS`], [`LEVEL_9_FENCING`], [`LEVEL_9_LINK_REPORTS`] |

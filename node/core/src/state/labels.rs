@@ -1,7 +1,7 @@
-//! Labels of nodes: what a host says of itself, what operators say of it, and whom a service believes.
+//! Node labels: those that a host assigns to itself, those that operators assign, and which of them a service trusts.
 //!
-//! Members of Raft are trusted with the cluster. A worker is not: if its own word could bring it a service, root there would
-//! choose the secrets that it gets.
+//! Raft members are trusted with the whole cluster; workers are not. If a worker's self-assigned labels could attract a
+//! service, root on that worker could choose which secrets it receives.
 
 use crate::command::Role;
 use crate::id::NodeId;

@@ -1,5 +1,5 @@
-//! Secrets: names that anybody may see, and values that only members of Raft can read, with keys that are in none of
-//! this. A task that names a secret gets its value on the node that runs it.
+//! Secrets: names that are visible to everyone, and values that only Raft members can decrypt. The keys are not part of the
+//! state. A task that references a secret receives its value on the node that runs it.
 
 use imbl::OrdSet;
 

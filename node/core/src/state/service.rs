@@ -1,4 +1,4 @@
-//! Services.
+//! The table of services.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Open sessions.
+//! The table of open sessions.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

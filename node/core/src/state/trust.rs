@@ -1,5 +1,5 @@
-//! Who belongs: the CAs whose certificates are accepted, and the users that have some. What a certificate says is not
-//! read here; each is known by the log index of the entry that issued it.
+//! The trusted CAs and the users that hold certificates. Certificates are not parsed here; each is identified by the log index
+//! of the entry that issued it.
 
 use std::sync::Arc;
 

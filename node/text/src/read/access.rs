@@ -1,4 +1,4 @@
-//! The elements of lists and the members of tables, for serde. What is wrong within one learns here where it stands.
+//! serde access to list elements and table members. Adds the location to errors inside them.
 
 use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{self, DeserializeSeed};

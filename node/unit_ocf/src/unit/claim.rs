@@ -1,4 +1,5 @@
-//! Whether systemd has a unit for itself. Asked of its files, not of it: it may hang, and a failover has no time for that.
+//! Determines whether systemd itself manages a unit. Reads systemd's files instead of querying it, because systemd may hang and
+//! a failover cannot wait.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What the files of a unit say together.
+//! The merged settings of a unit's files.
 
 use std::path::PathBuf;
 

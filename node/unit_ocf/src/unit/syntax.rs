@@ -1,4 +1,4 @@
-//! The syntax of unit files, as systemd.syntax(7) has it.
+//! Parses unit files according to systemd.syntax(7).
 
 /// One setting: its section, key, value, and the line from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]

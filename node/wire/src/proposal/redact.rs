@@ -1,5 +1,5 @@
-//! Leaves the keys of sessions and CAs and the encrypted values of secrets out of a log entry, for readers outside Raft. Works on the fields' bytes, so
-//! that what a newer version added stays as it is.
+//! Removes session keys, CA keys and encrypted secret values from a log entry, for readers outside Raft. It operates on the
+//! encoded fields, so fields added by a newer version are preserved.
 
 use bytes::Bytes;
 use prost::encoding::{

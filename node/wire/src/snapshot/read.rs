@@ -1,4 +1,4 @@
-//! Records back to a state.
+//! Rebuilds a state from snapshot records.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! One record of each table, both ways.
+//! Converts one record of each table, in both directions.
 
 use std::sync::Arc;
 

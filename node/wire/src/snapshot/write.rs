@@ -1,4 +1,4 @@
-//! A state's records.
+//! Writes a state as snapshot records.
 
 use muster_core::state::{Cluster, State, features};
 use muster_proto::v1::{self, StateRecord, state_record::Record};

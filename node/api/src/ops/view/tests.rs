@@ -1,4 +1,4 @@
-//! Status over states made by `apply`, as the log would make them.
+//! Tests of the status views, on states built by applying log entries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

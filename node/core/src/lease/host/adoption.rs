@@ -1,9 +1,9 @@
-//! Which newer list of voters the host may adopt (R3).
+//! Decides when the host may adopt a newer voter list (R3).
 //!
-//! A newer membership is adopted when acks from a majority of the list *held* (both halves of a joint one) name
-//! it, and its content together with it. A voter vouches for a list by sending it: two voters that send different
-//! contents under the same id vouch for different lists, so a lying or damaged list of one voter never gets a
-//! majority, and neither does a stale one.
+//! The host adopts a newer membership, together with its contents, when acks from a majority of the list that it *currently
+//! holds* name it. A joint membership needs a majority of both voter sets. A voter vouches for a list by sending it. Voters
+//! that send different contents under the same ID vouch for different lists, so one voter's false, corrupt or stale list never
+//! reaches a majority.
 
 use std::sync::Arc;
 

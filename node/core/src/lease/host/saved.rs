@@ -1,4 +1,4 @@
-//! The host's half as plain data, for the guard's re-exec: the new binary goes on with the same lease.
+//! The host side of a lease as plain data, so that the new binary keeps the lease when the guard re-executes itself.
 
 use serde::{Deserialize, Serialize};
 

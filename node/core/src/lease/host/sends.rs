@@ -1,4 +1,4 @@
-//! When each recent heartbeat was sent: a ring by sequence number, allocated once (R1, R3).
+//! The send times of recent heartbeats: a preallocated ring buffer indexed by sequence number (R1, R3).
 
 use crate::time::HostInstant;
 

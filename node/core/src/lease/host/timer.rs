@@ -1,5 +1,4 @@
-//! When the shim's timer fires (R4): early enough even if a time daemon begins to hold its clock back right after it was
-//! armed.
+//! Computes when the shim's timer fires (R4): early enough even if a time daemon starts to slow the clock just after the timer is armed.
 
 use crate::time::HostInstant;
 

@@ -1,4 +1,4 @@
-//! Which voter acked what, and since when a majority acks (R3).
+//! Tracks each voter's acks and computes the latest send time that a majority has acknowledged (R3).
 
 use crate::id::{Epoch, MembershipId, NodeId};
 use crate::lease::membership::{MAX_VOTERS, Membership, majority_of};

@@ -1,4 +1,4 @@
-//! The words of the close round between leader and voter (R5), and a voter's report of ages.
+//! The messages that the leader and a voter exchange to close a session (R5), and a voter's age report.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a voter keeps of one open session: its age and its promise (R2d, R5, R6, R9).
+//! A voter's state for one open session: its age and its promise (R2d, R5, R6, R9).
 
 use std::time::Duration;
 

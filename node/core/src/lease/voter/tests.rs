@@ -1,4 +1,4 @@
-//! Rule by rule; the whole is tested in the simulation.
+//! Unit tests for each rule. The simulation tests the protocol as a whole.
 
 use super::*;
 use crate::id::Epoch;

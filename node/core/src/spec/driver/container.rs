@@ -1,4 +1,4 @@
-//! The driver `container`: an image that podman or Docker runs, inside the task as its host's guard sees it.
+//! The `container` driver: an image that podman or Docker runs inside a task of the host's guard.
 
 mod check;
 pub(in crate::spec) mod file;

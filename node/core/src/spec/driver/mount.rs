@@ -1,5 +1,5 @@
-//! What agents make of `mounts`: a task that holds one file system for those after it. Nobody declares it, so it is neither
-//! written to files nor sent.
+//! The internal task that agents derive from `mounts`: it holds one file system for the tasks that start after it. Users never
+//! declare it, so it is neither written to files nor sent over the wire.
 
 use super::DriverTable;
 use crate::spec::file::TaskEntry;

@@ -1,4 +1,4 @@
-//! The driver `unit`: a service unit of systemd's, run by its own file, and without systemd.
+//! The `unit` driver: runs a systemd service unit from its unit file, without systemd.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! The driver `vip`: an address that clients know a service by, and that goes where the service goes.
+//! The `vip` driver: a virtual IP that moves with its service.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Amounts as people write them: `512M` of memory, `150%` of a core.
+//! Parses and prints resource amounts: `512M` of memory, `150%` of a core.
 
 use std::fmt;
 use std::str::FromStr;

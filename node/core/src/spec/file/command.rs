@@ -1,4 +1,4 @@
-//! A command in a file: a list of words, since no shell takes it apart.
+//! A command in a service file: a list of arguments, because no shell splits it.
 
 use std::fmt;
 

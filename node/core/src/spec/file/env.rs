@@ -1,4 +1,4 @@
-//! The value of an environment variable in a file: a text, or the name of a secret.
+//! The value of an environment variable in a service file: a literal string or the name of a secret.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! From declarations back to a file's tables, leaving out what is the default.
+//! Converts service specs to the tables of a service file, omitting defaults.
 
 use super::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
 use super::{

@@ -1,4 +1,4 @@
-//! From a file's tables to declarations.
+//! Converts the tables of a service file to service specs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

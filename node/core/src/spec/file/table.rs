@@ -1,5 +1,5 @@
-//! Tables of a file whose unknown keys are refused at their place, with the nearest known key. The list of a
-//! table's keys is made here once, from its fields; files, messages and completion take it from there.
+//! Service file tables that reject an unknown key with its location and the closest known key. Each table's key list is derived
+//! here from its fields, and is shared by files, messages and completion.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! What is wrong with the mounts of a service.
+//! Validates the mounts of a service.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reads a requirement; an error names the column.
+//! Parses a requirement. Errors name the column.
 
 use std::fmt;
 use std::iter::Peekable;

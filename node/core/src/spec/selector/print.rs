@@ -1,4 +1,4 @@
-//! How a requirement is written: so that it reads as itself.
+//! Prints a requirement in a form that parses back to the same value.
 
 use std::fmt;
 

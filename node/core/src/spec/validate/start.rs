@@ -1,4 +1,4 @@
-//! What a task needs on its host, and what its end means.
+//! Validates a task's start-up requirements on its host, and the settings for its exit.
 
 use super::{SpecError, wrong};
 use crate::spec::{OnTaskFailure, Restart, TaskSpec};

@@ -1,4 +1,4 @@
-//! The audit trail: what was done, what was refused, and what agents answered without asking anybody.
+//! Writes audit records for applied and refused commands, and for calls that agents handled without proposing a command.
 
 use crate::audit::{Act, AuditOutcome, AuditRecord, RecordedCalls};
 use crate::command::{Proposal, Role};

@@ -1,4 +1,4 @@
-//! Commands about who belongs: CAs, certificates of nodes and users.
+//! Applies commands for CAs and for the certificates of nodes and users.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rollouts that need what no host has: they end before anything is stopped for them.
+//! Ends a rollout whose requirements no host meets, before any instance is stopped for it.
 
 use crate::event::Event;
 use crate::id::{NodeId, ServiceName, SlotId};

@@ -1,4 +1,4 @@
-//! Commands about nodes and the cluster as a whole.
+//! Applies commands for nodes and for cluster-wide settings.
 
 use super::{Applied, Effect, ReplyValue};
 use crate::command::{AddNode, Bootstrap, NodeChange, NodeDescription, Role};

@@ -1,4 +1,4 @@
-//! Commands about placements: R10, judged at apply.
+//! Applies placement commands and validates them against R10.
 
 mod late;
 mod reports;

@@ -1,4 +1,4 @@
-//! The way back to former declarations, and what uses none of them up.
+//! Rolls a service back to a previous spec, and changes its instance count without using up a stored version.
 
 use std::sync::Arc;
 

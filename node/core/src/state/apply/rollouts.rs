@@ -1,6 +1,6 @@
-//! What becomes of a rollout when a new instance fails, and when an operator decides.
+//! Updates a rollout when a new instance fails or an operator intervenes.
 //!
-//! Agents of different versions must agree, so nothing here happens before [`features::LEVEL_4_TASK_OPTIONS`] is in force.
+//! Agents of different versions must agree, so nothing here happens before [`features::LEVEL_4_TASK_OPTIONS`] is active.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Commands about secrets and the keys that they are encrypted with. What a value is does not matter here: outside
-//! Raft it is left out, and every replica must come to the same answer.
+//! Applies commands for secrets and their encryption keys. The result must not depend on a secret's value: replicas outside
+//! Raft do not receive it, and all replicas must reach the same result.
 
 use std::sync::Arc;
 

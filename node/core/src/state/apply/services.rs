@@ -1,4 +1,4 @@
-//! Commands about services.
+//! Applies service commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

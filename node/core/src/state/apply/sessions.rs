@@ -1,4 +1,4 @@
-//! Commands about sessions: LEASES.md R7 to R11 and R13, as judged at apply on every replica alike.
+//! Applies session commands. Every replica validates them identically against R7 to R11 and R13 of LEASES.md.
 
 use std::collections::BTreeSet;
 

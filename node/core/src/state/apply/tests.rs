@@ -1,5 +1,4 @@
-//! What single commands change, refuse and tell, at the edges of their conditions. Sequences of commands are played in
-//! `tests/core`.
+//! Tests the effects, refusals and events of single commands at their boundary conditions. Command sequences are tested in `tests/core`.
 
 mod access;
 mod awaited_hosts;

@@ -1,4 +1,4 @@
-//! Commands about join tokens.
+//! Applies join token commands.
 
 use super::{Applied, Effect};
 use crate::command::TokenGrant;

@@ -1,4 +1,4 @@
-//! Single fields that scripts and `musterctl wait` go by.
+//! Tests of the fields on which scripts and `musterctl wait` depend.
 
 use muster_core::spec::Restart;
 use muster_core::state::slot::Placement;

@@ -1,4 +1,4 @@
-//! Lists of a large cluster come in pages.
+//! Tests of the pagination of lists in a large cluster.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! What the types can't say about a container.
+//! Validates the constraints on a container that its types cannot express.
 
 use super::{ContainerSpec, PublishedPort};
 use crate::spec::driver::exec::{MAX_EXEC_BYTES, STOP_SIGNALS};

@@ -1,4 +1,4 @@
-//! A port of the host that leads to one of a container.
+//! Maps a host port to a container port.
 
 use std::fmt;
 use std::net::IpAddr;

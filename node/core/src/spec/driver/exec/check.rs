@@ -1,4 +1,4 @@
-//! What the types can't say about a process.
+//! Validates the constraints on a process that its types cannot express.
 
 use std::time::Duration;
 

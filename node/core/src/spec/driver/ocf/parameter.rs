@@ -1,4 +1,4 @@
-//! What a parameter of a resource agent may be in a file. The agent gets a text in any case.
+//! The values that a resource agent's parameter may have in a service file. The agent always receives a string.
 
 use std::fmt;
 

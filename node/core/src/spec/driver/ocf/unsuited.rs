@@ -1,5 +1,5 @@
-//! Agents that are not for Muster: what they do it does itself, or only Pacemaker can make use of it, or it is not the agent that
-//! does the work.
+//! Resource agents that are unsuitable for Muster: they duplicate one of its features, are useful only to Pacemaker, or
+//! delegate their work.
 
 const ADDRESS: (&str, &str) =
     ("Muster manages virtual IPs itself and releases them when the lease expires", "use [service.task.vip]");

@@ -1,5 +1,5 @@
-//! Plans that come late: the state is no longer the one from which they were made. What changed meanwhile is planned anew; the
-//! rest is carried out, as if it had come before the change. Why that breaks no promise: decision 36.
+//! Handles late plans, which were computed from an earlier state. Steps affected by the intervening changes are skipped and
+//! replanned; the rest are applied as if they had preceded those changes. Decision 36 explains why this is safe.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What guards and agents report of placements.
+//! Applies the reports of guards and agents on placements.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who may join and who is believed: tokens, CAs, and how long certificates live.
+//! Tests of admission and trust: tokens, CAs and certificate lifetimes.
 
 use super::*;
 use crate::command::{AuthorityKey, NewAuthority};

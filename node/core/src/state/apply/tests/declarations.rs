@@ -1,4 +1,4 @@
-//! Declarations of services.
+//! Tests of applying service specs.
 
 use super::*;
 use crate::state::apply::{Declared, MAX_SERVICES};

@@ -1,4 +1,4 @@
-//! Which services can move away from their data.
+//! Tests of which services can move away from their data.
 
 use super::*;
 use crate::problem::local_data::LocalData;

@@ -1,4 +1,4 @@
-//! Nodes, the membership, and what holds for the cluster as a whole.
+//! Tests of nodes, the membership and cluster-wide settings.
 
 use super::*;
 use crate::command::{NodeChange, SealedValue, SecretWrite};

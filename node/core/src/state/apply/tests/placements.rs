@@ -1,4 +1,4 @@
-//! R10 of LEASES.md at its edges: what a plan's steps do, and which of them are refused.
+//! Tests the boundary conditions of R10 of LEASES.md: the effects of a plan's steps, and which steps are refused.
 
 use super::*;
 use crate::command::NodeChange;

@@ -1,4 +1,4 @@
-//! What guards and agents report.
+//! Tests of the reports of guards and agents.
 
 use super::*;
 use crate::command::Observation;

@@ -1,4 +1,4 @@
-//! The way back to former declarations.
+//! Tests of rollbacks to previous specs.
 
 use super::*;
 use crate::state::service::KEPT_DECLARATIONS;

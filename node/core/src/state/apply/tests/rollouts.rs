@@ -1,4 +1,4 @@
-//! What a new declaration leaves alone, and what ends a rollout.
+//! Tests which instances a new spec leaves running, and which conditions end a rollout.
 
 use super::*;
 use crate::command::{Observation, RolloutDecision};

@@ -1,4 +1,4 @@
-//! Secrets and their keys, beside what `tests/core/secrets.rs` plays.
+//! Tests of secrets and their keys, in addition to those in `tests/core/secrets.rs`.
 
 use super::*;
 use crate::command::{PutSecret, SealedValue, SecretWrite};

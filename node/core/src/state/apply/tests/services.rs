@@ -1,4 +1,4 @@
-//! What operators do to services.
+//! Tests of operator commands on services.
 
 use super::*;
 use crate::state::apply::MAX_COUNT;

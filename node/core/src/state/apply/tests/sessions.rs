@@ -1,4 +1,4 @@
-//! R7 to R9, R11 and R13 of LEASES.md, as judged at apply. Forged commands are played in `tests/core/forged.rs`.
+//! Tests R7 to R9, R11 and R13 of LEASES.md as validated at apply. Forged commands are tested in `tests/core/forged.rs`.
 
 use super::*;
 use crate::command::CloseSession;

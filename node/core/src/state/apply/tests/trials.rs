@@ -1,4 +1,4 @@
-//! What a new instance of a rollout has to show before it counts, and what is known of the declaration that it runs.
+//! Tests when a rollout's new instance counts as successful, and what is recorded about the spec that it runs.
 
 use super::*;
 use crate::command::Observation;

@@ -1,4 +1,4 @@
-//! Turns the guard's record of an attempt into the result that the cluster is told.
+//! Converts the guard's record of an attempt to the result that is reported to the cluster.
 
 use muster_core::command::StopCause;
 use muster_core::id::{NodeName, TaskName};

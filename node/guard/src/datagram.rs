@@ -1,14 +1,14 @@
-//! The UDP datagrams between guards and voters (LEASES.md R1, R2): how `muster_core::lease`'s messages look
-//! as bytes.
+//! The wire format of the UDP datagrams between guards and voters (LEASES.md R1, R2). The messages are defined in `muster_core::lease`.
 //!
 //! ```text
 //! magic "Mu" · version · kind · cluster (16) · incarnation (8) · session (8) · body · tag (16)
 //! ```
-//! Numbers are big-endian. The tag is the first 16 bytes of BLAKE3, keyed with the session's key, over a
-//! direction byte and everything before the tag: a datagram can't be turned around and sent back.
-//! A receiver finds the key by [`Header::read`] and then opens the datagram; what does not verify is never
-//! answered, and what a guard sends is as long as a plain answer to it, so a forger gets nothing amplified: only the
-//! voter list makes an ack longer, and that goes to a heartbeat that verifies and is new. Nothing is allocated, unless an ack carries a voter list.
+//! Numbers are big-endian. The tag is the first 16 bytes of a keyed BLAKE3 hash, with the session key, of a direction byte and
+//! everything before the tag. The direction byte prevents a datagram from being reflected to its sender.
+//!
+//! A receiver calls [`Header::read`] to find the key, and then authenticates the datagram. To prevent traffic amplification, an
+//! unauthenticated datagram is never answered, and a guard's datagrams are padded to the size of the plain response. Only a voter
+//! list makes an ack longer, and it is sent only for a new, authenticated heartbeat. Nothing but a voter list needs an allocation.
 
 mod bytes;
 mod rejection;
@@ -22,7 +22,7 @@ pub use self::rejection::{Rejection, Rejections};
 use crate::key::SessionKey;
 use bytes::{Reader, Writer};
 
-/// The largest datagram, in bytes: below every usual MTU.
+/// The maximum size of a datagram, in bytes. It is below all common MTUs.
 pub const DATAGRAM_BYTES_MAX: usize = 1200;
 /// A buffer for one datagram.
 pub type Buffer = [u8; DATAGRAM_BYTES_MAX];
@@ -31,32 +31,32 @@ const MAGIC: [u8; 2] = *b"Mu";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 2 + 1 + 1 + 16 + 8 + 8;
 const TAG_BYTES: usize = 16;
-/// An ack without a list: node, voter, boot, number, version of the list and two flags. A heartbeat is filled up to it.
+/// The size of an ack without a voter list: node, voter, boot, seq, list version and two flags. Heartbeats are padded to this size.
 const ACK_BYTES: usize = HEADER_BYTES + 8 + 8 + 8 + 8 + 16 + 1 + 1 + TAG_BYTES;
-/// The lease terms at the end of an ack (R15). A heartbeat that can be answered with terms is longer by as much.
+/// The size of the lease terms at the end of an ack (R15). A heartbeat that can be answered with terms is padded by this much more.
 const TERMS_BYTES: usize = 8 + 4 * 4;
-/// `Closed`: node and voter. A `Fenced` is filled up to it.
+/// The size of `Closed`: node and voter. `Fenced` is padded to this size.
 const CLOSED_BYTES: usize = HEADER_BYTES + 8 + 8 + TAG_BYTES;
 
-/// What a guard sends.
+/// A datagram from a guard to a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FromGuard {
-    /// The host lives.
+    /// The host is alive and asks for a lease renewal.
     Heartbeat(Heartbeat),
-    /// Nothing exclusive is left of the session.
+    /// No exclusive task of the session remains.
     Fenced(Fenced),
 }
 
-/// What every datagram begins with.
+/// The header of every datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What follows.
+    /// The message type.
     pub kind: Kind,
     /// The cluster.
     pub cluster: ClusterId,
     /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The session, which names the key.
+    /// The session, which identifies the key.
     pub session: SessionId,
 }
 
@@ -85,7 +85,7 @@ impl Kind {
         })
     }
 
-    /// Whether guards send it to voters, rather than the other way.
+    /// Whether this kind is sent from a guard to a voter.
     #[must_use]
     pub const fn goes_to_voters(self) -> bool {
         self.direction() == 1
@@ -100,34 +100,34 @@ impl Kind {
     }
 }
 
-/// Why a datagram is ignored.
+/// The reason why a datagram is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
-    /// Not one of Muster's.
+    /// It is not a Muster datagram.
     #[error("not a Muster datagram")]
     Foreign,
-    /// Of another version.
+    /// Its format version is not supported.
     #[error("a datagram of unsupported version {0}")]
     Version(u8),
-    /// Of a kind that this build doesn't know.
+    /// Its kind is unknown to this build.
     #[error("a datagram of unknown kind {0}")]
     Kind(u8),
-    /// Of a kind that goes the other way.
+    /// Its kind is not valid in this direction.
     #[error("a datagram of kind {0}, which is not valid in this direction")]
     Direction(u8),
-    /// Too short, too long, or with content that is out of range.
+    /// It is too short or too long, or a value is out of range.
     #[error("a malformed datagram")]
     Malformed,
-    /// The tag does not fit the key.
+    /// Its authentication tag is invalid for the key.
     #[error("a datagram with an invalid authentication tag")]
     Tag,
 }
 
 impl Header {
-    /// Reads the header alone, unverified: it tells which key to try.
+    /// Parses the header without authenticating it, so that the receiver can look up the key.
     ///
     /// # Errors
-    /// [`DatagramError`], found without any cryptography.
+    /// Any [`DatagramError`] that can be detected without the key.
     pub fn read(datagram: &[u8]) -> Result<Self, DatagramError> {
         if datagram.len() < HEADER_BYTES + TAG_BYTES || datagram[..2] != MAGIC {
             return Err(DatagramError::Foreign);
@@ -153,7 +153,7 @@ impl Header {
     }
 }
 
-/// Writes what a guard sends into `buffer`; the result is its length in bytes.
+/// Encodes a guard's message into `buffer`, and returns its length in bytes.
 pub fn encode_from_guard(message: &FromGuard, key: &SessionKey, buffer: &mut Buffer) -> usize {
     match message {
         FromGuard::Heartbeat(heartbeat) => seal(Kind::Heartbeat, &heartbeat.tenure, key, buffer, |writer| {
@@ -169,8 +169,8 @@ pub fn encode_from_guard(message: &FromGuard, key: &SessionKey, buffer: &mut Buf
     }
 }
 
-/// Writes what a voter answers into `buffer`; the result is its length in bytes. A voter list that would not
-/// fit is sent with fewer addresses a voter, at least one.
+/// Encodes a voter's response into `buffer`, and returns its length in bytes. If the voter list does not fit, it is sent with fewer
+/// addresses per voter, but at least one.
 pub fn encode_answer(answer: &Answer, key: &SessionKey, buffer: &mut Buffer) -> usize {
     match answer {
         Answer::Ack(ack) => seal(Kind::Ack, &ack.tenure, key, buffer, |writer| {
@@ -193,10 +193,10 @@ pub fn encode_answer(answer: &Answer, key: &SessionKey, buffer: &mut Buffer) -> 
     }
 }
 
-/// Verifies and reads what a guard sent.
+/// Authenticates and decodes a guard's message.
 ///
 /// # Errors
-/// [`DatagramError`]; nothing of a refused datagram may be used, and it is not answered.
+/// [`DatagramError`]. A rejected datagram must not be used or answered.
 pub fn open_from_guard(datagram: &[u8], key: &SessionKey) -> Result<FromGuard, DatagramError> {
     let (header, mut reader) = verify(datagram, key)?;
     let tenure = header.tenure(NodeId(reader.u64()?));
@@ -213,10 +213,10 @@ pub fn open_from_guard(datagram: &[u8], key: &SessionKey) -> Result<FromGuard, D
     }
 }
 
-/// Verifies and reads what a voter answered.
+/// Authenticates and decodes a voter's response.
 ///
 /// # Errors
-/// [`DatagramError`]; nothing of a refused datagram may be used.
+/// [`DatagramError`]. A rejected datagram must not be used.
 pub fn open_answer(datagram: &[u8], key: &SessionKey) -> Result<Answer, DatagramError> {
     let (header, mut reader) = verify(datagram, key)?;
     let tenure = header.tenure(NodeId(reader.u64()?));
@@ -237,8 +237,8 @@ pub fn open_answer(datagram: &[u8], key: &SessionKey) -> Result<Answer, Datagram
     }
 }
 
-/// Reads an answer `Closed` without verifying it, for a successor of a crashed guard, which has no key. The most
-/// that a forger gains is that `Fenced` is no longer sent, and the session is closed by its age instead.
+/// Decodes a `Closed` response without authenticating it, for the successor of a crashed guard, which has no key. A forged response
+/// can only stop the sending of `Fenced`; the session is then closed when it expires (R7).
 #[must_use]
 pub fn read_closed_unverified(datagram: &[u8]) -> Option<SessionIdentity> {
     let header = Header::read(datagram).ok().filter(|header| header.kind == Kind::Closed)?;
@@ -267,12 +267,12 @@ fn seal(
     length + TAG_BYTES
 }
 
-/// Bytes behind the fields that this build knows are allowed: a later one may add some.
+/// Checks the tag and returns a reader for the body. Trailing bytes are allowed, because a later version may add fields.
 fn verify<'a>(datagram: &'a [u8], key: &SessionKey) -> Result<(Header, Reader<'a>), DatagramError> {
     let header = Header::read(datagram)?;
     let (content, received) = datagram.split_at(datagram.len() - TAG_BYTES);
     let expected = tag(header.kind, content, key);
-    // No early end: how long it takes must not tell how many bytes were right.
+    // Compare in constant time, so that the timing does not reveal how many bytes matched.
     if expected.iter().zip(received).fold(0, |differs, (a, b)| differs | (a ^ b)) != 0 {
         return Err(DatagramError::Tag);
     }

@@ -1,4 +1,4 @@
-//! System calls without a safe wrapper for whoever holds a file system for others.
+//! Safe wrappers for the system calls that the holder of a mounted file system needs.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,20 +11,20 @@ use nix::sys::signal::Signal;
 
 use crate::kernel;
 
-/// Tells a holder that its time is over. Nobody sends it for anything else that a task may run.
+/// The release signal, which tells a holder to shut down its file system. It has no other use in a task.
 pub const LET_GO: Signal = Signal::SIGPWR;
 
-/// `XFS_IOC_GOINGDOWN`, which ext4 and others know as well.
+/// `XFS_IOC_GOINGDOWN`, which ext4 and other file systems also support.
 const SHUT_DOWN: libc::Ioctl = libc::_IOR::<u32>(0x58, 125);
-/// Not even the journal is written out.
+/// `XFS_FSOP_GOING_FLAGS_NOLOGFLUSH`: do not flush even the journal.
 const AT_ONCE: u32 = 2;
 
-/// Shuts a file system down: it accepts no more writes and drops unwritten file data. `root`: something in it.
+/// Shuts a file system down: it accepts no more writes and drops unwritten file data. `root` is any open file or directory in it.
 ///
 /// Blocks that are dirty in the cache of the block device are still written, so the caller must flush the device next.
 ///
 /// # Errors
-/// When its type does not know that.
+/// If the file system does not support the shutdown.
 pub fn shut_down(root: impl AsFd) -> io::Result<()> {
     let how = AT_ONCE;
     // SAFETY: the kernel reads one integer, which outlives the call.
@@ -32,25 +32,25 @@ pub fn shut_down(root: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes out all that a file system has in memory.
+/// Flushes a file system's cached data to disk (`syncfs`).
 ///
 /// # Errors
-/// When some of it can't be written.
+/// If any of the data cannot be written.
 pub fn write_out(root: impl AsFd) -> io::Result<()> {
     // SAFETY: takes no pointers.
     Errno::result(unsafe { libc::syncfs(root.as_fd().as_raw_fd()) })?;
     Ok(())
 }
 
-/// Opens a block device that nobody else uses: while it is mounted, in whatever namespace, the kernel refuses with `EBUSY`.
+/// Opens a block device exclusively.
 ///
 /// # Errors
-/// As for any file.
+/// `EBUSY` if the device is in use, for example mounted in any namespace; otherwise the errors of `open`.
 pub fn open_unused(device: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(device)
 }
 
-/// Keeps this process in memory, so that it works while disks don't answer.
+/// Locks this process in memory, so that it keeps working while disks are unresponsive.
 pub fn stay_in_memory() {
     kernel::lock_memory();
 }

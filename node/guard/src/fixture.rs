@@ -1,4 +1,4 @@
-//! Processes for unit tests that kill, reap, or change what belongs to a whole process.
+//! Helpers for unit tests that kill or reap processes, or change process-wide state.
 
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,10 +13,10 @@ use crate::launch::{Isolation, Launch, Ordinary};
 use crate::protocol::TaskSpec;
 use crate::report::report;
 
-/// A user and a group without an entry.
+/// A UID and GID with no entry in the user database.
 pub(crate) const STRANGER: u32 = 54_321;
 
-/// Runs a test in a process of its own, which has no files or children of the tests beside it.
+/// Runs a test in a separate process, which shares no descriptors or children with concurrent tests.
 pub(crate) fn apart(test: impl FnOnce()) {
     forked(0, || {
         kernel::close_from(3, false);
@@ -24,7 +24,7 @@ pub(crate) fn apart(test: impl FnOnce()) {
     });
 }
 
-/// The same for one that needs root, with the right to make namespaces.
+/// Like [`apart`], for a test that needs root and permission to create namespaces. Skips the test otherwise.
 pub(crate) fn as_root(test: impl FnOnce()) {
     apart(|| {
         if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).is_ok() {
@@ -35,9 +35,9 @@ pub(crate) fn as_root(test: impl FnOnce()) {
     });
 }
 
-/// Goes on as the first process of new namespaces, as an init does. Only within [`as_root`].
+/// Runs a test as PID 1 of new PID and mount namespaces, like an init. Must be called inside [`as_root`].
 pub(crate) fn as_init(test: impl FnOnce()) {
-    // Whatever the code under test does, no mount reaches the host.
+    // Keep the test's mounts from propagating to the host.
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
     forked(libc::CLONE_NEWPID | libc::CLONE_NEWNS, test);
@@ -46,7 +46,7 @@ pub(crate) fn as_init(test: impl FnOnce()) {
 fn forked(namespaces: i32, test: impl FnOnce()) {
     let Fork::Parent(pid) = kernel::fork(namespaces).unwrap() else {
         let Err(panic) = catch_unwind(AssertUnwindSafe(test)) else { kernel::exit_now(0) };
-        // What the harness has captured ends with this process.
+        // Output captured by the test harness is lost when this process exits, so print the message directly.
         let why = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
         report!("{}", why.unwrap_or_default());
         kernel::exit_now(1);
@@ -62,7 +62,7 @@ pub(crate) fn become_stranger() {
     nix::unistd::setuid(Uid::from_raw(STRANGER)).unwrap();
 }
 
-/// A process in that group, or in one of its own, that does nothing until it is killed.
+/// Forks a process that sleeps until it is killed. It joins process group `group`, or gets its own if that is 0.
 pub(crate) fn idle(group: i32) -> Pid {
     let parent = nix::unistd::getpid();
     let Fork::Parent(pid) = kernel::fork(0).unwrap() else {
@@ -76,12 +76,12 @@ pub(crate) fn idle(group: i32) -> Pid {
     pid
 }
 
-/// Ample for what comes at once.
+/// A generous timeout for an event that should happen immediately.
 pub(crate) const SOON_MS: i32 = 10_000;
-/// Long enough for a process that was killed.
+/// Long enough for a killed process to exit.
 pub(crate) const A_MOMENT_MS: i32 = 20;
 
-/// Of a child that is not reaped.
+/// Whether an unreaped child exits within `ms` milliseconds.
 pub(crate) fn ends_within(pid: Pid, ms: i32) -> bool {
     kernel::wait_readable(kernel::pidfd_open(pid).unwrap().as_fd(), ms).unwrap()
 }
@@ -107,7 +107,7 @@ pub(crate) fn write_program(path: &std::path::Path, text: &str, mode: u32) {
     std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
 }
 
-/// The first figure of that name in a file of /proc.
+/// Returns the first number after `name` in the text of a `/proc` file.
 pub(crate) fn kilobytes(text: &str, name: &str) -> u64 {
     text.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
 }

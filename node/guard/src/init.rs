@@ -1,9 +1,32 @@
-//! The first process of a task: PID 1 of its namespace, always Muster's own code (LEASES.md R4).
+//! A task's init: PID 1 of the task's PID namespace. It is always Muster's code, never the user's command (LEASES.md R4).
 //!
-//! It keeps the guard's user and priority, starts the command, reaps, forwards signals, and has health checks run inside
-//! the namespaces. When the command ends, or the deadline comes, it kills everything that is left. It dies with the shim,
-//! and the kernel then kills the rest of the namespace. While the task runs it waits for nothing but its descriptors: no
-//! disk, and no lock that a fork takes.
+//! The process tree is guard → shim → init → command. The init keeps the guard's user and priority. It starts the command, reaps
+//! children and forwards signals. Two helper processes, [`log`] and [`checks`], write the task's log and run its health checks.
+//! When the command exits, the init kills the task's remaining processes, except during a graceful stop ([`stopping`]).
+//!
+//! # Lease expiry
+//!
+//! An exclusive task must be dead before the host's lease expires, because the cluster may then start it on another host. Killing
+//! therefore starts no later than the kill budget (K) before expiry. The shim holds a kernel timer for that purpose. At each lease
+//! renewal, the guard postpones the timer and writes its value to the *timer page*, which it shares with the init. If the renewals
+//! stop, the first of these mechanisms to act kills the task:
+//!
+//! 1. The guard, if it is running, marks the timer page as expired and sends [`ToInit::KillNow`]. It sends SIGKILL to an init that
+//!    has not exited 5 ms later.
+//! 2. The init wakes on its own [`Alarm`] 5 ms before the shim's timer and reads the page again. If the time has not been
+//!    postponed, it sends SIGKILL to every other process in the PID namespace, and only then reports [`FromInit::Lapsed`].
+//! 3. The shim's timer expires, and the kernel sends SIGKILL to the shim. The init dies with its parent (`PR_SET_PDEATHSIG`), and
+//!    the kernel kills a PID namespace when its PID 1 exits. The same chain runs if the guard crashes.
+//! 4. The health check process, if the task has one, kills the task 5 ms after the shim's timer. This covers the case in which the
+//!    kernel is throttling the real-time guard, shim and init ([`backstop`]).
+//!
+//! Mechanisms 2 to 4 work even if the guard hangs. The init acts before the kernel timer because the chain of exits in 3 can block
+//! on locks that other processes hold. No mechanism sends the stop signal or allows a grace period. A command with a release signal
+//! has no PID namespace, and receives that signal before SIGKILL ([`Init::let_go`]). Once all exclusive tasks have exited and their
+//! clean-up has succeeded, the guard sends Fenced to the voters.
+//!
+//! To meet its deadline, the init blocks only in `poll` while the task runs. It leaves disk I/O and routine forks, which take
+//! contended locks, to its helpers.
 
 mod alarm;
 mod backstop;
@@ -51,15 +74,15 @@ use stopping::Ended;
 
 const WIRE_FD: i32 = 3;
 const LIFE_FD: i32 = 4;
-/// Without a namespace the rest of a task is found one by one, and it may take more than one try.
+/// The interval between kill attempts. Without a PID namespace, processes are found and killed individually, which may take several passes.
 const KILL_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
-/// The init's whole life. `file` holds the [`Launch`], `who` is the guard's user and group, `life` hangs up when
-/// the shim dies.
+/// Runs the init and exits. `file` contains the [`Launch`], `wire` is the socket to the guard, `who` is the guard's user and group,
+/// and `life` is a socket that hangs up when the shim dies.
 pub(crate) fn run(file: BorrowedFd<'_>, wire: BorrowedFd<'_>, who: (Uid, Gid), life: BorrowedFd<'_>) -> ! {
     let code = match Init::begin(file, wire, who, life) {
         Ok(mut init) => init.live(),
-        // Without its wires there is nobody to tell; the guard sees them hang up.
+        // Set-up failed, so there may be no socket on which to report the error. The guard sees the hang-up.
         Err(_) => 1,
     };
     kernel::exit_now(code);
@@ -71,34 +94,34 @@ struct Init {
     life: OwnedFd,
     signals: SignalFd,
     alarm: Alarm,
-    /// `None` where the guard that started this init knows none.
+    /// The timer page, which holds the kill deadline. `None` until the guard sends it: older guards and shims without a timer have none.
     timer: Option<TimerView>,
     main: Option<Pid>,
-    /// Until its exec: says why it failed, or hangs up.
+    /// A pipe from the command's process, open until its exec. It delivers the error if the start fails, and EOF otherwise.
     starting: Option<OwnedFd>,
-    /// How the main process ended, while others of an orderly stop do or its last output is written.
+    /// Set once the main process has exited. The init may still wait for the other processes in a graceful stop, and for the log.
     ended: Option<Ended>,
-    /// An orderly stop goes on.
+    /// Whether a graceful stop is in progress.
     stopping: bool,
-    /// What was left when the time of an orderly stop was over, or the program was done: see [`FromInit::Exited`].
+    /// The programs that still ran when the grace period expired or the command exited with status 0; see [`FromInit::Exited`].
     killed: Option<String>,
-    /// Whether /proc shows the task's processes by the ids that they have here.
+    /// Whether `/proc` belongs to the task's PID namespace.
     has_own_proc: bool,
     output: Option<Output>,
     checks: Checks,
 }
 
-/// Why the task is over.
+/// The reason for leaving the event loop.
 enum End {
     /// The command could not be started.
     Failed(Failure),
-    /// The main process ended.
+    /// The main process exited.
     Exited(ExitHow),
-    /// The guard wants it dead at once.
+    /// The guard ordered an immediate kill, or the init could not read the timer page or the result of the exec.
     Killed,
-    /// The deadline came.
+    /// The kill deadline passed: the lease was not renewed in time, or the guard gave it up.
     Lapsed,
-    /// The guard or the shim is gone.
+    /// The guard or the shim has exited, or the event loop failed.
     Abandoned,
 }
 
@@ -109,8 +132,8 @@ impl Init {
         (uid, gid): (Uid, Gid),
         life: BorrowedFd<'_>,
     ) -> std::io::Result<Self> {
-        // First of all: in a new PID namespace the parent can't be asked for, but the shim's end of `life`
-        // has hung up if it died before this took effect.
+        // Set the parent-death signal first. `getppid` cannot detect an earlier death of the shim from inside a new PID namespace,
+        // so `life` is checked for a hang-up below.
         kernel::die_with_parent(None)?;
         let launch = Launch::from_file(file.try_clone_to_owned()?)?;
         kernel::place_fd(wire, WIRE_FD)?;
@@ -156,6 +179,7 @@ impl Init {
         })
     }
 
+    /// Sets up the namespaces, runs the task, reaps its processes and reports the result to the guard. Returns the init's exit status.
     fn live(&mut self) -> i32 {
         let mounts_of = self.launch.mounts_of;
         let taken = mounts_of.map_or(Ok(()), |pid| namespace::take_mounts_of(pid, self.launch.isolation));
@@ -194,6 +218,7 @@ impl Init {
         0
     }
 
+    /// Runs the event loop, then sends SIGKILL to all remaining processes of the task, whatever ended the loop.
     fn run_to_the_end(&mut self) -> End {
         let end = loop {
             match self.turn() {
@@ -203,18 +228,19 @@ impl Init {
             }
         };
         self.let_go();
-        // Before anything is told: to tell takes time, and the rest is nobody's any more.
+        // Kill before reporting to the guard: a report takes time, and the remaining processes may no longer run.
         while !self.signal_all(Some(Signal::SIGKILL)) {
             std::thread::sleep(KILL_AGAIN_AFTER);
         }
         end
     }
 
-    /// A message that can't be sent means that the guard is gone, and this process in a moment.
+    /// Sends a message to the guard. Errors are ignored: if the guard has exited, this process is about to be killed.
     fn tell(&self, message: &FromInit) {
         let _guard_gone = link::send_json(self.wire.as_fd(), message);
     }
 
+    /// Waits for the guard's permission to start the command. Returns `None` if the command must not be started.
     fn wait_for_go(&mut self) -> Option<()> {
         loop {
             match link::receive(&self.wire, true) {
@@ -235,8 +261,11 @@ impl Init {
         }
     }
 
-    /// Without a page the message says that the moment on the known one came nearer: it is looked at in every turn.
-    /// `None` when there is no page then: without one nothing is started.
+    /// Handles [`ToInit::Deadline`]: maps the timer page if one is attached, and notifies the health check process. A message
+    /// without a page means that the deadline has moved earlier; it only wakes the event loop, which reads the page in every
+    /// iteration.
+    ///
+    /// Returns `None` if no page is mapped afterwards. The task must not run then, because the init cannot enforce its deadline.
     fn take_timer(&mut self, message: &Received) -> Option<()> {
         if let Some(file) = message.fds.first() {
             self.timer = TimerView::map(file).ok();
@@ -245,8 +274,8 @@ impl Init {
         self.timer.as_ref().map(drop)
     }
 
-    /// Forks the command, and before it the processes for its log and its checks. From then on a fork only replaces one of
-    /// these that was killed, or serves checks that were not announced.
+    /// Forks the log and health check processes, then the command. After this, the init forks only to replace a helper that was
+    /// killed, or to serve checks that the task's spec did not announce.
     fn start_main(&mut self) -> Result<(), Failure> {
         let failed = |step: &'static str| move |errno| Failure { step: step.to_owned(), errno };
         let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(failed("create a pipe"));
@@ -266,7 +295,7 @@ impl Init {
         }
         let (failure, failing) = pipe()?;
         if self.lease_is_over() {
-            // The forks above may have waited long.
+            // The forks above may have blocked until after the deadline.
             return Err(failed("start before the lease deadline")(Errno::ETIME));
         }
         let command = Command {
@@ -282,12 +311,12 @@ impl Init {
         Ok(())
     }
 
-    /// The command was executed, or says why not.
+    /// Reads the result of the command's exec. Returns `None` if it succeeded.
     fn note_exec(&mut self) -> Option<End> {
         let mut message = [0; child::FAILURE_BYTES_MAX];
         let failed = |step: &str, errno| Some(End::Failed(Failure { step: step.to_owned(), errno }));
         match nix::unistd::read(self.starting.take()?, &mut message) {
-            // Nobody knows whether it was executed.
+            // It is unknown whether the command is running, so kill it.
             Err(_) => return Some(End::Killed),
             Ok(count) => {
                 if let Some((errno, step)) = message[..count].split_first_chunk::<4>() {
@@ -299,18 +328,21 @@ impl Init {
         self.tell(&FromInit::Started);
         memory::give_back_program();
         kernel::lock_memory();
-        // What kills is in memory from now on, wherever its file lies.
+        // A dry run pages in the kill code, which then stays locked in memory: killing must not depend on the disk that holds the binary.
         self.signal_all(None);
         None
     }
 
-    /// Waits for the next thing to happen and does it; the result is why the task is over.
+    /// Runs one iteration of the event loop. Returns the reason if the task has ended or must be killed.
+    ///
+    /// The kill deadline is checked after every wake-up, before any other event. A renewal does not wake the init: the alarm fires
+    /// at the old deadline, the timer page shows a later one, and the next iteration sets the alarm again.
     fn turn(&mut self) -> nix::Result<Option<End>> {
         self.alarm.set(self.next_look_ns())?;
         let signals = self.signals.as_fd().as_raw_fd();
         let starting = self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd);
         let log = self.output.as_ref().map_or(-1, Output::last_words_fd);
-        // The exec's pipe behind the signals: whoever has ended has closed it before.
+        // Poll the exec pipe after the signals: a process closes it before exiting, so an exit is never seen before the exec's result.
         let (wire, life, checks) = (self.wire.as_raw_fd(), self.life.as_raw_fd(), self.checks.wire_fd());
         let fds = [signals, wire, life, starting, checks, log, self.alarm.fd()];
         let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
@@ -340,7 +372,7 @@ impl Init {
         Ok(self.exited())
     }
 
-    /// When something is due, by `CLOCK_BOOTTIME`.
+    /// Returns the next wake-up time on `CLOCK_BOOTTIME`: the kill deadline, or an earlier timeout.
     fn next_look_ns(&self) -> Option<u64> {
         let due_ns = [
             self.checks.due_ns(),
@@ -351,26 +383,28 @@ impl Init {
         due_ns.into_iter().flatten().min()
     }
 
+    /// Whether the kill deadline on the timer page has passed. Always false for a task that is not bound to the lease.
     fn lease_is_over(&self) -> bool {
         let kill_at_ns = self.timer.as_ref().and_then(TimerView::init_kills_at_ns);
         kill_at_ns.is_some_and(|kill_at_ns| kill_at_ns <= clock::now().boottime_ns)
     }
 
+    /// Handles one message from the guard. Returns the reason if the task must be killed immediately.
     fn obey(&mut self) -> nix::Result<Option<End>> {
         let Some(message) = link::receive(&self.wire, false)? else { return Ok(Some(End::Abandoned)) };
         match message.parse() {
-            // Before the exec it would end the command instead of telling it something.
+            // Before the exec the command has no signal handlers, so a signal would terminate it.
             Some(ToInit::Signal { .. } | ToInit::Stop { .. } | ToInit::SignalAll { .. })
                 if self.starting.is_some() => {}
             Some(ToInit::Signal { signal }) => {
                 if let (Some(main), Ok(signal)) = (self.main, Signal::try_from(signal)) {
-                    // It may have ended just now; its end is reported by itself.
+                    // The process may have just exited; `reap` reports that.
                     let _ended = kill(main, signal);
                 }
             }
             Some(ToInit::Stop { signal, whom }) => self.stop(signal, whom),
             Some(ToInit::SignalAll { signal }) => self.signal_everybody(signal),
-            // The agent notices when it can't be passed on: nobody connects.
+            // If forwarding fails, the agent notices that nothing connects to its socket.
             Some(run @ ToInit::Run { .. }) => drop(self.checks.tell(&self.launch, &run)),
             Some(ToInit::Kill) => {
                 if self.stopping {
@@ -402,19 +436,19 @@ impl Init {
             }
         }
         if has_done_well && !self.stopping {
-            // A program that went to the background looks like one that is done, but for this.
+            // A program that daemonized also exits with status 0. Only the processes that it leaves behind reveal the difference.
             self.killed = self.left_over();
         }
         self.conclude();
         Ok(())
     }
 
-    /// Sends a signal to everything else in the namespace; without one it only tries the way. One function for both, so
-    /// that the trial brings into memory what kills. False when something may be left.
+    /// Sends a signal to all other processes of the task. `None` is a dry run, which pages in the code that kills; both uses must
+    /// therefore share this function. Returns false if processes may remain.
     #[inline(never)]
     fn signal_all(&self, signal: Option<Signal>) -> bool {
         if self.launch.isolation != Isolation::Nothing {
-            // As PID 1 this means all others, and takes no lock that anybody holds for long.
+            // From PID 1, `kill(-1)` reaches every other process in the PID namespace. It takes no lock that is held for long.
             let _nobody = kill(Pid::from_raw(-1), signal);
             return true;
         }

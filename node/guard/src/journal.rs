@@ -1,24 +1,24 @@
-//! Lines of a task's output on their way to the host's journal.
+//! Forwards a task's output to the systemd journal.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
 
-/// Where systemd's journal takes entries: a datagram each, with a field a line.
+/// The journal's native socket. Each datagram is one entry, with one field per line.
 const SOCKET: &str = "/run/systemd/journal/socket";
-/// A line without an end is ended here; it fits into a datagram.
+/// A longer line is split, so that each entry fits in a datagram.
 const LINE_BYTES_MAX: usize = 48 * 1024;
 
-/// Sends whole lines, and never waits: what the journal does not take at once is in the log's file.
+/// Sends complete lines without blocking. A line that the journal does not accept immediately appears only in the log file.
 pub(crate) struct Journal {
     socket: UnixDatagram,
     path: &'static str,
-    /// What every entry begins with, up to its message.
+    /// The common prefix of all entries, up to and including `MESSAGE=`.
     fields: Vec<u8>,
     entry: Vec<u8>,
 }
 
 impl Journal {
-    /// `None` without fields: the output is not meant for the journal.
+    /// Returns `None` if `fields` is empty, which disables forwarding.
     pub(crate) fn open(fields: &BTreeMap<String, String>) -> Option<Self> {
         Self::to(SOCKET, fields)
     }
@@ -29,14 +29,14 @@ impl Journal {
         }
         let socket = UnixDatagram::unbound().ok()?;
         socket.set_nonblocking(true).ok()?;
-        // Were there a line break in it, the rest would be another field.
+        // Skip values with a newline: the rest would be parsed as another field.
         let whole = fields.iter().filter(|(_, value)| !value.contains('\n'));
         let fields: String = whole.map(|(name, value)| format!("{name}={value}\n")).collect();
         let fields = format!("{fields}MESSAGE=").into_bytes();
         Some(Self { socket, path, entry: fields.clone(), fields })
     }
 
-    /// Takes output as it comes.
+    /// Buffers output and sends each complete line.
     pub(crate) fn write(&mut self, output: &[u8]) {
         for piece in output.split_inclusive(|byte| *byte == b'\n') {
             let (line, ends) = piece.strip_suffix(b"\n").map_or((piece, false), |line| (line, true));
@@ -49,14 +49,14 @@ impl Journal {
 
     fn send(&mut self) {
         self.entry.push(b'\n');
-        // By its name each time: a journal that was restarted has another socket.
+        // Address the socket by path each time, because a restarted journal has a new one.
         let _not_taken = self.socket.send_to(&self.entry, self.path);
         self.entry.truncate(self.fields.len());
     }
 }
 
 impl Drop for Journal {
-    /// The last line may have no end.
+    /// Sends an unterminated last line.
     fn drop(&mut self) {
         if self.entry.len() > self.fields.len() {
             self.send();
@@ -76,7 +76,7 @@ mod tests {
         assert!(Journal::to(path, &BTreeMap::new()).is_none());
         let fields = [("A", "1"), ("B", "two\nC=3")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(Journal::open(&fields.clone().into()).unwrap().path, SOCKET);
-        // Who says nothing makes no entry.
+        // No output produces no entry.
         drop(Journal::to(path, &fields.clone().into()));
         let mut lines = Journal::to(path, &fields.into()).unwrap();
         lines.write(b"first\nsec");

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 use crate::protocol::ExitHow;
 
-/// libc's constant of this name does not fit its type.
+/// Defined here because libc's constant overflows its type.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// Which side of a fork this is.
@@ -17,12 +17,12 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 pub(crate) enum Fork {
     /// The new process.
     Child,
-    /// The old one, with the new one's id.
+    /// The original process, with the child's PID.
     Parent(Pid),
 }
 
-/// Forks, optionally into new namespaces (`CLONE_NEW…`). The caller must be its process's only thread, or its
-/// other threads must never hold a lock (the allocator's): both sides go on with ordinary code.
+/// Forks, optionally into new namespaces (`CLONE_NEW…`). The caller must be single-threaded, or its other threads must never hold a
+/// lock such as the allocator's, because both processes continue to run ordinary code.
 pub(crate) fn fork(namespaces: libc::c_int) -> nix::Result<Fork> {
     if namespaces == 0 {
         // SAFETY: see above; libc's own fork keeps its locks consistent.
@@ -44,11 +44,11 @@ pub(crate) fn fork_into_cgroup(cgroup: BorrowedFd<'_>) -> nix::Result<Fork> {
     side_of(unsafe { libc::syscall(libc::SYS_clone3, &raw mut arguments, size_of::<libc::clone_args>()) })
 }
 
-/// What tells a process that a helper of it has ended.
+/// The signal that a process receives instead of SIGCHLD when one of its helpers exits.
 pub(crate) const HELPER_ENDED: Signal = Signal::SIGUSR1;
 
-/// Forks a helper: a child that an ordinary `wait` passes over, so that it can be told whether others are left. It takes
-/// `__WALL` to reap it. For whom this is allowed: see [`fork`].
+/// Forks a helper: a child that `wait` ignores without `__WALL`. The parent can therefore test whether it has any other children.
+/// The restrictions of [`fork`] apply.
 pub(crate) fn fork_helper() -> nix::Result<Fork> {
     let flags = libc::c_long::from(HELPER_ENDED as libc::c_int);
     // SAFETY: without a stack and without CLONE_VM this is a fork; all further arguments are unused.
@@ -62,8 +62,8 @@ fn side_of(result: libc::c_long) -> nix::Result<Fork> {
     }
 }
 
-/// Reaps a child that has ended, if there is one; helpers too. nix's wrapper knows no real-time signals: it would reap a child
-/// that one has ended, and then fail.
+/// Reaps one exited child or helper, if there is one. nix's wrapper does not support real-time signals: it would reap a child that
+/// was killed by one, and then return an error.
 pub(crate) fn ended_child() -> nix::Result<Option<(Pid, ExitHow)>> {
     loop {
         let mut status = 0;
@@ -79,18 +79,17 @@ pub(crate) fn ended_child() -> nix::Result<Option<(Pid, ExitHow)>> {
         if libc::WIFSIGNALED(status) {
             return Ok(Some((pid, ExitHow::Signal(libc::WTERMSIG(status)))));
         }
-        // It has asked to be traced, and was only stopped.
+        // A traced child has only stopped, not exited.
     }
 }
 
-/// Ends the process at once, without running what the parent registered for its own end.
+/// Exits immediately, without running the exit handlers inherited from the parent.
 pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: takes no pointers and does not return.
     unsafe { libc::_exit(code) }
 }
 
-/// A descriptor that becomes readable when the process has ended, all of its PID namespace included if it is
-/// the first process of one.
+/// Opens a pidfd, which becomes readable when the process has exited. For PID 1 of a namespace, all its processes have then exited too.
 pub(crate) fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
     // SAFETY: integers only; the result is a new descriptor that nobody else owns.
     let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) })?;
@@ -109,9 +108,9 @@ pub(crate) fn pidfd_children_namespace(pidfd: BorrowedFd<'_>) -> nix::Result<Own
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Sends a signal to exactly the process behind the descriptor, whoever has its number by now.
+/// Sends a signal through a pidfd, so that it cannot reach another process that has reused the PID.
 pub(crate) fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: Signal) -> nix::Result<()> {
-    // SAFETY: the information is null, which the kernel allows.
+    // SAFETY: the `siginfo` pointer is null, which the kernel allows.
     let result = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
@@ -124,19 +123,19 @@ pub(crate) fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: Signal) -> nix::Result
     Errno::result(result).map(drop)
 }
 
-/// To open ports below 1024; from `linux/capability.h`.
+/// The capability to bind ports below 1024, from `linux/capability.h`.
 const CAP_NET_BIND_SERVICE: u32 = 10;
-/// The only form of `capset` that is in use.
+/// `_LINUX_CAPABILITY_VERSION_3`, the current `capset` format.
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
-/// Gives up all capabilities but the one to open ports below 1024, which an exec keeps. After a change of user that kept them
-/// (`PR_SET_KEEPCAPS`).
+/// Drops all capabilities except `CAP_NET_BIND_SERVICE`, and makes it ambient so that it survives an exec. Call this after a change
+/// of user with `PR_SET_KEEPCAPS`.
 pub(crate) fn keep_low_ports_only() -> nix::Result<()> {
     let header: [u32; 2] = [CAPABILITY_VERSION, 0];
     let only = 1 << CAP_NET_BIND_SERVICE;
-    // Effective, permitted and inheritable ones, and the same for numbers from 32 on.
+    // The effective, permitted and inheritable sets for capabilities 0 to 31, then for 32 to 63.
     let sets: [u32; 6] = [only, only, only, 0, 0, 0];
-    // SAFETY: both are as long as this version has them, and outlive the call.
+    // SAFETY: both arrays have the size that this version requires, and outlive the call.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), sets.as_ptr()) })?;
     let capability = libc::c_ulong::from(CAP_NET_BIND_SERVICE);
     // SAFETY: integers only.
@@ -152,7 +151,7 @@ pub(crate) fn keep_low_ports_only() -> nix::Result<()> {
     Errno::result(raised).map(drop)
 }
 
-/// Closes all descriptors from `first` on, or only marks them to be closed by exec.
+/// Closes all descriptors from `first` upwards. With `only_at_exec`, marks them close-on-exec instead.
 pub(crate) fn close_from(first: RawFd, only_at_exec: bool) {
     let flags = if only_at_exec { libc::CLOSE_RANGE_CLOEXEC } else { 0 };
     // SAFETY: in a freshly forked process that owns none of them as a Rust value it will use again.
@@ -167,61 +166,61 @@ pub(crate) fn close_from(first: RawFd, only_at_exec: bool) {
     }
 }
 
-/// Lets a descriptor live through an exec; nothing happens when the number is not in use.
+/// Clears the close-on-exec flag. Does nothing if the descriptor is not open.
 pub(crate) fn keep_open_at_exec(fd: RawFd) {
     // SAFETY: integers only.
     unsafe { libc::fcntl(fd, libc::F_SETFD, 0) };
 }
 
-/// Takes over a descriptor that the process inherited under this number.
+/// Takes ownership of an inherited descriptor.
 pub(crate) fn inherited(fd: RawFd) -> OwnedFd {
-    // SAFETY: the parent put a descriptor for this process there, and it is taken over once.
+    // SAFETY: the parent passed this descriptor to the process, and ownership is taken only once.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// Puts `source` under the number `target`, without the close-on-exec flag.
+/// Duplicates `source` as descriptor `target`, without the close-on-exec flag.
 pub(crate) fn place_fd(source: BorrowedFd<'_>, target: RawFd) -> nix::Result<()> {
     if source.as_raw_fd() == target {
         keep_open_at_exec(target);
         return Ok(());
     }
-    // SAFETY: whatever `target` was is not used any more by the caller.
+    // SAFETY: the caller no longer uses the descriptor that `target` replaces.
     Errno::result(unsafe { libc::dup2(source.as_raw_fd(), target) }).map(drop)
 }
 
-/// Whether reads and writes return at once.
+/// Sets `O_NONBLOCK`.
 pub(crate) fn set_nonblocking(fd: BorrowedFd<'_>) -> nix::Result<()> {
     let flags = nix::fcntl::fcntl(fd, nix::fcntl::FcntlArg::F_GETFL)?;
     let flags = nix::fcntl::OFlag::from_bits_retain(flags) | nix::fcntl::OFlag::O_NONBLOCK;
     nix::fcntl::fcntl(fd, nix::fcntl::FcntlArg::F_SETFL(flags)).map(drop)
 }
 
-/// Real-time priority; `false` when it is not allowed.
+/// Switches to real-time scheduling (`SCHED_RR`). Returns false if that is not permitted.
 pub(crate) fn set_realtime(priority: i32) -> bool {
     set_scheduler(THIS, libc::SCHED_RR, priority).is_ok()
 }
 
-/// Ordinary scheduling with the given nice value.
+/// Switches to ordinary scheduling (`SCHED_OTHER`) with the given nice value.
 pub(crate) fn set_ordinary_priority(nice: i32) -> nix::Result<()> {
     set_scheduler(THIS, libc::SCHED_OTHER, 0)?;
     // SAFETY: integers only.
     Errno::result(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }).map(drop)
 }
 
-/// This process keeps its priority; every process that it forks has the ordinary one.
+/// Sets `SCHED_RESET_ON_FORK`: this process keeps its priority, and its children start with ordinary priority.
 pub(crate) fn keep_priority_from_children() -> nix::Result<()> {
     let (policy, priority) = scheduler(THIS)?;
     set_scheduler(THIS, policy | libc::SCHED_RESET_ON_FORK, priority)
 }
 
-/// Gives another process the priority of this one. What that one forks has the priority that it would have had.
+/// Gives another process the priority of this one, and preserves its `SCHED_RESET_ON_FORK` flag.
 pub(crate) fn give_own_priority(pid: Pid) -> nix::Result<()> {
     let (policy, priority) = scheduler(THIS)?;
     let kept_from_children = scheduler(pid)?.0 & libc::SCHED_RESET_ON_FORK;
     set_scheduler(pid, policy | kept_from_children, priority)
 }
 
-/// Takes real-time priority from another process.
+/// Switches another process from real-time to ordinary scheduling.
 pub(crate) fn take_priority(pid: Pid) -> nix::Result<()> {
     let kept_from_children = scheduler(pid)?.0 & libc::SCHED_RESET_ON_FORK;
     set_scheduler(pid, libc::SCHED_OTHER | kept_from_children, 0)
@@ -249,7 +248,7 @@ fn set_scheduler(pid: Pid, policy: libc::c_int, priority: i32) -> nix::Result<()
 
 /// This process's nice value.
 pub(crate) fn nice() -> i32 {
-    // SAFETY: integers only. An error can't be told from the value -1, which does no harm here.
+    // SAFETY: integers only. An error is indistinguishable from the value -1, which is harmless here.
     unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
 }
 
@@ -259,7 +258,7 @@ pub(crate) fn try_flock(file: BorrowedFd<'_>) -> nix::Result<()> {
     Errno::result(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }
 
-/// Keeps in memory what is used, now and later; pages that are never touched stay out of it. Without privileges nothing happens.
+/// Locks current and future pages in memory once they are touched. Does nothing without privileges.
 pub(crate) fn lock_memory() {
     // SAFETY: integers only.
     unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
@@ -273,21 +272,21 @@ pub(crate) fn default_signal_actions() {
     }
 }
 
-/// Lets the kernel reap this process's children by itself.
+/// Ignores SIGCHLD, so that the kernel reaps this process's children automatically.
 pub(crate) fn ignore_children() {
     // SAFETY: SIG_IGN is a valid action.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
 }
 
-/// Asks for SIGKILL when the parent's thread ends, and tells whether the parent was still `parent` by then.
+/// Requests SIGKILL when the parent thread exits (`PR_SET_PDEATHSIG`). Returns false if `parent` is given and has already exited.
 pub(crate) fn die_with_parent(parent: Option<Pid>) -> nix::Result<bool> {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
     Ok(parent.is_none_or(|parent| nix::unistd::getppid() == parent))
 }
 
-/// A descriptor that its owner keeps open meanwhile.
+/// Borrows a raw descriptor. Its owner must keep it open during the borrow.
 pub(crate) fn borrowed(fd: &RawFd) -> BorrowedFd<'_> {
-    // SAFETY: it is not -1. Nothing but calls of the kernel is made of it, which answer EBADF when it is not open.
+    // SAFETY: it is not -1, and it is used only in system calls, which return EBADF if it is not open.
     unsafe { BorrowedFd::borrow_raw(*fd) }
 }
 
@@ -297,14 +296,14 @@ pub(crate) fn wait_readable(fd: BorrowedFd<'_>, timeout_ms: i32) -> io::Result<b
     poll(std::slice::from_mut(&mut entry), timeout_ms).map(|()| entry.revents != 0)
 }
 
-/// `poll`; an interruption counts as nothing ready.
+/// Calls `poll`. An interruption by a signal is reported as no descriptor being ready.
 pub(crate) fn poll(entries: &mut [libc::pollfd], timeout_ms: i32) -> io::Result<()> {
     let timeout = (timeout_ms >= 0)
         .then(|| std::time::Duration::from_millis(u64::try_from(timeout_ms).expect("checked")));
     poll_for(entries, timeout)
 }
 
-/// `poll` with a finer timeout; `None`: without limit.
+/// Like [`poll`], with nanosecond resolution. `None` waits indefinitely.
 pub(crate) fn poll_for(entries: &mut [libc::pollfd], timeout: Option<std::time::Duration>) -> io::Result<()> {
     let timeout = timeout.map(|timeout| libc::timespec {
         tv_sec: timeout.as_secs().try_into().unwrap_or(libc::time_t::MAX),

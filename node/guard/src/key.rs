@@ -1,27 +1,27 @@
-//! A session's key.
+//! The session key.
 
 use std::fmt;
 
-/// How many bytes a key has.
+/// The length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// The key that authenticates a session's datagrams. The guard makes it and keeps it in memory; voters get
-/// it through the replicated `OpenSession`. It is never written to the host's disk (LEASES.md R1).
+/// The key that authenticates a session's datagrams. The guard generates it and keeps it in memory; voters receive it through the
+/// replicated `OpenSession`. It is never written to the host's disk (LEASES.md R1).
 #[derive(Clone, PartialEq, Eq)]
 pub struct SessionKey(pub [u8; KEY_BYTES]);
 
 impl SessionKey {
-    /// A new random key.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; KEY_BYTES];
         getrandom::fill(&mut bytes)?;
         Ok(Self(bytes))
     }
 
-    /// Reads 64 hexadecimal digits.
+    /// Parses 64 hexadecimal digits.
     #[must_use]
     pub fn from_hex(digits: &str) -> Option<Self> {
         let mut bytes = [0; KEY_BYTES];
@@ -34,13 +34,13 @@ impl SessionKey {
         Some(Self(bytes))
     }
 
-    /// 64 hexadecimal digits.
+    /// Returns the key as 64 hexadecimal digits.
     #[must_use]
     pub fn to_hex(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The bytes.
+    /// Returns the raw key.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
@@ -53,7 +53,7 @@ impl fmt::Debug for SessionKey {
     }
 }
 
-/// For the hand-over in memory from one binary of the guard to the next, and for nothing else.
+/// Serializes the key for the in-memory handover during a guard upgrade. Must not be used for anything else.
 pub(crate) mod as_hex {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

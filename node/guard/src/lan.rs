@@ -1,5 +1,5 @@
-//! System calls without a safe wrapper for whoever holds an address of the LAN: a device that ends with its holder, and a socket
-//! that hears what neighbours ask.
+//! Safe wrappers for the system calls that a virtual IP (VIP) holder needs: a TUN device that is removed when the holder exits, and
+//! a packet socket for ARP and NDP.
 
 pub mod frame;
 mod gateway;
@@ -14,18 +14,18 @@ use nix::errno::Errno;
 pub use self::gateway::GatewayProbe;
 
 const TUN_DEVICE: &str = "/dev/net/tun";
-/// The kernel puts the first free number in place of `%d`.
+/// The kernel replaces `%d` with the first free number.
 const DEVICE_NAME: &[u8] = b"muster%d";
 const NAME_BYTES: usize = libc::IFNAMSIZ;
-/// What `ifreq` has behind the flags.
+/// The size of the rest of `ifreq` after the flags.
 const REST_BYTES: usize = 22;
 
-/// What neighbours ask each other with.
+/// The address resolution protocol of an address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Neighbours {
     /// ARP.
     V4,
-    /// Neighbour solicitations and advertisements of ICMPv6.
+    /// NDP: ICMPv6 neighbour solicitations and advertisements.
     V6,
 }
 
@@ -37,16 +37,17 @@ impl Neighbours {
     }
 }
 
-/// Whether an interface has a name that [`make_device`] gives.
+/// Whether an interface name has the form that [`make_device`] assigns.
 #[must_use]
 pub fn is_holder_device(name: &str) -> bool {
     name.strip_prefix("muster").is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// Makes a TUN device; its name. It is gone when the last descriptor of it is closed, whatever closes it.
+/// Creates a non-persistent TUN device, and returns it with its name. The kernel removes it when its last descriptor is closed,
+/// including when the holder is killed.
 ///
 /// # Errors
-/// When the host has no such devices, or doesn't allow it.
+/// If the host does not support TUN devices, or permission is denied.
 pub fn make_device() -> io::Result<(File, String)> {
     #[repr(C)]
     struct Request {
@@ -65,10 +66,10 @@ pub fn make_device() -> io::Result<(File, String)> {
     Ok((device, String::from_utf8_lossy(name).into_owned()))
 }
 
-/// A socket for whole frames, which hears only what neighbours ask and answer on the interface of that number.
+/// Opens a raw packet socket that receives only ARP or NDP frames on the interface with this index.
 ///
 /// # Errors
-/// When the system refuses.
+/// If the socket cannot be created, filtered or bound.
 pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd> {
     let protocol = match neighbours {
         Neighbours::V4 => libc::ETH_P_ARP,
@@ -76,7 +77,7 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
     };
     let protocol = u16::try_from(protocol).expect("it has 16 bits").to_be();
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // Without a protocol it hears nothing yet. To bind one that does, the kernel takes 10 ms and more.
+    // With protocol 0 the socket receives nothing until it is bound. Rebinding a socket that already receives takes 10 ms or more.
     // SAFETY: integers only; the result is a new descriptor that nobody else owns.
     let socket = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
     // SAFETY: as above.
@@ -99,7 +100,7 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
     Ok(socket)
 }
 
-/// All other IPv6 traffic of the host would wake the holder, too.
+/// Attaches a BPF filter that passes only NDP. Otherwise all of the host's IPv6 traffic would wake the holder.
 fn hear_neighbours_only(socket: &OwnedFd) -> io::Result<()> {
     const NEXT_HEADER: u32 = 20;
     const ICMP_TYPE: u32 = 54;
@@ -118,7 +119,7 @@ fn hear_neighbours_only(socket: &OwnedFd) -> io::Result<()> {
     ];
     let program = libc::sock_fprog { len: 7, filter: steps.as_mut_ptr() };
     let length = libc::socklen_t::try_from(size_of::<libc::sock_fprog>()).expect("a small structure");
-    // SAFETY: the program and its steps outlive the call, which copies them.
+    // SAFETY: the program and its instructions outlive the call, which copies them.
     let attached = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),

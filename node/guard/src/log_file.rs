@@ -1,4 +1,4 @@
-//! A log file that is rotated by size, between two lines.
+//! A log file that is rotated by size, at line boundaries.
 
 use std::ffi::CString;
 use std::io::{self, Write};
@@ -18,13 +18,12 @@ use crate::journal::Journal;
 use crate::protocol::{LogLines, LogSpec};
 
 const CHUNK_BYTES: usize = 8192;
-/// A line without an end is ended here, so that the file can be rotated. With its time it still fits into what readers
-/// take for one line.
+/// A longer line is split, so that the file can be rotated. With its timestamp it still fits within the log readers' line limit.
 const LINE_BYTES_MAX: usize = 48 * 1024;
-/// How much a line's time takes, with the space behind it.
+/// The length of a timestamp, including the following space.
 const TIME_BYTES: usize = 25;
 
-/// The file and its numbered predecessors; `names[0]` is the one being written.
+/// A log file and its rotated copies. `names[0]` is the file being written.
 pub(crate) struct RotatedFile {
     directory: Option<PathBuf>,
     names: Vec<CString>,
@@ -32,9 +31,9 @@ pub(crate) struct RotatedFile {
     times: bool,
     journal: Option<Journal>,
     open: Option<Opened>,
-    /// How long the line is that was begun and has no end yet.
+    /// The length of the current unterminated line.
     line_bytes: usize,
-    /// What is written next, in one piece.
+    /// The buffer for the next write.
     waiting: Vec<u8>,
 }
 
@@ -61,7 +60,7 @@ fn size_of(found: &FileStat) -> u64 {
 }
 
 impl RotatedFile {
-    /// Does not touch the disk.
+    /// Creates the writer without any disk I/O.
     pub(crate) fn new(spec: &LogSpec, lines: &LogLines) -> io::Result<Self> {
         let path = Path::new(&spec.path);
         let numbered = |number: u32| -> PathBuf {
@@ -82,8 +81,8 @@ impl RotatedFile {
         })
     }
 
-    /// Writes all that comes from `source` until it hangs up, and counts the bytes that could not be written. Makes
-    /// the file's directory where it is missing; the file is opened by the first output.
+    /// Copies `source` to the log until EOF, and adds the bytes that could not be written to `unwritten`. The first output opens
+    /// the file, and creates its directory if necessary.
     pub(crate) fn write_all_from(&mut self, source: &OwnedFd, unwritten: &AtomicU64) {
         let mut chunk = [0; CHUNK_BYTES];
         loop {
@@ -103,7 +102,7 @@ impl RotatedFile {
         }
     }
 
-    /// Returns how many bytes were lost: some on a full disk, for which the file is tried again next time.
+    /// Returns the number of bytes lost, for example on a full disk. After a loss, the next call reopens the file.
     fn write(&mut self, output: &[u8]) -> usize {
         self.find_file();
         let now = UtcTime(clock::wall_ms());
@@ -115,7 +114,7 @@ impl RotatedFile {
                     self.rotate();
                 }
                 if self.times {
-                    // Memory takes all that it is given.
+                    // Writing to a `Vec` cannot fail.
                     let _written = write!(self.waiting, "{now} ");
                 }
             }
@@ -131,7 +130,7 @@ impl RotatedFile {
         (lost + self.flush()).min(output.len())
     }
 
-    /// Whether the file, if it has anything, would grow too large.
+    /// Whether `more` bytes would make a non-empty file exceed its size limit.
     fn is_full(&self, more: usize) -> bool {
         let size = self.open.as_ref().map_or(0, |open| open.size) + self.waiting.len() as u64;
         size > 0 && size + more as u64 > self.max_bytes
@@ -159,18 +158,18 @@ impl RotatedFile {
         lost
     }
 
-    /// Opens the file if it is not open, or if its name is another's by now: somebody removed or renamed it.
+    /// Opens the file if it is not open, or reopens it if it has been removed or renamed.
     fn find_file(&mut self) {
-        // A line that was begun is ended where it is.
+        // Finish a partial line in the file in which it started.
         if self.line_bytes > 0 {
             return;
         }
         let found = self.open.is_some().then(|| stat(self.names[0].as_c_str()).ok()).flatten();
         match (&mut self.open, found) {
-            // Somebody may have emptied it, too.
+            // The file may have been truncated.
             (Some(open), Some(found)) if open.is(&found) => open.size = size_of(&found),
             _ => {
-                // Without it the file can't be opened, and all output counts as unwritten.
+                // If this fails, so does the open, and all output counts as unwritten.
                 let _made = self.directory.as_ref().map(std::fs::create_dir_all);
                 self.open = self.reopen(false);
                 self.end_last_line();
@@ -178,7 +177,7 @@ impl RotatedFile {
         }
     }
 
-    /// Whoever wrote the file before may have been ended amid a line.
+    /// Terminates the file's last line, in case the previous writer was killed in the middle of it.
     fn end_last_line(&mut self) {
         let Some(size @ 1..) = self.open.as_ref().map(|open| open.size) else { return };
         let mut last = [0];
@@ -192,7 +191,7 @@ impl RotatedFile {
     fn rotate(&mut self) {
         self.open = None;
         for index in (1..self.names.len()).rev() {
-            // A predecessor that does not exist yet is no failure.
+            // A rotated file may not exist yet.
             let _absent = nix::fcntl::renameat(
                 nix::fcntl::AT_FDCWD,
                 self.names[index - 1].as_c_str(),

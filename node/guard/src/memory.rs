@@ -1,24 +1,25 @@
-//! Giving memory back: a shim or an init lives long and does little. And keeping what is in memory there.
+//! Reduces the resident memory of long-lived, mostly idle processes such as shims and inits, and keeps their memory out of core dumps.
 
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::launch::Isolation;
 
-/// Number of the capability, from `linux/capability.h`.
+/// The capability number, from `linux/capability.h`.
 const CAP_SYS_PTRACE: u32 = 19;
 
-/// How large a core dump may be before [`keep_out_of_core_dumps`].
+/// Returns the soft core dump limit. Call it before [`keep_out_of_core_dumps`], which may lower it.
 pub(crate) fn core_bytes() -> Option<u64> {
     getrlimit(Resource::RLIMIT_CORE).ok().map(|(soft, _)| soft)
 }
 
-/// No core dump of the guard, its shims and inits: keys and tasks' environments are in their memory. An exec ends it.
+/// Disables core dumps of the guard, its shims and its inits, whose memory contains keys and task environments. An exec resets the
+/// dumpable flag.
 pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
     let done = match isolation {
         Isolation::Namespaces if !family_would_hide() => nix::sys::prctl::set_dumpable(false),
-        // A process that can't be dumped does not own its files in /proc, and without privileges could not write the
-        // map of its user namespace. The limit does not hold where the kernel hands dumps to a program.
+        // A non-dumpable process does not own its `/proc` files, so without privileges it could not write its user namespace's ID
+        // maps. Use the limit instead, although it does not apply when the kernel pipes dumps to a program.
         Isolation::Namespaces | Isolation::UserNamespace | Isolation::Nothing => {
             getrlimit(Resource::RLIMIT_CORE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_CORE, 0, hard))
         }
@@ -28,8 +29,8 @@ pub(crate) fn keep_out_of_core_dumps(isolation: Isolation) {
     }
 }
 
-/// Whether this process would not see its own shims and inits any more: with `hidepid` /proc shows what can't be dumped
-/// only to those who may trace it. They are noted for a successor by their start times, which it compares.
+/// Whether non-dumpable shims and inits would be invisible to this process: with `hidepid`, `/proc` shows them only to processes
+/// that may trace them. The guard must read their start times, which it records for a successor to compare in crash recovery.
 fn family_would_hide() -> bool {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     hides(&read("/proc/self/mountinfo"), &read("/proc/self/status"))
@@ -43,11 +44,11 @@ fn hides(mounts: &str, status: &str) -> bool {
     proc.is_some_and(|line| line.contains("hidepid=")) && capabilities & (1 << CAP_SYS_PTRACE) == 0
 }
 
-/// Lets go of the program's own pages that can be read from its file again: what the start needed is rarely
-/// needed later. Pages that the loader or the program changed are kept.
+/// Releases the read-only, file-backed pages of this process, because code used at start-up is rarely needed again. Mappings that
+/// the loader or the program modified are kept.
 pub(crate) fn give_back_program() {
     let unchanged = unchanged_program(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default());
-    // In a loop of its own, so that little comes back at once.
+    // Release after parsing, so that few pages are faulted back in immediately.
     for (start, end) in unchanged {
         give_back(start, end);
     }
@@ -61,15 +62,15 @@ fn unchanged_program(maps: &str) -> Vec<(usize, usize)> {
         } else if let Some(changed) = line.strip_prefix("Anonymous:") {
             candidate = candidate.filter(|_| changed.trim() == "0 kB");
         } else if let Some(changed) = line.strip_prefix("Swap:") {
-            // The last of the figures that count: changed pages may have been written to swap.
+            // `Swap` is the last relevant line of a mapping. Modified pages may have been swapped out.
             unchanged.extend(candidate.take().filter(|_| changed.trim() == "0 kB"));
         }
     }
     unchanged
 }
 
-/// The first line of a mapping: its range, if it maps a file that can't be written through it.
-/// The outer `None` means that the line is not a first line.
+/// Parses the header line of a mapping in `smaps`. Returns `None` for any other line, and `Some(None)` unless the mapping is
+/// file-backed and read-only.
 fn read_only_file(line: &str) -> Option<Option<(usize, usize)>> {
     let mut fields = line.split_ascii_whitespace();
     let (start, end) = fields.next()?.split_once('-')?;
@@ -81,9 +82,9 @@ fn read_only_file(line: &str) -> Option<Option<(usize, usize)>> {
 }
 
 fn give_back(start: usize, end: usize) {
-    // SAFETY: the range maps a file, is not writable and holds no changed page: reading it again gives the same.
+    // SAFETY: the range is a read-only file mapping with no modified pages, so faulting it in again yields the same contents.
     let result = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
-    // Locked pages are refused; they simply stay.
+    // The call fails for locked pages, which stay resident.
     let _kept = Errno::result(result);
 }
 

@@ -1,4 +1,4 @@
-//! Telling systemd how a process is (`sd_notify`), the guard above all.
+//! Status notifications to systemd (`sd_notify`), mainly for the guard.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -9,38 +9,38 @@ use std::time::Duration;
 use crate::clock;
 use crate::report::report;
 
-/// The environment variable in which systemd says where to.
+/// The environment variable that names systemd's notification socket.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
-/// How long systemd lets a guard say nothing before it kills it, in microseconds: longer than a machine is usually
-/// paused. A longer lease raises it; see [`WatchdogPing::outlast`].
+/// The watchdog timeout after which systemd kills a silent guard, in microseconds. It exceeds a typical VM pause. A longer lease
+/// raises it; see [`WatchdogPing::outlast`].
 const SILENCE_US: u64 = 60_000_000;
-/// How often the guard says something, in nanoseconds.
+/// The interval between watchdog pings, in nanoseconds.
 const PING_INTERVAL_NS: u64 = 20_000_000_000;
-/// How soon a guard that stops looks again whether tasks have time left. Until then only the unit's own time counts.
+/// How often a stopping guard rechecks whether a task is in its grace period. While none is, the unit's stop timeout is not extended.
 const STOPPING_PING_INTERVAL_NS: u64 = 1_000_000_000;
 
-/// Whether systemd waits for messages of this process.
+/// Whether systemd expects notifications from this process.
 pub(crate) fn is_wanted() -> bool {
     std::env::var_os(SOCKET_VARIABLE).is_some()
 }
 
-/// The guard is there. From now on systemd kills it when it hangs: only a program that says this is watched, whatever the
-/// unit's file says, since an older one that took over would never speak.
+/// Reports readiness and enables systemd's watchdog. The guard enables it here, not in the unit file, because an older binary that
+/// takes over would never send pings.
 pub(crate) fn ready() {
     notify(&format!("READY=1\nWATCHDOG_USEC={SILENCE_US}"));
 }
 
-/// Another program takes over, perhaps one that can't be watched.
+/// Reports an in-place upgrade and disables the watchdog, which the new binary may not support.
 pub(crate) fn reloading() {
     notify(&format!("RELOADING=1\nMONOTONIC_USEC={}\nWATCHDOG_USEC=0", clock::monotonic_us()));
 }
 
-/// The guard ends, in a time that only its tasks know.
+/// Reports that the guard is stopping. The time that this takes depends on its tasks.
 pub(crate) fn stopping() {
     notify("STOPPING=1");
 }
 
-/// Whether a task of a guard that stops has time left to end in order.
+/// Whether a stopping guard has a task that is still within its grace period.
 type HasTime = bool;
 
 /// The periodic notification to systemd: a watchdog ping, or a request for more time to stop.
@@ -61,7 +61,7 @@ impl Default for WatchdogPing {
 }
 
 impl WatchdogPing {
-    /// When something is to be said, by `CLOCK_BOOTTIME`.
+    /// Returns the time of the next notification on `CLOCK_BOOTTIME`.
     pub(crate) fn due_at_ns(&self) -> Option<u64> {
         self.is_wanted.then_some(self.next_ns)
     }
@@ -77,8 +77,8 @@ impl WatchdogPing {
         }
     }
 
-    /// Says that the guard turns, if it is time to. One that stops says that it goes on while tasks have their time to end;
-    /// what not even a kill ends is systemd's matter.
+    /// Sends the watchdog ping if it is due. A stopping guard instead extends its stop timeout while a task is within its grace
+    /// period. Processes that survive SIGKILL are left to systemd.
     pub(crate) fn beat(&mut self, now_ns: u64, stops: Option<HasTime>) {
         if let Some(message) = self.message(now_ns, stops) {
             notify(&message);
@@ -101,7 +101,7 @@ impl WatchdogPing {
     }
 }
 
-/// Where systemd listens to this process; `None` when it did not start it.
+/// Connects to systemd's notification socket. Returns `None` if `NOTIFY_SOCKET` is not set.
 #[must_use]
 pub fn socket() -> Option<io::Result<UnixDatagram>> {
     let name = std::env::var_os(SOCKET_VARIABLE)?;
@@ -116,7 +116,7 @@ pub fn socket() -> Option<io::Result<UnixDatagram>> {
     }))
 }
 
-/// Sends a state; without systemd nothing happens. Lost messages are systemd's matter: the guard works on either way.
+/// Sends a notification, or does nothing without systemd. A failure is logged, and the guard continues.
 fn notify(state: &str) {
     let sent = socket().map(|socket| {
         let socket = socket?;

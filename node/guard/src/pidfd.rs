@@ -1,4 +1,4 @@
-//! Processes that somebody else started, held by a descriptor: their numbers may be others' by and by.
+//! Handles to processes that another process started. A pidfd stays valid even if the PID is reused.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -8,26 +8,26 @@ use nix::unistd::Pid;
 
 use crate::kernel;
 
-/// Its end wakes who waits for it. This is only how long the kernel is asked to wait at once.
+/// The timeout of a single `poll`. The process's exit wakes the caller immediately.
 const LOOK_EVERY_MS: i32 = 3_600_000;
 
-/// A process.
+/// A process, identified by a pidfd.
 #[derive(Debug)]
 pub struct Process(OwnedFd);
 
 impl Process {
-    /// The process with that number now, in the caller's PID namespace.
+    /// Opens the process that currently has this PID in the caller's PID namespace.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no such process.
     pub fn open(number: i32) -> io::Result<Self> {
         Ok(Self(kernel::pidfd_open(Pid::from_raw(number))?))
     }
 
-    /// Waits for its end, in the way of whoever calls.
+    /// Blocks the calling thread until the process exits.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If `poll` fails.
     pub fn until_its_end(&self) -> io::Result<()> {
         while !kernel::wait_readable(self.0.as_fd(), LOOK_EVERY_MS)? {}
         Ok(())
@@ -36,15 +36,15 @@ impl Process {
     /// Opens the PID namespace of its future children, even one that has no process yet.
     ///
     /// # Errors
-    /// On kernels before Linux 6.11, and when it has ended.
+    /// On kernels before Linux 6.11, or if the process has exited.
     pub fn children_namespace(&self) -> io::Result<OwnedFd> {
         Ok(kernel::pidfd_children_namespace(self.0.as_fd())?)
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     ///
     /// # Errors
-    /// When it has ended, or belongs to somebody else.
+    /// If the process has exited, or permission is denied.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(kernel::pidfd_signal(self.0.as_fd(), signal)?)
     }

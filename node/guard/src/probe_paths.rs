@@ -9,9 +9,9 @@ use muster_unit_ocf::unit::{claim, load};
 use crate::lan::GatewayProbe;
 use crate::protocol::LOOK_PATHS_MAX;
 
-/// A bit for each path that is missing, the first the lowest.
+/// Returns a bit mask in which bit N is set if path N is missing.
 pub(crate) fn missing(paths: &[HostPath]) -> u8 {
-    // Read once, and without a look at any of them: what is mounted may not answer.
+    // Read the mount table once instead of accessing each mount, which may hang.
     let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mounts = String::from_utf8_lossy(&mounts);
     let bit = |(at, path): (usize, &HostPath)| u8::from(!is_there(path, &mounts)) << at;
@@ -34,7 +34,7 @@ fn is_there(path: &HostPath, mounts: &str) -> bool {
     }
 }
 
-/// The fifth field of proc(5)'s mountinfo, in which blanks and backslashes are octal numbers.
+/// Parses the mount point, the fifth field of a `mountinfo` line. Whitespace and backslashes in it are escaped in octal.
 fn mount_point(line: &str) -> Option<String> {
     let field = line.split(' ').nth(4)?;
     let mut pieces = field.split('\\');

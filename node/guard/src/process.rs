@@ -1,4 +1,4 @@
-//! A process named so that it can't be taken for a later one with the same number.
+//! Identifies a process by PID and start time, so that a reused PID is not mistaken for it.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -11,35 +11,35 @@ use serde::{Deserialize, Serialize};
 use crate::kernel;
 use crate::retry::until_known;
 
-/// How long a killed process may take before it is said that somebody waits for it, in milliseconds.
+/// How long to wait for a killed process to exit before reporting the delay, in milliseconds.
 const ENDS_WITHIN_MS: i32 = 1000;
 
-/// A process id with the time at which the process started.
+/// A PID and the start time of its process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Process {
     pid: i32,
-    /// In clock ticks since the host's start.
+    /// The start time, in clock ticks since boot.
     started_ticks: u64,
-    /// Whether it has ended and waits to be reaped.
+    /// Whether the process has exited but has not been reaped.
     #[serde(skip)]
     pub(crate) zombie: bool,
-    /// Its parent's process id.
+    /// The parent's PID.
     #[serde(skip)]
     pub(crate) parent: i32,
 }
 
 impl Process {
-    /// Looks a process up; `None` when there is none, or none of this guard's: it keeps its own family in sight
-    /// ([`crate::memory::keep_out_of_core_dumps`]).
+    /// Looks up a process. Returns `None` if it does not exist or is hidden. The guard's own shims and inits are never hidden from
+    /// it ([`crate::memory::keep_out_of_core_dumps`]).
     ///
     /// # Errors
-    /// When that can't be told, for want of descriptors or memory: it may well run.
+    /// If the lookup fails, for example for lack of descriptors or memory. The process may still be running.
     pub(crate) fn read(pid: Pid) -> io::Result<Option<Self>> {
         let stat = unless_hidden(std::fs::read_to_string(format!("/proc/{pid}/stat")))?;
         stat.map(|stat| Self::parse(pid, &stat).ok_or(io::ErrorKind::InvalidData.into())).transpose()
     }
 
-    /// Looks up one that is known to be there.
+    /// Looks up a process that is known to exist.
     pub(crate) fn of_child(pid: Pid) -> nix::Result<Self> {
         let found = Self::read(pid).map_err(|error| errno_of(&error))?;
         found.ok_or(Errno::ESRCH)
@@ -55,10 +55,10 @@ impl Process {
         Some(Self { pid: pid.as_raw(), started_ticks, zombie: matches!(state, "Z" | "X"), parent })
     }
 
-    /// All processes that this one can see.
+    /// Returns all processes that are visible in `/proc`.
     ///
     /// # Errors
-    /// When one of them can't be looked at: there may be more than would be listed.
+    /// If any process cannot be read, because the list would be incomplete.
     pub(crate) fn all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir("/proc")? {
@@ -68,16 +68,16 @@ impl Process {
         Ok(all)
     }
 
-    /// The children of a process, as the kernel lists them: what it takes does not grow with the processes of the host.
-    /// `None` where the kernel keeps no such lists.
+    /// Returns the children of a process from the kernel's `children` files, so the cost is independent of the host's process
+    /// count. Returns `None` if the kernel does not provide these files.
     ///
     /// # Errors
-    /// When that can't be told, for want of descriptors or memory.
+    /// If the lookup fails, for example for lack of descriptors or memory.
     pub(crate) fn children(parent: Pid) -> io::Result<Option<Vec<Self>>> {
         let threads = unless_hidden(std::fs::read_dir(format!("/proc/{parent}/task")))?;
         let mut children = Vec::new();
         for thread in threads.into_iter().flatten() {
-            // The thread may end while the others go on.
+            // A thread may exit during the scan.
             let Some(thread) = unless_hidden(thread)?.map(|thread| thread.path()) else { continue };
             let Some(listed) = unless_hidden(std::fs::read_to_string(thread.join("children")))? else {
                 if thread.exists() {
@@ -86,7 +86,7 @@ impl Process {
                 continue;
             };
             for pid in listed.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()) {
-                // The number may be another's by now.
+                // The PID may have been reused, so check the parent.
                 let child = Self::read(Pid::from_raw(pid))?;
                 children.extend(child.filter(|child| child.parent == parent.as_raw()));
             }
@@ -98,17 +98,17 @@ impl Process {
         Pid::from_raw(self.pid)
     }
 
-    /// Kills exactly this process and returns when it has ended, however long that takes. False when it had ended already.
+    /// Kills exactly this process and waits, without a timeout, until it has exited. Returns false if it had already exited.
     pub(crate) fn kill_and_wait(&self) -> bool {
         until_known(&format!("whether process {} has exited", self.pid), || self.try_to_end())
     }
 
     fn try_to_end(&self) -> io::Result<bool> {
-        // Needs no descriptor.
+        // This check works even when no descriptor is available.
         if kill(self.pid(), None) == Err(Errno::ESRCH) {
             return Ok(false);
         }
-        // The descriptor first, the look at the start time second: what the descriptor names can't change.
+        // Open the pidfd before checking the start time: a pidfd always refers to the same process, so the check stays valid.
         let pidfd = kernel::pidfd_open(self.pid());
         let is_it = |now: Self| now.started_ticks == self.started_ticks && !now.zombie;
         if !Self::read(self.pid())?.is_some_and(is_it) {
@@ -116,7 +116,7 @@ impl Process {
         }
         let pidfd = pidfd?;
         match kernel::pidfd_signal(pidfd.as_fd(), Signal::SIGKILL) {
-            // It may have ended just now.
+            // The process may have just exited.
             Ok(()) | Err(Errno::ESRCH) => {}
             Err(errno) => return Err(errno.into()),
         }
@@ -127,7 +127,7 @@ impl Process {
     }
 }
 
-/// What was read of /proc; `None` when its process is gone, or may not be looked at.
+/// Maps a failed read of `/proc` to `None` if the process has exited or access is denied.
 fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
@@ -135,14 +135,14 @@ fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The system's reason; `EIO` for what has none.
+/// Returns the errno of an error, or `EIO` if it has none.
 pub(crate) fn errno_of(error: &io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 
-/// Whether a file below `/proc/PID` is missing because its process is.
+/// Whether an error on a file under `/proc/PID` means that the process no longer exists.
 pub(crate) fn is_gone(error: &io::Error) -> bool {
-    // The first from opening it, the second from reading what was open.
+    // ENOENT comes from `open`, and ESRCH from reading a file that was already open.
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH))
 }
 
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use crate::fixture::{apart, idle};
 
-    /// Fails unless `look` says yes in a process that may open nothing more.
+    /// Asserts that `look` returns true in a process that cannot open any descriptor.
     fn without_descriptors(look: impl FnOnce() -> bool) {
         apart(|| {
             setrlimit(Resource::RLIMIT_NOFILE, 0, 0).unwrap();

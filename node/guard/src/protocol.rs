@@ -1,10 +1,11 @@
-//! What agent and guard say to each other over `run_dir/guard.sock`.
+//! The protocol between the agent and the guard, over the Unix socket `run_dir/guard.sock`.
 //!
-//! Frames are a 4-byte big-endian length and a JSON document ([`codec`]). The client sends
-//! [`RequestFrame`]s, the guard answers each with one [`GuardFrame::Reply`] of the same id, in any order,
-//! and pushes [`GuardFrame::Event`]s to every client that subscribed in its [`Hello`].
-//! Unknown fields are ignored, so fields may be added in either direction; an unknown request is answered
-//! with [`Refusal::UnknownRequest`]. A change that breaks this raises [`PROTOCOL_HIGHEST`].
+//! A frame is a 4-byte big-endian length and a JSON document ([`codec`]). The client sends [`RequestFrame`]s. The guard responds to
+//! each with one [`GuardFrame::Reply`] that has the same ID, in any order, and pushes [`GuardFrame::Event`]s to every client that
+//! subscribed in its [`Hello`].
+//!
+//! Unknown fields are ignored, so either side may add fields. An unknown request is refused with [`Refusal::UnknownRequest`]. A
+//! change that cannot be ignored safely must raise [`PROTOCOL_HIGHEST`].
 
 mod attempt;
 mod calls;
@@ -33,77 +34,79 @@ pub use task::{
 };
 pub use watchdog::{ArmedWatchdog, WatchdogConfig};
 
-/// The lowest protocol version that this build speaks.
+/// The lowest protocol version that this build supports.
 pub const PROTOCOL_LOWEST: u32 = 1;
-/// The highest protocol version that this build speaks. 2: the guard heeds [`TaskSpec::clean_up`] and
-/// [`Request::MendCleanUp`]. 3: it heeds [`TaskSpec::env_files`] and what else names this version there.
-/// 4: [`TaskSpec::release_signal`], likewise.
+/// The highest protocol version that this build supports.
+///
+/// - Version 2 adds [`TaskSpec::clean_up`] and [`Request::MendCleanUp`].
+/// - Version 3 adds [`TaskSpec::env_files`] and the other fields marked "Version 3".
+/// - Version 4 adds [`TaskSpec::release_signal`] and the other fields marked "Version 4".
 pub const PROTOCOL_HIGHEST: u32 = 4;
-/// How many paths one [`Request::Look`] may name: one bit each of an exit status, without what shells use.
+/// The maximum number of paths in one [`Request::Look`]. Each takes one bit of an exit status, below the values that shells reserve.
 pub const LOOK_PATHS_MAX: usize = 6;
 /// The largest frame, in bytes, in either direction.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// A request with the client's number for it, which the reply repeats.
+/// A request and its ID, which the reply repeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestFrame {
-    /// Chosen by the client.
+    /// The request ID, chosen by the client.
     pub id: u64,
-    /// What is asked.
+    /// The request.
     pub request: Request,
 }
 
-/// Anything that the guard sends.
+/// A message from the guard to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GuardFrame {
-    /// The answer to one request.
+    /// The response to one request.
     Reply {
-        /// The request's number.
+        /// The ID of the request.
         id: u64,
-        /// What came of it.
+        /// The result.
         outcome: Outcome,
     },
-    /// Something happened.
+    /// A notification for subscribed clients.
     Event(Event),
 }
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::large_enum_variant, reason = "one value exists at a time, and is serialized at once")]
 pub enum Outcome {
-    /// Done.
+    /// The request succeeded.
     Done(Reply),
-    /// Refused; nothing was changed.
+    /// The request was refused, and nothing was changed.
     Refused(Refusal),
 }
 
-/// What a client may ask. All but `Hello`, `LeaseStatus`, `ListTasks` and `Reload` need the agent's role.
+/// A request from a client. All except `Hello`, `LeaseStatus`, `ListTasks` and `Reload` require the agent role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// Must come first. Answered by [`Reply::Welcome`].
+    /// Must be the first request. Returns [`Reply::Welcome`].
     Hello(Hello),
-    /// Makes the key for the next session, or repeats it until a session used it. [`Reply::Prepared`].
+    /// Generates the key for the next session. Returns [`Reply::Prepared`], with the same key until a session has used it.
     PrepareSession,
-    /// The cluster opened this session for the prepared key: heartbeats begin. [`Reply::Ok`]; refused with
-    /// [`Refusal::SessionEnding`] (retry) while something of the session before is still being killed.
+    /// Starts the heartbeats of a session that the cluster has opened with the prepared key. Returns [`Reply::Ok`], or
+    /// [`Refusal::SessionEnding`] while tasks of the previous session are still being killed; the client should then retry.
     OpenSession(SessionGrant),
-    /// The session ends in order: exclusive tasks are killed, then Fenced is sent. [`Reply::Ok`] at once;
-    /// progress comes as [`Event::LeasePhase`].
+    /// Closes the session: kills the exclusive tasks, then sends Fenced. Returns [`Reply::Ok`] immediately, and reports progress as
+    /// [`Event::LeasePhase`].
     CloseSession {
-        /// The session to end.
+        /// The session to close.
         session: SessionId,
     },
-    /// Starts one task. [`Reply::Started`] once the command was executed, or why it could not be.
+    /// Starts one task. Returns [`Reply::Started`] once the command has been executed, or a refusal with the cause.
     StartTask(Box<StartTask>),
     /// R23: opens the record of an attempt of a job, or reads it. [`Reply::Attempt`]. Older guards do not know this request,
     /// and must not be given the tasks of a job.
     Attempt(AttemptOrder),
-    /// Sends the task its stop signal, and SIGKILL to all of it after the grace. [`Reply::Ok`] once the
-    /// signal is sent; the end comes as [`Event::TaskExited`]. For a task that is being stopped already it can only bring
-    /// the SIGKILL nearer.
+    /// Sends the task its stop signal, and SIGKILL to all its processes after the grace period. Returns [`Reply::Ok`] once the
+    /// signal is sent; the exit is reported as [`Event::TaskExited`]. If the task is already stopping, this can only shorten the
+    /// grace period.
     StopTask {
         /// The slot.
         slot: SlotId,
@@ -121,24 +124,25 @@ pub enum Request {
         /// The signal's number.
         signal: i32,
     },
-    /// An operator asks something of a task that runs.
+    /// Performs an operator's request on a running task.
     Call(TaskCall),
-    /// Kills what is left of the slot and remembers the generation as revoked. [`Reply::Ok`] only when
-    /// nothing of the slot runs any more and all of it is cleaned up (LEASES.md R10).
+    /// Kills the slot's remaining tasks and records the generation as revoked. Returns [`Reply::Ok`] only after all of them have
+    /// exited and their clean-up has succeeded (LEASES.md R10).
     Revoke {
         /// The slot.
         slot: SlotId,
         /// Tasks of this and any lower generation may not be started again.
         generation: Generation,
     },
-    /// Another clean-up for a task whose own one fails, if it was declared with the very same task ([`CleanUp::of`]): what
-    /// undoes another task's work would leave this one's. Its environment stays. [`Reply::Ok`], also when nothing was changed.
+    /// Replaces a task's failing clean-up command, keeping its environment. The replacement must have been declared with an
+    /// identical task ([`CleanUp::of`]), because another task's clean-up would not undo this task's changes. Returns [`Reply::Ok`]
+    /// even if nothing was replaced.
     MendCleanUp {
         /// The slot.
         slot: SlotId,
         /// The task.
         task: TaskName,
-        /// What is declared now.
+        /// The clean-up command in the current service spec.
         clean_up: CleanUp,
     },
     /// Drops the reports of the slot's exited tasks; refused while one runs. The record of a revoked attempt is dropped,
@@ -147,9 +151,9 @@ pub enum Request {
         /// The slot.
         slot: SlotId,
     },
-    /// [`Reply::Tasks`]: everything that runs, and what has ended and was not forgotten.
+    /// Lists the running tasks, and the exited ones that have not been forgotten. Returns [`Reply::Tasks`].
     ListTasks,
-    /// Runs a command inside the task's namespaces as the task's user: a health check. [`Reply::Checked`].
+    /// Runs a health check command in the task's namespaces, as the task's user. Returns [`Reply::Checked`].
     RunCheck {
         /// The slot.
         slot: SlotId,
@@ -157,54 +161,54 @@ pub enum Request {
         task: TaskName,
         /// The command.
         argv: Vec<String>,
-        /// It is killed after this time.
+        /// The time after which the command is killed.
         timeout_ms: u64,
     },
-    /// Whether a task with [`TaskSpec::notify`] has said that it is ready. [`Reply::Ready`].
+    /// Asks whether a task with [`TaskSpec::notify`] has reported readiness. Returns [`Reply::Ready`].
     IsReady {
         /// The slot.
         slot: SlotId,
         /// The task.
         task: TaskName,
     },
-    /// Looks which of these paths are not on the host. [`Reply::Checked`] with an exit status that has a bit for each missing
-    /// one, the first the lowest. The agent may not see all of the host's files, and sees mounts of its own.
+    /// Checks which of these paths are missing on the host. Returns [`Reply::Checked`] with an exit status in which bit N is set if
+    /// path N is missing. The agent cannot check this itself: it may not see all of the host's files, and it has its own mounts.
     Look {
         /// At most [`LOOK_PATHS_MAX`].
         paths: Vec<HostPath>,
-        /// A file system that does not answer is given up after this time.
+        /// The time after which the check is abandoned, in case a file system hangs.
         timeout_ms: u64,
     },
-    /// [`Reply::Lease`].
+    /// Returns [`Reply::Lease`].
     LeaseStatus,
-    /// R13: a promotable instance becomes or stops being primary. To `true` its kernel timer is armed before
-    /// the reply, and a valid lease of `session` is needed; only for tasks started as [`Binding::Promotable`].
+    /// R13: gives a promotable instance the primary role, or removes it. Promotion requires a valid lease of `session`, and arms
+    /// the kernel timer before the reply. Applies only to tasks started as [`Binding::Promotable`].
     SetPrimary {
         /// The slot.
         slot: SlotId,
         /// The session that holds the primary role.
         session: SessionId,
-        /// Whether the lease's end must kill it.
+        /// Whether the instance is the primary, and must therefore be killed before the lease expires.
         primary: bool,
     },
-    /// R13: whether a slot that is not exclusive is killed too when the lease ends.
+    /// R13: sets whether a non-exclusive slot is also killed when the lease expires.
     SetQuorumLossPolicy {
         /// The slot.
         slot: SlotId,
-        /// True: killed at deadline − K.
+        /// If true, its tasks are killed at `deadline − K`.
         stop: bool,
     },
     /// R22: arms the watchdog unless one is armed. [`Reply::Watchdog`] with the one in effect, or [`Refusal::Watchdog`].
     ArmWatchdog(WatchdogConfig),
-    /// Stops all tasks with their grace, sends Fenced and ends the guard. Refused with [`Refusal::SlotBusy`] when an
-    /// exclusive task can't be cleaned up: the guard ends all the same, but sends no Fenced.
+    /// Stops all tasks gracefully, sends Fenced and exits. Refused with [`Refusal::SlotBusy`] if the clean-up of an exclusive task
+    /// fails: the guard still exits, but does not send Fenced.
     StopGuard {
-        /// Time for the tasks between their stop signal and SIGKILL.
+        /// The time between the tasks' stop signal and SIGKILL.
         grace_ms: u64,
     },
-    /// Upgrades the guard in place. The connection stays open; [`Reply::Ok`] comes from the new program.
+    /// Upgrades the guard in place. The connection stays open, and the new binary sends [`Reply::Ok`].
     Reload {
-        /// The new binary; it is tried with `--check-handover` first.
+        /// The path of the new binary. It is tested with `--check-handover` first.
         exe: String,
     },
 }
@@ -212,33 +216,33 @@ pub enum Request {
 /// The first message of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Lowest version it speaks.
+    /// The lowest protocol version that the client supports.
     pub lowest: u32,
-    /// Highest version it speaks.
+    /// The highest protocol version that the client supports.
     pub highest: u32,
-    /// What it wants to be. The newest agent wins: an older one becomes an observer.
+    /// The requested role. When a new agent connects, the previous one becomes an observer.
     pub role: ClientRole,
-    /// Whether events shall be pushed to it.
+    /// Whether the client subscribes to events.
     pub events: bool,
     /// For the guard's log: name and version of the client.
     #[serde(default)]
     pub name: String,
 }
 
-/// What a client is to the guard.
+/// The role of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientRole {
-    /// Gives orders; there is one. Its presence is told to the voters in each heartbeat.
+    /// Controls the guard. There is at most one agent, and each heartbeat tells the voters whether it is connected.
     Agent,
-    /// Only looks.
+    /// May only read the status and request an upgrade.
     Observer,
 }
 
 /// An open session, as the cluster granted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionGrant {
-    /// The guard's boot that the session was opened with; another one is refused ([`Refusal::WrongBoot`]).
+    /// The guard boot for which the session was opened. Any other boot refuses the grant with [`Refusal::WrongBoot`].
     pub guard_boot: BootId,
     /// The session, its timing and its voters.
     pub grant: Grant,
@@ -251,80 +255,80 @@ pub struct StartTask {
     pub slot: SlotId,
     /// Its task.
     pub task: TaskName,
-    /// The placement.
+    /// The generation of the placement.
     pub generation: Generation,
     /// The session under which it was placed. Checked for [`Binding::Exclusive`] and `stop_on_quorum_loss`.
     pub session: SessionId,
-    /// How it hangs on the lease.
+    /// How the task is bound to the lease.
     pub binding: Binding,
-    /// R13, for a task that is not exclusive: it too is killed when the lease ends.
+    /// R13: whether the task is killed when the lease expires, although it is not exclusive.
     #[serde(default)]
     pub stop_on_quorum_loss: bool,
-    /// What to run.
+    /// The command and its execution environment.
     pub spec: TaskSpec,
 }
 
-/// The answer to a request that was carried out.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// Done, nothing to tell.
+    /// Success, with no data.
     Ok,
-    /// To `Hello`.
+    /// The response to `Hello`.
     Welcome(Welcome),
-    /// To `PrepareSession`.
+    /// The response to `PrepareSession`.
     Prepared(Prepared),
-    /// To `StartTask`: the command runs.
+    /// The response to `StartTask`: the command is running.
     Started {
-        /// Process id of the task's command, as the host sees it.
+        /// The host PID of the task's command.
         pid: i32,
-        /// What the guard could not do and went on without, for example a /proc of the task's own.
+        /// Warnings about set-up steps that failed but were not essential, such as mounting a private `/proc`.
         notes: Vec<String>,
     },
-    /// To `Attempt`.
+    /// The response to `Attempt`.
     Attempt(AttemptRecord),
-    /// To `ListTasks`.
+    /// The response to `ListTasks`.
     Tasks(Vec<TaskReport>),
-    /// To `RunCheck` and `Look`.
+    /// The response to `RunCheck` and `Look`.
     Checked {
-        /// How the command ended; `None`: it ran out of time and was killed.
+        /// The exit status; `None` if the command timed out and was killed, or could not be run.
         how: Option<ExitHow>,
     },
-    /// To `IsReady`.
+    /// The response to `IsReady`.
     Ready(bool),
-    /// To `LeaseStatus`.
+    /// The response to `LeaseStatus`.
     Lease(LeaseStatus),
-    /// To `ArmWatchdog`.
+    /// The response to `ArmWatchdog`.
     Watchdog(ArmedWatchdog),
 }
 
-/// To a client that said `Hello`.
+/// The guard's response to `Hello`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The version spoken from now on.
+    /// The negotiated protocol version.
     pub version: u32,
-    /// Version of the guard's program.
+    /// The version of the guard's binary.
     pub program: String,
-    /// This start of the guard; it outlives an upgrade in place.
+    /// The ID of this start of the guard. An in-place upgrade keeps it.
     pub guard_boot: BootId,
-    /// What this host can enforce.
+    /// The enforcement level that this host provides.
     pub enforcement: Enforcement,
-    /// The lease now.
+    /// The current state of the lease.
     pub lease: LeaseStatus,
-    /// The tasks now.
+    /// The current tasks.
     pub tasks: Vec<TaskReport>,
 }
 
-/// What the agent puts into the cluster's `OpenSession` command (LEASES.md R11).
+/// The values that the agent puts into the cluster's `OpenSession` command (LEASES.md R11).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
-    /// This start of the guard.
+    /// The ID of this start of the guard.
     pub guard_boot: BootId,
     /// The session's key, 32 bytes as hexadecimal digits. For voters only: never write it to this host's disk.
     pub key: String,
-    /// What this host can enforce.
+    /// The enforcement level that this host provides.
     pub enforcement: Enforcement,
-    /// What runs here.
+    /// The slots that are running on this host.
     pub inventory: Vec<InventoryEntry>,
 }
 
@@ -339,37 +343,37 @@ impl std::fmt::Debug for Prepared {
     }
 }
 
-/// A slot of which something runs.
+/// A slot with at least one live task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventoryEntry {
     /// The slot.
     pub slot: SlotId,
-    /// The generation that runs.
+    /// The running generation.
     pub generation: Generation,
     /// Whether it is bound to the lease.
     pub exclusive: bool,
 }
 
-/// Where the lease stands. The order is that of a session's life.
+/// The phase of the lease. The variants are in the order in which a session passes through them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeasePhase {
     /// No session was opened since this guard started.
     #[default]
     None,
-    /// A session is open, no majority has acked yet.
+    /// A session is open, but no majority has acked a heartbeat yet.
     Waiting,
     /// Exclusive tasks may run.
     Valid,
-    /// The end has come: exclusive tasks are being killed. Irrevocable.
+    /// The lease is expiring or was given up, and exclusive tasks are being killed. This is irrevocable.
     Killing,
-    /// Nothing exclusive is left; Fenced is being sent.
+    /// No exclusive task remains, and Fenced is being sent.
     Lapsed,
-    /// A voter answered Fenced, or the session was closed by the cluster, and nothing exclusive is left.
+    /// No exclusive task remains, and a voter has answered Fenced or the cluster has closed the session.
     Ended,
 }
 
-/// The lease at one moment.
+/// A snapshot of the lease's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseStatus {
     /// The current or last session.
@@ -378,17 +382,17 @@ pub struct LeaseStatus {
     pub phase: LeasePhase,
     /// Time until the deadline (0 unless valid).
     pub remaining_ms: u64,
-    /// Smallest time until the kill that was seen just before a renewal, since the session or its current epoch began.
+    /// The shortest time until the kill that was observed just before a renewal, since the session or its current epoch began.
     pub headroom_ms: u64,
-    /// The membership that the lease counts by.
+    /// The membership whose majority renews the lease.
     pub membership: MembershipId,
     /// Heartbeat datagrams sent in this session.
     pub sent: u64,
     /// Acks accepted in this session.
     pub acked: u64,
-    /// Datagrams that were passed over in this session.
+    /// Datagrams rejected in this session.
     pub rejected: u64,
-    /// The same by kind.
+    /// The rejected datagrams, counted by reason.
     #[serde(default)]
     pub rejections: Rejections,
     /// Datagrams that the kernel dropped because the receive buffer was full.
@@ -403,7 +407,7 @@ pub struct LeaseStatus {
     pub links: Vec<LinkStatus>,
 }
 
-/// Something that the guard tells unasked.
+/// A notification that the guard pushes to subscribed clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -415,10 +419,10 @@ pub enum Event {
         generation: Generation,
         /// Its name.
         task: TaskName,
-        /// Its process id, as the host sees it.
+        /// The host PID of its command.
         pid: i32,
     },
-    /// A task ended, and nothing of it is left.
+    /// A task has exited, and none of its processes remain.
     TaskExited {
         /// Its slot.
         slot: SlotId,
@@ -426,9 +430,9 @@ pub enum Event {
         generation: Generation,
         /// Its name.
         task: TaskName,
-        /// How.
+        /// Its exit status.
         how: ExitHow,
-        /// When the guard saw it, by `CLOCK_BOOTTIME`.
+        /// When the guard observed the exit, on `CLOCK_BOOTTIME`.
         at_boottime_ns: u64,
         /// As in [`TaskReport::killed`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -436,14 +440,14 @@ pub enum Event {
     },
     /// The lease's phase changed.
     LeasePhase {
-        /// Which session.
+        /// The session.
         session: SessionId,
         /// Its new phase.
         phase: LeasePhase,
     },
-    /// The controller wants this host to stop its exclusive tasks in order and to end the session.
+    /// The controller asks this host to stop its exclusive tasks gracefully and close the session.
     ReleaseRequested {
-        /// Which session.
+        /// The session.
         session: SessionId,
     },
 }

@@ -1,4 +1,4 @@
-//! The guard's own log: lines on its standard error, which never waits; what does not fit is dropped.
+//! The guard's own log. Lines are written to standard error without blocking, and are dropped if it is full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,13 +7,13 @@ use nix::sys::stat::fstat;
 
 use crate::clock;
 
-/// Whether the journal reads it, which knows the time and who speaks.
+/// Whether standard error goes to the journal, which adds the timestamp and the process name itself.
 static IN_JOURNAL: AtomicBool = AtomicBool::new(false);
 
-/// Finds out who reads what this process says from now on.
+/// Detects whether standard error is connected to the journal.
 pub(crate) fn find_reader() {
     let own = fstat(std::io::stderr()).map(|found| format!("{}:{}", found.st_dev, found.st_ino));
-    // systemd tells which file leads to the journal.
+    // systemd passes the device and inode numbers of the journal stream.
     let journal = std::env::var("JOURNAL_STREAM");
     IN_JOURNAL
         .store(journal.ok().is_some_and(|journal| own.is_ok_and(|own| own == journal)), Ordering::Relaxed);
@@ -26,12 +26,12 @@ pub(crate) fn write_line(line: std::fmt::Arguments<'_>) {
     } else {
         format!("{} guard: {line}\n", UtcTime(clock::wall_ms()))
     };
-    // In one piece, since others write there too. `eprintln!` would panic where the journal is full or gone, and takes a
-    // lock that a fork may have left locked.
+    // Use a single write, because other processes share the stream. `eprintln!` would panic if the journal is full or gone, and
+    // takes a lock that may have been held during a fork.
     let _dropped = nix::unistd::write(std::io::stderr(), line.as_bytes());
 }
 
-/// `report!("…", …)`, like `println!`.
+/// Writes a line to the guard's log. Takes the same arguments as `println!`.
 macro_rules! report {
     ($($part:tt)*) => { $crate::report::write_line(format_args!($($part)*)) };
 }

@@ -1,31 +1,31 @@
-//! What `ps` shows of the guard's family. A process that was forked from the guard has its arguments too: words about
-//! itself take their place, so that an operator finds the processes of a service.
+//! Sets the process title that `ps` shows. The guard's forked processes would otherwise all show its arguments; with their own
+//! titles, an operator can find the processes of a service.
 
 use std::ptr;
 
-/// Fields 48 and 51 of proc(5), counted from the first one behind the name, which is number 3.
+/// Indices of fields 48 and 51 of `/proc/PID/stat`, counted from field 3, the first one after the name.
 const ARGUMENTS_BEGIN: usize = 48 - 3;
 const ENVIRONMENT_END: usize = 51 - 3;
 
-/// Shows `muster: WORDS` as this process's command line. Nobody may look at its arguments or its environment later: long
-/// words go on in there.
+/// Sets this process's command line to `muster: WORDS`. The process must not read its arguments or environment afterwards, because
+/// a long title overwrites both.
 pub(crate) fn show(words: &str) {
     let Some([begin, arguments_end, _, end]) = places() else { return };
     let words = format!("muster: {}", words.replace('\0', " "));
     let length = words.len().min(end - begin - 1);
-    // What is left of the arguments is wiped; where the words go on behind them, they end with a NUL byte.
+    // Zero the rest of the arguments. A title that extends beyond them gets one terminating NUL byte.
     let wiped = (arguments_end - begin).saturating_sub(length).max(1);
     let begin = ptr::with_exposed_provenance_mut::<u8>(begin);
-    // SAFETY: the kernel has put arguments and environment there one behind the other, on this process's own stack, to
-    // which it may write. `length + wiped` bytes are no more than both have. Nothing borrows them: the standard library
-    // makes copies, and libc's own look at the environment ends at a NUL byte.
+    // SAFETY: the kernel placed the arguments and the environment contiguously on this process's writable stack, and
+    // `length + wiped` does not exceed their combined size. Nothing borrows them: the standard library makes copies, and libc stops
+    // reading an environment string at a NUL byte.
     unsafe {
         ptr::copy_nonoverlapping(words.as_ptr(), begin, length);
         ptr::write_bytes(begin.add(length), 0, wiped);
     }
 }
 
-/// Where the arguments begin and end, and the environment; `None` where that is not told, or is not as usual.
+/// Returns the start and end addresses of the arguments and of the environment, or `None` if they are unavailable or not contiguous.
 fn places() -> Option<[usize; 4]> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let fields = stat.rsplit_once(") ")?.1.split(' ').collect::<Vec<_>>();
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use crate::fixture::apart;
 
-    /// Fails unless `seen` says yes to the command line of a process that shows these words.
+    /// Sets the title in a child process, and asserts that `seen` accepts its command line.
     fn is_seen_as(words: &str, seen: impl FnOnce(&str) -> bool) {
         apart(|| {
             show(words);

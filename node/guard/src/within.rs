@@ -1,7 +1,7 @@
-//! For programs of Muster's own that a task begins with, and that start others within it: the commands of a systemd unit, the verbs
-//! of a resource agent. What they start has the surroundings that the guard gives to tasks.
+//! Process management for Muster's runners, which run as a task's main process and start other programs inside the task: the
+//! commands of a systemd unit, or the actions of a resource agent. Those programs get the same execution environment as a task.
 //!
-//! Whoever uses this has one thread, and is the subreaper of what it starts.
+//! The calling process must be single-threaded, and a subreaper for the processes that it starts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,32 +22,32 @@ use crate::process::Process;
 use crate::protocol::{EnvText, ExitHow, Refusal, TaskSpec};
 use crate::{kernel, link, stray};
 
-/// A command.
+/// A command that a runner executes.
 #[derive(Clone, Debug, Default)]
 pub struct Step {
-    /// What is executed: a path, or a name that is looked up in the environment's PATH.
+    /// The executable: a path, or a name that is looked up in the environment's PATH.
     pub program: String,
-    /// Its name for itself and its arguments, and its surroundings.
+    /// The arguments, including `argv[0]`, and the execution environment.
     pub spec: TaskSpec,
-    /// Its priority.
+    /// The nice value.
     pub nice: i32,
-    /// Its place before the out-of-memory killer.
+    /// The OOM killer score adjustment.
     pub oom_score_adj: i32,
 }
 
 impl Step {
-    /// Starts it; returns once it was executed. What it writes goes where this process writes.
+    /// Starts the command and returns its PID after the exec. Its output goes to this process's standard output.
     ///
     /// # Errors
-    /// Why it can't be.
+    /// The reason why the command could not be started.
     pub fn start(&self) -> Result<Pid, Refusal> {
         self.start_into(io::stdout().as_fd())
     }
 
-    /// The same; what it writes goes there.
+    /// Like [`Self::start`], but sends the command's output to `output`.
     ///
     /// # Errors
-    /// Why it can't be.
+    /// The reason why the command could not be started.
     pub fn start_into(&self, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
         let refused = |failure: Failure| refusal_of(&self.spec, failure.step, failure.errno as i32);
         let failed = |errno| refused(Failure { step: "create a pipe".to_owned(), errno });
@@ -78,7 +78,7 @@ impl Step {
     }
 }
 
-/// What a new process says before its exec; nothing if it was executed.
+/// Reads the error that a new process reports before its exec. Returns `None` if the exec succeeded.
 fn failure_of(pipe: BorrowedFd<'_>) -> Option<Failure> {
     let mut message = [0; FAILURE_BYTES_MAX];
     let count = nix::unistd::read(pipe, &mut message).unwrap_or_default();
@@ -87,10 +87,10 @@ fn failure_of(pipe: BorrowedFd<'_>) -> Option<Failure> {
     Some(Failure { step: String::from_utf8_lossy(step).into_owned(), errno })
 }
 
-/// The whole environment of a command with these surroundings, its files read.
+/// Builds the complete environment for `spec`, including the variables from its environment files.
 ///
 /// # Errors
-/// When a file can't be read, or the user is not there.
+/// If a file cannot be read, a directory cannot be created, or the user does not exist.
 pub fn environment(spec: &TaskSpec) -> Result<BTreeMap<String, EnvText>, Refusal> {
     let found = Identity::find(spec).and_then(|identity| child::environment(spec, identity.as_ref()));
     found.map_err(|failure| refusal_of(spec, failure.step, failure.errno as i32))
@@ -109,10 +109,10 @@ pub fn reset_signal_actions() {
     kernel::default_signal_actions();
 }
 
-/// Makes a directory for the user of these surroundings, with just these permissions.
+/// Creates a directory with exactly this mode, owned by the user of `spec`.
 ///
 /// # Errors
-/// When the system refuses, or the user is not there.
+/// If the directory cannot be created or changed, or the user does not exist.
 pub fn own_directory(base: &str, name: &str, mode: u32, spec: &TaskSpec) -> Result<PathBuf, Refusal> {
     let refused = |step: String, errno: Errno| refusal_of(spec, step, errno as i32);
     let identity = Identity::find(spec).map_err(|failure| refused(failure.step, failure.errno))?;
@@ -122,26 +122,26 @@ pub fn own_directory(base: &str, name: &str, mode: u32, spec: &TaskSpec) -> Resu
     })
 }
 
-/// Sends a signal to all that is below this process.
+/// Sends a signal to all descendants of this process.
 pub fn signal_all(signal: Signal) {
     stray::signal_descendants(&[], signal);
 }
 
-/// Kills all of it. What was killed has yet to be reaped.
+/// Sends SIGKILL to all descendants of this process. The caller must reap them.
 pub fn kill_all() {
-    // What it could not kill ends with the task.
+    // Any survivor is killed when the task ends.
     let _is_clean = stray::kill_descendants(&[]);
 }
 
-/// Reaps a child that has ended, if there is one.
+/// Reaps one exited child, if there is one.
 ///
 /// # Errors
-/// When the system refuses.
+/// If `waitpid` fails.
 pub fn ended_child() -> io::Result<Option<(Pid, ExitHow)>> {
     Ok(kernel::ended_child()?)
 }
 
-/// The children of this process, those among them that lost their own parent.
+/// Returns the live children of this process, including adopted orphans.
 #[must_use]
 pub fn children() -> Vec<Pid> {
     let is_own = |process: &Process| process.parent == getpid().as_raw();
@@ -152,25 +152,25 @@ pub fn children() -> Vec<Pid> {
     found.unwrap_or_default().iter().filter(|process| !process.zombie).map(Process::pid).collect()
 }
 
-/// Hears what processes of this task say of themselves, as `sd_notify` does.
+/// Receives `sd_notify` messages from the processes of this task.
 #[derive(Debug)]
 pub struct NotifySocket {
-    /// The value of `NOTIFY_SOCKET` for them.
+    /// The value to pass in `NOTIFY_SOCKET`.
     pub name: String,
     socket: OwnedFd,
 }
 
 impl NotifySocket {
-    /// Begins to hear.
+    /// Opens a socket with a random name.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If the socket cannot be created or bound.
     pub fn open() -> io::Result<Self> {
         let name = readiness::new_name()?;
         Ok(Self { socket: readiness::open(&name)?, name })
     }
 
-    /// The next message that is there. What others outside of the task say is passed over.
+    /// Returns the next pending message without blocking. Messages from outside the task's PID namespace are skipped.
     #[must_use]
     pub fn hear(&self) -> Option<String> {
         loop {

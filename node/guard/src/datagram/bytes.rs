@@ -1,4 +1,4 @@
-//! Reading and writing a datagram's fields.
+//! Encoding and decoding of datagram fields.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,7 +10,7 @@ use muster_core::lease::{AckTerms, LeaseReport, ListVersion, Membership, VoterAd
 
 use super::DatagramError;
 
-/// Takes fields off the front.
+/// Reads fields from the front of a byte slice.
 pub(super) struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         Ok(ListVersion { membership: MembershipId(self.u64()?), addresses: Revision(self.u64()?) })
     }
 
-    /// Older guards send zero padding in this place.
+    /// Reads a heartbeat's lease report. Older guards send zero padding in its place.
     pub(super) fn lease_report(&mut self) -> Result<Option<LeaseReport>, DatagramError> {
         if self.0.is_empty() || !self.flag()? {
             return Ok(None);
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         Ok(Some(LeaseReport { epoch: Epoch(self.u64()?), remaining_ms: self.u32()? }))
     }
 
-    /// An ack of epoch 0 ends before this place.
+    /// Reads an ack's lease terms. An ack of epoch 0 has none.
     pub(super) fn terms(&mut self) -> Result<Option<AckTerms>, DatagramError> {
         if self.0.is_empty() {
             return Ok(None);
@@ -71,7 +71,8 @@ impl<'a> Reader<'a> {
         if terms.heartbeat_ms == 0 { Err(DatagramError::Malformed) } else { Ok(Some(terms)) }
     }
 
-    /// A voter list: version, number of sets, then each voter with a bit for each set that it is in.
+    /// Reads a voter list: the version, the numbers of voter sets and voters, then each voter with a bit mask of its sets and its
+    /// addresses.
     pub(super) fn list(&mut self) -> Result<VoterList, DatagramError> {
         let version = self.version()?;
         let (sets, count) = (usize::from(self.u8()?), usize::from(self.u8()?));
@@ -107,7 +108,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends fields. Every body but a list has a fixed size far below the buffer's; a list is fitted in.
+/// Appends fields to a buffer. Only a voter list can approach the buffer's size, and it is trimmed to fit.
 pub(super) struct Writer<'a> {
     bytes: &'a mut [u8],
     used: usize,
@@ -127,7 +128,7 @@ impl<'a> Writer<'a> {
         self.used += field.len();
     }
 
-    /// Zeros up to that length: receivers pass over what is behind the fields that they know.
+    /// Pads with zeros to `length`. Receivers ignore bytes after the fields that they know.
     pub(super) fn pad(&mut self, length: usize) {
         self.bytes[self.used..length].fill(0);
         self.used = length;
@@ -166,7 +167,7 @@ impl<'a> Writer<'a> {
         let voters = &list.voters[..list.voters.len().min(MAX_LISTED)];
         let sets = &list.membership.configs[..list.membership.configs.len().min(MAX_CONFIGS)];
         let room = self.bytes.len() - self.used - reserved;
-        // One address of each of MAX_LISTED voters always fits: 18 + 14 · (10 + 19) bytes.
+        // One address for each of `MAX_LISTED` voters always fits: 18 + 14 · (10 + 19) bytes.
         let most = (1..=MAX_ADDRESSES).rev().find(|n| list_bytes(voters, *n) <= room).unwrap_or(1);
         self.version(list.version());
         let counts = [sets.len(), voters.len()].map(|n| u8::try_from(n).expect("below the limits"));
@@ -210,7 +211,7 @@ fn list_bytes(voters: &[VoterAddresses], most: usize) -> usize {
     18 + voters.iter().map(voter_bytes).sum::<usize>()
 }
 
-/// Whether heartbeats may go there: not to link-local, multicast or unspecified addresses, nor to port 0.
+/// Whether heartbeats may be sent to this address. Excludes link-local, broadcast, multicast and unspecified addresses, and port 0.
 fn is_usable(address: &SocketAddr) -> bool {
     let link_local = match address.ip() {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
@@ -241,7 +242,7 @@ mod tests {
             writer.u64(0);
             writer.list(&list, 0);
             assert_eq!(Reader::new(&bytes[8..]).list().unwrap().voters[13].addresses, addresses[..kept]);
-            // More sets than a voter has bits for.
+            // More voter sets than the bit mask can represent.
             bytes[8 + 16] = 9;
             assert_eq!(Reader::new(&bytes[8..]).list(), Err(DatagramError::Malformed));
         }

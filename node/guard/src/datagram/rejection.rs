@@ -1,4 +1,4 @@
-//! Why datagrams are passed over, counted by kind: a flood of them costs a few comparisons each, and is seen.
+//! Counters of rejected datagrams by reason. They make a flood visible, at the cost of a few comparisons per datagram.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,12 +6,12 @@ use super::DatagramError;
 
 macro_rules! rejections {
     ($($(#[$doc:meta])* $name:ident = $field:ident;)*) => {
-        /// Why a datagram is passed over: without an effect and without an answer.
+        /// The reason why a datagram was dropped without effect or response.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Rejection { $($(#[$doc])* $name),* }
 
         impl Rejection {
-            /// All of them.
+            /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// The stable name in metrics.
@@ -21,18 +21,18 @@ macro_rules! rejections {
             }
         }
 
-        /// How many there were of each kind.
+        /// The number of rejected datagrams for each reason.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
         pub struct Rejections { $($field: u64),* }
 
         impl Rejections {
-            /// Counts one.
+            /// Increments the counter for this reason.
             pub fn count(&mut self, rejection: Rejection) {
                 match rejection { $(Rejection::$name => self.$field = self.$field.saturating_add(1)),* }
             }
 
-            /// How many there were of that kind.
+            /// Returns the count for this reason.
             #[must_use]
             pub const fn of(&self, rejection: Rejection) -> u64 {
                 match rejection { $(Rejection::$name => self.$field),* }
@@ -42,23 +42,23 @@ macro_rules! rejections {
 }
 
 rejections! {
-    /// Not one of Muster's, or too short for one.
+    /// Not a Muster datagram, or too short to be one.
     Foreign = foreign;
-    /// Of another version of the format.
+    /// An unsupported format version.
     Version = version;
-    /// It goes the other way: sent back to where it came from.
+    /// Not valid in this direction, for example because it was reflected to its sender.
     Direction = direction;
-    /// Of another cluster or incarnation.
+    /// From another cluster or incarnation.
     Cluster = cluster;
-    /// Of a session that is not known here.
+    /// For an unknown session.
     Session = session;
-    /// The MAC does not fit the session's key.
+    /// The MAC is invalid for the session's key.
     Mac = mac;
-    /// Too long, of an unknown kind, or with content out of range.
+    /// Too long, of an unknown kind, or with a value out of range.
     Malformed = malformed;
-    /// Of another node than the session's.
+    /// From a node that does not own the session.
     Node = node;
-    /// Old, or seen as often as it may be sent.
+    /// Too old, or received more often than it can legitimately be sent.
     Replayed = replayed;
 }
 

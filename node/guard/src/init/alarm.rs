@@ -1,8 +1,8 @@
-//! What wakes an init at a moment.
+//! An absolute timer that wakes an init at its deadline.
 //!
-//! The timeout of a wait is no use for that: it counts by `CLOCK_MONOTONIC`, which stands still while the host is
-//! suspended, and a wait that was interrupted, by a freezer for example, begins again with what was left of it. A task
-//! would run on for up to a lease after the host goes on. A timer with a moment of `CLOCK_BOOTTIME` is due at once then.
+//! A `poll` timeout is not sufficient. It uses `CLOCK_MONOTONIC`, which stops while the host is suspended, and a wait that is
+//! interrupted, for example by the cgroup freezer, restarts with its remaining time. A task could then run for up to one lease
+//! duration after the host resumes. An absolute `CLOCK_BOOTTIME` timer fires immediately on resume.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
@@ -10,27 +10,27 @@ use std::time::Duration;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
-/// Readable from its moment on.
+/// A timerfd that is readable from its expiry time onwards.
 pub(super) struct Alarm {
     timer: TimerFd,
     at_ns: Option<u64>,
 }
 
 impl Alarm {
-    /// With no moment set.
+    /// Creates a disarmed alarm.
     pub(super) fn new() -> nix::Result<Self> {
         let flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
         Ok(Self { timer: TimerFd::new(ClockId::CLOCK_BOOTTIME, flags)?, at_ns: None })
     }
 
-    /// Sets the moment, by `CLOCK_BOOTTIME`; `None`: never. It is never read: another moment makes it unreadable again,
-    /// and the same one is still due.
+    /// Sets the expiry time on `CLOCK_BOOTTIME`; `None` disarms the alarm. The descriptor is never read: setting a different time
+    /// resets it, and setting the same time leaves it expired.
     pub(super) fn set(&mut self, at_ns: Option<u64>) -> nix::Result<()> {
         if self.at_ns == at_ns {
             return Ok(());
         }
         match at_ns {
-            // 0 would mean never.
+            // A value of 0 would disarm the timer.
             Some(at_ns) => {
                 let at = TimeSpec::from_duration(Duration::from_nanos(at_ns.max(1)));
                 self.timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
@@ -76,7 +76,7 @@ mod tests {
         assert!(!is_due(&alarm));
     }
 
-    /// A wait with a timeout would go on for the second that was left of it.
+    /// A wait with a relative timeout would resume with its remaining second.
     #[test]
     fn who_stood_still_beyond_the_moment_goes_on_at_once() {
         let at_ns = clock::now().boottime_ns + SECOND_NS;

@@ -18,7 +18,7 @@ use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerView};
 /// The delay after the init's own time. The shim's timer has then expired as well, so this never shortens a lease.
 const DELAY_NS: u64 = 2 * INIT_KILLS_WITHIN_NS;
 
-/// The deadline of a task, as the process that runs its health checks sees it.
+/// The health check process's view of the task's kill deadline.
 pub(super) struct Backstop {
     timer: TimerView,
     alarm: Alarm,

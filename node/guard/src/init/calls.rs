@@ -1,4 +1,4 @@
-//! What operators ask of a task that runs, as its init does it.
+//! The init's handling of operator requests to a running task.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -8,11 +8,11 @@ use crate::launch::Isolation;
 use crate::stray;
 
 impl Init {
-    /// Sends a signal to all processes of the task. The init's own helpers keep signals blocked.
+    /// Sends a signal to all processes of the task. The init's helpers block all signals that can be blocked.
     pub(super) fn signal_everybody(&self, signal: i32) {
         let Ok(signal) = Signal::try_from(signal) else { return };
         if signal == Signal::SIGKILL {
-            // With the main process all others end, and its last words reach the log.
+            // Kill only the main process, so that the log process can write the final output. The init then kills the rest.
             let _ended = self.main.map(|main| kill(main, signal));
         } else if self.launch.isolation == Isolation::Nothing {
             stray::signal_descendants(&[], signal);
@@ -20,7 +20,8 @@ impl Init {
             let _nobody = kill(Pid::from_raw(-1), signal);
         }
         if signal == Signal::SIGSTOP {
-            // It can't be blocked, and without them the init would have to fork again while the lease runs.
+            // SIGSTOP cannot be blocked, so resume the helpers. Otherwise the init would have to fork replacements while it
+            // enforces the lease.
             for helper in self.helpers() {
                 let _ended = kill(helper, Signal::SIGCONT);
             }

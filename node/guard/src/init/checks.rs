@@ -1,9 +1,15 @@
-//! A task's health checks, and the commands of operators, run by a process beside the init: an init that forked them itself
-//! could be kept from killing. The same process hears whether the task says that it is ready, and keeps its file systems
-//! mounted. It also kills the task at its deadline if the init cannot run ([`super::backstop`]).
+//! The health check process (`muster-check`), a helper that the init forks inside the task's namespaces.
 //!
-//! To fork, a process takes a lock of each file that it maps, libc's among them, and whoever holds one of these may
-//! wait long for a processor (`docs/decisions/0022`). An init has to be awake when its deadline comes.
+//! It runs health checks and operators' commands, receives the task's readiness notification, and keeps the task's file systems
+//! mounted. [`Checks`] is the init's handle to the process, and [`Runner`] is the process's event loop.
+//!
+//! The init must be able to kill the task as soon as its deadline passes, so it does not fork these commands itself. A fork takes a
+//! lock on every mapped file, including libc, and the holder of such a lock may wait a long time for a CPU (`docs/decisions/0022`).
+//!
+//! The process is also the last resort at lease expiry (LEASES.md R4). It maps the same timer page as the init, and sends SIGKILL
+//! to the task's processes 10 ms after the init should have done so. It has ordinary priority, so it still runs when the kernel
+//! throttles the real-time guard, shim and init ([`super::backstop`]). This applies only to a task that has both this process and a
+//! PID namespace.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -26,49 +32,48 @@ use crate::memory;
 use crate::protocol::ExitHow;
 use crate::title;
 
-/// Health checks of one task that may run at once; a further one is reported as timed out.
+/// The maximum number of concurrent health checks per task. Any further check is reported as timed out.
 const CHECKS_MAX: usize = 8;
 const WIRE_FD: i32 = 3;
 const READINESS_FD: i32 = 4;
 
-/// How long the process may take, beyond a check's own time, to tell what came of it, in nanoseconds.
+/// The time allowed beyond a check's timeout for the process to report the result, in nanoseconds.
 const SLACK_NS: u64 = 1_000_000_000;
 
-/// A process that ended while the task needs it is replaced after this time, in nanoseconds: whatever ends one may end the
-/// next at once.
+/// The delay before restarting a process that the task needs, in nanoseconds. It prevents a fork loop if each new process dies at once.
 const AGAIN_AFTER_NS: u64 = 100_000_000;
 
-/// The checks as the init sees them.
+/// The init's handle to the health check process and the checks in progress.
 #[derive(Default)]
 pub(super) struct Checks {
     process: Option<Process>,
-    /// Number, and when it is given up.
+    /// The ID of each check in progress, and the time at which the init stops waiting for its result.
     under_way: Vec<(u64, u64)>,
-    /// Whether the task has said that it is ready.
+    /// Whether the task has reported readiness.
     is_ready: bool,
-    /// When a process is started in the place of one that ended while the task needs it.
+    /// When to restart the process, if it exited while the task needs it.
     again_at_ns: Option<u64>,
-    /// The page that holds the task's deadline, which each new process receives.
+    /// The timer page with the task's kill deadline. Each new process receives it.
     timer_page: Option<OwnedFd>,
 }
 
-/// The process that runs them.
+/// The health check process, and the init's socket to it.
 struct Process {
     pid: Pid,
     wire: OwnedFd,
 }
 
 impl Checks {
-    /// Starts the process that runs them, unless there is one.
+    /// Starts the process unless it is running, and sends it the timer page.
     pub(super) fn prepare(&mut self, launch: &Launch) {
         if self.process.is_none() {
-            // What fails now is tried again by the next check.
+            // After a failure, the next check tries again.
             self.process = start(launch).ok();
             self.send_deadline();
         }
     }
 
-    /// Tells the process that the deadline is on this page or, without one, that it has come nearer.
+    /// Sends the process a new timer page. With `None`, wakes it because the deadline on the current page has moved earlier.
     pub(super) fn note_deadline(&mut self, page: Option<&OwnedFd>) {
         if let Some(page) = page {
             self.timer_page = page.try_clone().ok();
@@ -79,16 +84,16 @@ impl Checks {
     fn send_deadline(&self) {
         let (Some(process), Some(page)) = (&self.process, &self.timer_page) else { return };
         let Ok(message) = serde_json::to_vec(&ToInit::Deadline) else { return };
-        // A process that cannot be told has ended, or has unread messages that wake it.
+        // If the send fails, the process has exited or has unread messages that will wake it.
         let _awake = link::send_fds(process.wire.as_fd(), &message, &[page.as_fd()]);
     }
 
-    /// Whether the task needs the process, whoever asks for checks.
+    /// Whether the task needs the process even without checks: to receive its readiness notification, or to keep its mounts busy.
     pub(super) fn are_needed_by(&self, launch: &Launch) -> bool {
         (launch.spec.notify && !self.is_ready) || !launch.spec.mounts.is_empty()
     }
 
-    /// Has a check run. False when it can't be.
+    /// Asks the process to run a check. Returns false if too many are in progress or the request cannot be sent.
     pub(super) fn begin(&mut self, launch: &Launch, id: u64, argv: Vec<String>, timeout_ms: u64) -> bool {
         if self.under_way.len() >= CHECKS_MAX {
             return false;
@@ -101,24 +106,24 @@ impl Checks {
         told
     }
 
-    /// The process that runs them.
+    /// Returns the PID of the process, if there is one.
     pub(super) fn pid(&self) -> Option<Pid> {
         self.process.as_ref().map(|process| process.pid)
     }
 
-    /// Has the process do what the guard wants beside the task. False when it can't be told.
+    /// Forwards a request from the guard to the process, starting it if necessary. Returns false if the request cannot be sent.
     pub(super) fn tell(&mut self, launch: &Launch, message: &ToInit) -> bool {
         self.prepare(launch);
         let process = self.process.as_ref();
         process.is_some_and(|process| link::send_json(process.wire.as_fd(), message).is_ok())
     }
 
-    /// Readable when something came of a check.
+    /// Returns the descriptor that becomes readable when the process reports or exits, or -1 if there is no process.
     pub(super) fn wire_fd(&self) -> i32 {
         self.process.as_ref().map_or(-1, |process| process.wire.as_raw_fd())
     }
 
-    /// When [`Self::tend`] has something to do.
+    /// Returns the time at which [`Self::tend`] must next be called.
     pub(super) fn due_ns(&self) -> Option<u64> {
         self.give_up_at_ns().into_iter().chain(self.again_at_ns).min()
     }
@@ -127,11 +132,12 @@ impl Checks {
         self.under_way.iter().map(|(_, give_up_at_ns)| *give_up_at_ns).min()
     }
 
-    /// What the guard has to know since the last time; `heard` when the wire is readable.
+    /// Collects results, handles timeouts and restarts the process if needed. Returns the messages to send to the guard. `heard` is
+    /// true if the socket is readable.
     pub(super) fn tend(&mut self, launch: &Launch, heard: bool) -> Vec<FromInit> {
         let mut news = if heard { self.hear() } else { Vec::new() };
         if self.give_up_at_ns().is_some_and(|due_ns| due_ns <= clock::now().boottime_ns) {
-            // Somebody stopped the process. The next check starts another one.
+            // The process is unresponsive, for example after SIGSTOP. The next check starts a new one.
             news.append(&mut self.give_up());
         }
         if self.process.is_none() && self.are_needed_by(launch) {
@@ -168,18 +174,18 @@ impl Checks {
                 },
                 Err(Errno::EAGAIN) => break,
                 Err(Errno::EINTR) => {}
-                // Somebody killed the process, the task perhaps with all else that it can see. The next check starts
-                // another one.
+                // The process has exited, for example because the task killed every process that it can see. The next check starts
+                // a new one.
                 Ok(None) | Err(_) => news.append(&mut self.give_up()),
             }
         }
         news
     }
 
-    /// No check comes to an end any more.
+    /// Kills the process, and returns a timeout result for each check in progress.
     pub(super) fn give_up(&mut self) -> Vec<FromInit> {
         if let Some(process) = self.process.take() {
-            // Not reaped yet, so the number is still its own.
+            // Not yet reaped, so the PID cannot have been reused.
             let _ended = kill(process.pid, Signal::SIGKILL);
         }
         self.under_way.drain(..).map(|(id, _)| FromInit::Checked { id, how: None }).collect()
@@ -189,20 +195,20 @@ impl Checks {
 fn start(launch: &Launch) -> nix::Result<Process> {
     let (ours, theirs) = link::pair()?;
     let name = launch.spec.env.get(readiness::VARIABLE).filter(|_| launch.spec.notify);
-    // Opened here, so that it is there before the task is.
+    // Open the socket before the fork, so that it exists before the command starts.
     let listening = name.map(|name| readiness::open(name.as_str())).transpose()?;
     match kernel::fork_helper()? {
         Fork::Parent(pid) => Ok(Process { pid, wire: ours }),
         Fork::Child => {
             drop(ours);
-            // Refused without privileges if it is negative.
+            // A negative nice value is refused without privileges.
             let _refused = kernel::set_ordinary_priority(launch.ordinary.nice);
             kernel::exit_now(i32::from(live(launch, theirs, listening).is_err()));
         }
     }
 }
 
-/// The life of the process that runs the checks.
+/// The main function of the health check process.
 fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Result<()> {
     kernel::die_with_parent(None)?;
     kernel::place_fd(wire.as_fd(), WIRE_FD)?;
@@ -214,7 +220,7 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
         None => None,
     };
     std::mem::forget((wire, listening));
-    // Above all what tells the guard that the init lives.
+    // In particular, close the init's socket to the guard: its hang-up tells the guard that the init has exited.
     kernel::close_from(if readiness.is_some() { READINESS_FD } else { WIRE_FD } + 1, false);
     nix::sys::prctl::set_name(c"muster-check")?;
     title::show(&format!("check {}", launch.name));
@@ -222,8 +228,8 @@ fn live(launch: &Launch, wire: OwnedFd, listening: Option<OwnedFd>) -> nix::Resu
     mask.add(Signal::SIGCHLD);
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     memory::give_back_program();
-    // A shutdown unmounts what is not in use, while the task goes on and would write into the directory below. Nothing of
-    // the file system itself is opened.
+    // Keep the mounts busy. A host shutdown unmounts idle file systems while the task still runs, and the task would then write to
+    // the underlying directory. `O_PATH` opens nothing in the file system itself.
     let hold = |path: &String| open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
     let _mounted: Vec<OwnedFd> = launch.spec.mounts.iter().filter_map(hold).collect();
     let wire = kernel::inherited(WIRE_FD);
@@ -246,19 +252,21 @@ struct Running {
     deadline_ns: u64,
 }
 
+/// The event loop of the health check process.
 struct Runner<'a> {
     launch: &'a Launch,
     wire: OwnedFd,
     signals: SignalFd,
     readiness: Option<Readiness>,
     running: Vec<Running>,
-    /// Who watches over the commands of operators.
+    /// The watcher processes of operators' commands.
     exec_sessions: Vec<Pid>,
     backstop: Option<Backstop>,
 }
 
 impl Runner<'_> {
-    /// False when the init is gone, or the task was killed at its deadline.
+    /// Runs one iteration, checking the kill deadline before any other event. Returns false if the init has exited, or if the
+    /// deadline has passed and the task was killed.
     fn turn(&mut self) -> nix::Result<bool> {
         let ready = self.readiness.as_ref().map_or(-1, Readiness::fd);
         let deadline = self.backstop.as_mut().map_or(Ok(-1), Backstop::arm)?;
@@ -280,7 +288,7 @@ impl Runner<'_> {
                         self.backstop = page.and_then(|page| Backstop::new(self.launch.isolation, page));
                     }
                     Some(ToInit::Run { socket }) => {
-                        // Who can't be forked is missed by the agent.
+                        // If the fork fails, the agent notices that nothing connects to its socket.
                         self.exec_sessions.extend(exec_session::start(
                             self.launch,
                             &socket,
@@ -293,22 +301,22 @@ impl Runner<'_> {
                 Ok(None) | Err(_) => return Ok(false),
             }
         }
-        // First what has ended in time, however late it is seen.
+        // Reap first, so that a check that exited in time is not reported as timed out when this process runs late.
         if signals {
             while self.signals.read_signal()?.is_some() {}
             self.reap()?;
         }
         self.end_late();
-        // Last, because it may take long.
+        // Handled last because it may block: see `readiness`.
         if ready && self.readiness.as_mut().is_some_and(Readiness::hear) {
-            // As below.
+            // Errors are ignored as in `tell`.
             let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Ready);
         }
         Ok(true)
     }
 
     fn tell(&self, id: u64, how: Option<ExitHow>) {
-        // It can't be sent when the init is gone, and this process in a moment.
+        // If the init has exited, the send fails and this process is about to be killed.
         let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how });
     }
 
@@ -327,11 +335,12 @@ impl Runner<'_> {
         }
     }
 
+    /// Kills the checks that have exceeded their timeout, and reports them as timed out.
     fn end_late(&mut self) {
         let now_ns = clock::now().boottime_ns;
         while let Some(index) = self.running.iter().position(|check| check.deadline_ns <= now_ns) {
             let late = self.running.swap_remove(index);
-            // Its whole session: a check is often a shell with children.
+            // Kill the whole process group: a check is often a shell with children.
             let _ended = kill(Pid::from_raw(-late.pid.as_raw()), Signal::SIGKILL);
             let _ended = kill(late.pid, Signal::SIGKILL);
             self.tell(late.id, None);
@@ -358,7 +367,7 @@ mod tests {
     use crate::protocol::TaskSpec;
     use crate::timer_page::TimerPage;
 
-    /// The test takes the place of an init that gets no CPU time: it kills nothing itself.
+    /// The test acts as an init that gets no CPU time: it kills nothing itself.
     #[test]
     fn the_process_kills_the_task_at_its_deadline_when_the_init_does_not() {
         as_root(|| {
@@ -400,7 +409,7 @@ mod tests {
     fn the_process_sleeps_until_a_check_is_late_and_forgets_commands_that_ended() {
         apart(|| {
             let (launch, (wire, _init)) = (&launch(TaskSpec::default()), link::pair().unwrap());
-            // As under a guard: always readable.
+            // As under a guard, standard output is always readable.
             nix::unistd::dup2_stdout(std::fs::File::open("/dev/null").unwrap()).unwrap();
             let (ends, stays, signals) = (idle(0), idle(0), SignalFd::new(&SigSet::empty()).unwrap());
             let running =

@@ -1,4 +1,4 @@
-//! The task's own process, from the fork to the exec.
+//! Set-up of a task's process between fork and exec.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -20,22 +20,22 @@ use crate::link::{self, FromInit};
 use crate::process::errno_of;
 use crate::protocol::{EnvText, TaskSpec};
 
-/// Steps whose failure the guard reports in its own words.
+/// The name of a start step whose failure the guard reports as a specific refusal.
 pub(crate) const ENTER_DIRECTORY: &str = "enter the directory";
 /// See [`ENTER_DIRECTORY`].
 pub(crate) const EXECUTE: &str = "execute the command";
-/// Begins the steps of which it is known what is wrong: the key and that follow, with `: ` in between.
+/// The prefix of a step whose failure has a known cause. It is followed by the spec key, `: ` and the cause.
 pub(crate) const USE: &str = "use the ";
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Linux's default timer slack, in nanoseconds; the guard's own is much smaller and would be inherited.
 const USUAL_TIMER_SLACK_NS: u64 = 50_000;
-/// The most that a process tells of its failure: so much goes into a pipe as a whole.
+/// The maximum size of a failure message: `PIPE_BUF`, so that the write is atomic.
 pub(crate) const FAILURE_BYTES_MAX: usize = 4096;
 /// A shell's exit code for a command that can't be executed.
 const CANNOT_EXECUTE: i32 = 127;
 
-/// Which step of a start failed, and the system's reason.
+/// The start step that failed, and its errno.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) step: String,
@@ -47,28 +47,28 @@ impl Failure {
         move |errno| Self { step: step.to_owned(), errno }
     }
 
-    /// Something that the task declares under this key can't be used.
+    /// A failure caused by the value of `key` in the task's spec.
     fn of(key: &str, fault: &str, errno: Errno) -> Self {
         Self { step: format!("{USE}{key}: {fault}"), errno }
     }
 }
 
-/// What the new process runs and where its output goes.
+/// A command to run, and the destination of its output.
 pub(crate) struct Command<'a> {
     pub(crate) launch: &'a Launch,
     pub(crate) argv: &'a [String],
-    /// What is executed; `None`: what `argv` begins with.
+    /// The executable; `None` means `argv[0]`.
     pub(crate) program: Option<&'a str>,
-    /// `None`: nowhere.
+    /// The destination of standard output and error; `None` means `/dev/null`.
     pub(crate) output: Option<BorrowedFd<'a>>,
-    /// Where it tells its process id before the exec; `None` for health checks.
+    /// The socket on which the process reports its PID to the guard before the exec. `None` except for a task's main process.
     pub(crate) wire: Option<BorrowedFd<'a>>,
-    /// Standard input, output and error, in the place of `output`.
+    /// Standard input, output and error. Overrides `output`.
     pub(crate) stdio: Option<[BorrowedFd<'a>; 3]>,
 }
 
 impl Command<'_> {
-    /// Forks the process; its exec comes later, and what fails before that goes to `failure`.
+    /// Forks the process and returns without waiting for the exec. The child writes any error up to and including the exec to `failure`.
     pub(crate) fn fork(&self, failure: BorrowedFd<'_>) -> Result<Pid, Failure> {
         match self.fork_where_it_belongs().map_err(Failure::at("fork"))? {
             Fork::Parent(pid) => Ok(pid),
@@ -80,21 +80,21 @@ impl Command<'_> {
                 let mut message = (failed.errno as i32).to_be_bytes().to_vec();
                 message.extend_from_slice(failed.step.as_bytes());
                 message.truncate(FAILURE_BYTES_MAX);
-                // When the init is gone, so is this process in a moment.
+                // If the init has exited, there is no reader for the error.
                 let _unread = nix::unistd::write(failure, &message);
                 kernel::exit_now(CANNOT_EXECUTE);
             }
         }
     }
 
-    /// Into its cgroup by the fork itself, because moving it later may wait long for the kernel.
+    /// Forks directly into the task's cgroup, because a later migration can block in the kernel for a long time.
     fn fork_where_it_belongs(&self) -> nix::Result<Fork> {
         let directory = self.launch.cgroup.as_deref().and_then(|path| {
             open(path, OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()).ok()
         });
         match directory.map(|directory| kernel::fork_into_cgroup(directory.as_fd())) {
             Some(Ok(side)) => Ok(side),
-            // Without the cgroup the namespace alone holds the task, which is enough.
+            // The PID namespace is enough to contain the task without a cgroup.
             Some(Err(_)) | None => kernel::fork(0),
         }
     }
@@ -109,7 +109,7 @@ impl Command<'_> {
         self.ordinary_priority()?;
         self.limits()?;
         let identity = Identity::find(spec)?;
-        // Before it becomes the user, who may not be allowed to read it.
+        // Read the environment files before switching to the user, who may lack permission.
         let environment = environment(spec, identity.as_ref())?;
         if let Some(identity) = &identity {
             identity.assume(spec.low_ports)?;
@@ -122,7 +122,7 @@ impl Command<'_> {
             let signal = Signal::try_from(signal).map_err(Failure::at("select the release signal"))?;
             nix::sys::prctl::set_pdeathsig(signal).map_err(Failure::at("set the release signal"))?;
         } else if is_check || self.launch.isolation == Isolation::Nothing {
-            // After the change of user, which clears it.
+            // Must follow the change of user, which clears the parent-death signal.
             kernel::die_with_parent(None).map_err(Failure::at("set the parent-death signal"))?;
         }
         let directory = spec.directory.as_deref().unwrap_or("/");
@@ -138,7 +138,7 @@ impl Command<'_> {
 
     fn keep_low_ports(&self) -> Result<(), Failure> {
         if self.launch.isolation == Isolation::UserNamespace {
-            // What counts as a privilege in there is none outside, where the ports are.
+            // Capabilities in a user namespace do not apply to the host's network namespace, which owns the ports.
             return Err(Failure::of(
                 "low_ports",
                 "the guard on this host does not run as root",
@@ -162,10 +162,10 @@ impl Command<'_> {
 
     fn ordinary_priority(&self) -> Result<(), Failure> {
         let ordinary = self.launch.ordinary;
-        // Refused without privileges, but then the guard could not lower its own either.
+        // Lowering the score is refused without privileges, but in that case the guard could not lower its own either.
         let _refused = std::fs::write("/proc/self/oom_score_adj", ordinary.oom_score_adj.to_string());
         nix::sys::prctl::set_timerslack(USUAL_TIMER_SLACK_NS).map_err(Failure::at("set the timer slack"))?;
-        // The init's children are born with ordinary priority; below zero is refused without privileges.
+        // The init's children already have ordinary priority. A negative nice value is refused without privileges.
         let _refused = kernel::set_ordinary_priority(ordinary.nice);
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Command<'_> {
     }
 }
 
-/// The whole environment, and what its variables name.
+/// Builds the complete environment, and creates the runtime and state directories that it names.
 pub(crate) fn environment(
     spec: &TaskSpec,
     identity: Option<&Identity>,
@@ -211,7 +211,7 @@ pub(crate) fn environment(
     let from_files = env_file::read(&spec.env_files).map_err(|(path, error)| {
         Failure::of("env_file", &format!("cannot read '{path}': {error}"), errno_of(&error))
     })?;
-    // Muster's own variables say what is so.
+    // Environment files cannot override Muster's own variables.
     let is_the_tasks = |(name, _): &(String, String)| !name.starts_with("MUSTER_");
     all.extend(from_files.into_iter().filter(is_the_tasks).map(|(name, value)| (name, value.into())));
     for (variable, base, name) in [
@@ -232,7 +232,7 @@ pub(crate) fn environment(
     Ok(all)
 }
 
-/// Returns only when it failed.
+/// Executes the command, searching PATH if needed. Returns only on failure.
 fn execute(program: Option<&str>, argv: &[String], environment: &BTreeMap<String, EnvText>) -> Failure {
     let plain = Failure::at(EXECUTE);
     let c_string = |text: &str| CString::new(text).map_err(|_| Errno::EINVAL);
@@ -255,7 +255,7 @@ fn execute(program: Option<&str>, argv: &[String], environment: &BTreeMap<String
         let failure = attempt(&format!("{directory}/{name}"));
         match failure.errno {
             Errno::ENOENT | Errno::ENOTDIR if failure.step == EXECUTE => {}
-            // Another directory may hold one that may be executed; if none does, this is the reason.
+            // A later directory may contain a usable executable. If none does, report this error.
             Errno::ENOENT | Errno::EACCES => reason = failure,
             _ => return failure,
         }

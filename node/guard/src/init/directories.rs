@@ -1,4 +1,4 @@
-//! Directories that a task finds below `/run` and `/var/lib`, as its user's own.
+//! A task's runtime and state directories under `/run` and `/var/lib`, owned by the task's user.
 
 use std::fs::{DirBuilder, OpenOptions, Permissions};
 use std::io;
@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Uid, fchown};
 
-/// Others may look into them, as into those that systemd makes.
+/// World-readable, like the directories that systemd creates.
 const MODE: u32 = 0o755;
 
-/// Makes the directory unless it is there, and gives it to `owner` unless it has it. With `mode` it has just these permissions,
-/// also when it was there.
+/// Creates the directory if it is missing. Applies `owner` and `mode`, if given, to an existing directory as well.
 pub(crate) fn provide(
     base: &str,
     name: &str,
@@ -23,7 +22,7 @@ pub(crate) fn provide(
     if owner.is_none() && mode.is_none() {
         return Ok(path);
     }
-    // Not what a link leads to: that may be anybody's.
+    // Do not follow a symbolic link: its target may belong to another user.
     let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
     let directory = OpenOptions::new().read(true).custom_flags(flags).open(&path)?;
     let now = directory.metadata()?;

@@ -1,22 +1,22 @@
-//! Files with variables (`env_file`), in the form that systemd's `EnvironmentFile=` has: `NAME=value` a line.
+//! Parses environment files (`env_file`) in the format of systemd's `EnvironmentFile=`: one `NAME=value` per line.
 //!
-//! Read in the task's own process with the guard's rights, which may wait for the disk.
+//! The files are read with the guard's privileges in the task's own process, which may block on disk I/O.
 
 use std::io;
 use std::path::Path;
 
-/// A file that is longer is not what was meant.
+/// A larger file is assumed to be a mistake.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The variables of these files, the last one of a name last. With `-` before its path a file may be missing.
+/// Returns the variables of these files in order, so that later ones override earlier ones. A path prefixed with `-` is optional.
 ///
 /// # Errors
-/// Names the file that can't be read, and why.
+/// The path of a file that cannot be read, and the cause.
 pub(super) fn read(paths: &[String]) -> Result<Vec<(String, String)>, (String, io::Error)> {
     read_with(paths, true)
 }
 
-/// The same. Unless `allows_export`, an assignment with `export` before its name is skipped, as in systemd.
+/// Like [`read`]. Unless `allows_export`, an assignment with `export` before its name is skipped, as in systemd.
 pub(crate) fn read_with(
     paths: &[String],
     allows_export: bool,
@@ -50,7 +50,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n"))
 }
 
-/// Lines without a name and `=`, and those that begin with `#` or `;`, say nothing.
+/// Ignores lines without a valid name and `=`, including comments that start with `#` or `;`.
 fn parse(text: &str, allows_export: bool) -> Vec<(String, String)> {
     let mut letters = text.chars();
     let mut variables = Vec::new();
@@ -77,11 +77,11 @@ fn is_name(name: &str) -> bool {
     name.chars().all(is_fine) && name.starts_with(|first: char| !first.is_ascii_digit())
 }
 
-/// Reads a value and the end of its line. It begins with quotes, within which it may go on over several lines, or has none; a
-/// backslash takes the meaning from the letter behind it, the end of a line too.
+/// Reads a value and its line ending. Quotes are special only at the start of a value, and a quoted value may span lines. A
+/// backslash escapes the next character, including a newline.
 fn value(letters: &mut std::str::Chars<'_>) -> String {
     let mut value = String::new();
-    // How much of it is no blank at its end.
+    // The length of the value without trailing whitespace.
     let mut kept = 0;
     let mut is_quoted = true;
     while let Some(letter) = letters.next() {

@@ -23,21 +23,21 @@ use crate::protocol::codec::{FrameDecoder, encode_frame};
 use crate::protocol::{ExitHow, RunOrder, RunOutcome};
 use crate::{stray, title};
 
-/// Commands of operators that may run beside one task at once.
+/// The maximum number of concurrent exec sessions per task.
 const BESIDE_MAX: usize = 16;
-/// The first descriptor that the watcher inherits and has no use for.
+/// The lowest inherited descriptor that the watcher does not need.
 const INHERITED_FD: RawFd = 3;
-/// How long the agent may take to say what to run.
+/// How long to wait for the agent to send the command.
 const ORDER_TIME: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 4096;
-/// What a shell ends with when a command is not there, and when it can't be executed.
+/// A shell's exit statuses for a command that is not found, and for one that cannot be executed.
 const NOT_FOUND: i32 = 127;
 const NOT_EXECUTABLE: i32 = 126;
-/// How often it is tried to end what a command leaves, with [`KILL_AGAIN_AFTER`] between: a second in all, as some of it may
-/// wait for a disk.
+/// The number of attempts, [`KILL_AGAIN_AFTER`] apart, to kill a command's remaining processes. They take a second in total,
+/// because a process may be blocked on disk I/O.
 const TRIES: usize = 200;
 
-/// Starts the watcher; `others`: how many there are.
+/// Forks a watcher. `others` is the number of watchers already running.
 pub(super) fn start(launch: &Launch, socket: &str, others: usize) -> Option<Pid> {
     match kernel::fork(0).ok()? {
         Fork::Parent(pid) => Some(pid),
@@ -45,14 +45,14 @@ pub(super) fn start(launch: &Launch, socket: &str, others: usize) -> Option<Pid>
     }
 }
 
-/// The watcher's life.
+/// The main function of the watcher.
 fn watch(launch: &Launch, socket: &str, others: usize) -> io::Result<()> {
     kernel::die_with_parent(None)?;
-    // Above all the wire to the init, which tells that the process for checks lives.
+    // In particular, close the socket to the init: its hang-up tells the init that the health check process has exited.
     kernel::close_from(INHERITED_FD, false);
     nix::sys::prctl::set_name(c"muster-exec")?;
     title::show(&format!("exec {}", launch.name));
-    // What goes to the background stays below this process.
+    // Processes that daemonize remain descendants of the watcher.
     nix::sys::prctl::set_child_subreaper(true)?;
     let mut caller = UnixStream::connect(socket)?;
     caller.set_read_timeout(Some(ORDER_TIME))?;
@@ -73,7 +73,7 @@ fn watch(launch: &Launch, socket: &str, others: usize) -> io::Result<()> {
     }
 }
 
-/// Runs the command to its end; `None` when the caller has left.
+/// Runs the command until it exits. Returns `None` if the caller disconnects first.
 fn run(
     launch: &Launch,
     order: &RunOrder,
@@ -100,14 +100,14 @@ fn run(
         Ok(main) => main,
         Err(failed) => return Ok(Some(not_executed(order, &failed.step, failed.errno))),
     };
-    // The command alone holds them: their ends are its own.
+    // Leave the command as the only holder, so that the peers see EOF when it closes them.
     drop((stdio, failing));
     let ended = wait(main, &signals, caller)?;
     end_rest(main);
     Ok(ended.map(|how| why_not_executed(order, &failure).unwrap_or(RunOutcome::Ended(how))))
 }
 
-/// Waits for the end of the command; `None`: the caller left before.
+/// Waits for the command to exit. Returns `None` if the caller disconnects first.
 fn wait(main: Pid, signals: &SignalFd, caller: &UnixStream) -> io::Result<Option<ExitHow>> {
     loop {
         let fds = [signals.as_fd().as_raw_fd(), caller.as_raw_fd()];
@@ -123,16 +123,16 @@ fn wait(main: Pid, signals: &SignalFd, caller: &UnixStream) -> io::Result<Option
             }
         }
         if hung_up {
-            // Nothing more is to be said after the order.
+            // The caller sends nothing after the order, so a readable socket means a disconnect.
             return Ok(None);
         }
     }
 }
 
-/// Ends all that the command has started and left.
+/// Kills the processes that the command left behind.
 fn end_rest(main: Pid) {
     let own = getpid().to_string();
-    // Where the task has no /proc of its own, the numbers there are the host's.
+    // Without a private `/proc`, the PIDs listed there are the host's, so only the process group can be killed.
     if std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
         for _ in 0..TRIES {
             if stray::kill_descendants(&[]) {
@@ -145,7 +145,7 @@ fn end_rest(main: Pid) {
     }
 }
 
-/// What the command's process said before it ended, if it did not get to the command.
+/// Returns the error that the command's process reported, if it failed before or at the exec.
 fn why_not_executed(order: &RunOrder, failure: &OwnedFd) -> Option<RunOutcome> {
     let mut message = [0; READ_BYTES];
     let count = nix::unistd::read(failure, &mut message).ok()?;
@@ -166,7 +166,7 @@ fn not_executed(order: &RunOrder, step: &str, errno: Errno) -> RunOutcome {
     RunOutcome::Failed { reason, status }
 }
 
-/// The descriptors that come with the first byte.
+/// Receives the descriptors that are attached to the first byte.
 fn receive_descriptors(caller: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut byte = [0];
     let mut space = [IoSliceMut::new(&mut byte)];

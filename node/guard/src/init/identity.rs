@@ -1,5 +1,5 @@
-//! Becoming the user that a task shall run as. Runs in the task's own process just before its exec, so that a
-//! slow directory service holds up nothing but this task.
+//! Switches to the task's user and group. This runs in the task's own process just before the exec, so that a slow directory
+//! service delays only this task.
 
 use std::ffi::CString;
 
@@ -10,23 +10,23 @@ use super::child::Failure;
 use crate::account::{self, HostUser};
 use crate::protocol::TaskSpec;
 
-/// Steps whose failure the guard reports in its own words.
+/// The name of a start step whose failure the guard reports as a specific refusal.
 pub(crate) const FIND_USER: &str = "find the user";
 /// See [`FIND_USER`].
 pub(crate) const FIND_GROUP: &str = "find the group";
 /// See [`FIND_USER`].
 pub(crate) const BECOME_USER: &str = "become the user";
 
-/// Who a task runs as.
+/// The user and group that a task runs as.
 pub(crate) struct Identity {
     uid: Uid,
     gid: Gid,
-    /// For supplementary groups; a number without an entry in the user database has none.
+    /// The user database entry, needed for supplementary groups. A numeric user without an entry has none.
     user: Option<User>,
 }
 
 impl Identity {
-    /// Looks the user and group up; `None` when the task keeps the guard's.
+    /// Looks up the user and group. Returns `None` if the task keeps the guard's.
     pub(crate) fn find(spec: &TaskSpec) -> Result<Option<Self>, Failure> {
         let group = spec.group.as_deref().map(find_group).transpose()?;
         let identity = match &spec.user {
@@ -37,22 +37,22 @@ impl Identity {
         Ok(Some(Self { gid: group.unwrap_or(identity.gid), ..identity }))
     }
 
-    /// The variables that follow the user; to be asked before it is assumed.
+    /// Returns the user's environment variables, such as `HOME`. Must be called before [`Self::assume`].
     pub(crate) fn variables(&self) -> Vec<(&'static str, String)> {
         match &self.user {
             Some(user) => variables_of(user),
-            // Only the group is another one.
+            // Only the group differs from the guard's.
             None if self.uid == Uid::effective() => own_variables(),
             None => Vec::new(),
         }
     }
 
-    /// Its user and group.
+    /// Returns the UID and GID.
     pub(crate) const fn ids(&self) -> (Uid, Gid) {
         (self.uid, self.gid)
     }
 
-    /// Becomes it, for good. `keep_rights`: root's stay until they are given up.
+    /// Switches permanently to this identity. With `keep_rights`, root's capabilities are retained until they are dropped explicitly.
     pub(crate) fn assume(&self, keep_rights: bool) -> Result<(), Failure> {
         if (self.uid, self.gid) == (Uid::effective(), Gid::effective()) && !self.uid.is_root() {
             return Ok(());
@@ -72,7 +72,7 @@ impl Identity {
     }
 }
 
-/// The variables of a task that keeps the guard's user. None where that has no entry.
+/// Returns the environment variables of the guard's own user, or none if it has no entry in the user database.
 pub(crate) fn own_variables() -> Vec<(&'static str, String)> {
     let user = User::from_uid(Uid::effective()).ok().flatten();
     user.as_ref().map(variables_of).unwrap_or_default()

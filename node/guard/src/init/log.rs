@@ -1,12 +1,12 @@
-//! The way of a task's output to its log, in a process beside the init: it may wait for the disk, the init may not.
+//! The log process (`muster-log`), a helper that writes a task's output to its log. It may block on disk I/O; the init must not.
 //!
-//! One of its threads moves output from the task's pipe into a second pipe without ever waiting, and drops and
-//! counts what does not fit; the other one writes to the disk. So a slow disk never blocks the task; only a task that
-//! stops this process with a signal does that to itself.
+//! One thread moves output from the task's pipe to a second pipe without blocking, and drops and counts whatever does not fit. The
+//! other thread writes to the disk. A slow disk therefore never blocks the task. A task can block on its output only by stopping
+//! this process with a signal.
 //!
-//! It has to be a process, and not a thread of the init. A namespace is killed when the *last* thread of its first process
-//! ends, and one that waits for a disk that stalls does not end, whatever signal it gets: the task would outlive its
-//! lease for as long as the disk stalls. It also spares the init, at the guard's priority, the task's work.
+//! This must be a process, not a thread of the init. The kernel kills a PID namespace when the *last* thread of its PID 1 exits,
+//! and a thread that is blocked on a stalled disk cannot exit, even on SIGKILL. The task would outlive its lease for as long as the
+//! stall lasts. A separate process also keeps this work from running at the guard's priority.
 
 use std::io;
 use std::net::Shutdown;
@@ -26,18 +26,18 @@ use crate::memory;
 use crate::protocol::{ExitHow, LogLines, LogSpec};
 use crate::title;
 
-/// How much output waits for the disk, in bytes.
+/// The size of the buffer for output that is waiting to be written, in bytes.
 const WAITING_BYTES: i32 = 256 * 1024;
 const CHUNK_BYTES: usize = 8192;
-/// More than a pipe holds unless its size was raised.
+/// The limit on reads when draining the task's pipe. It exceeds the pipe's capacity unless that was raised.
 const LAST_CHUNKS: usize = 64;
-/// A process that ended is replaced after this time, in nanoseconds: whatever ends one may end the next at once, and the
-/// init forks at its guard's priority.
+/// The delay before restarting the process, in nanoseconds. If each new process died at once, the init would otherwise fork in a
+/// loop at the guard's priority.
 const AGAIN_AFTER_NS: u64 = 100_000_000;
 /// Ample for two small buffers.
 const STACK_BYTES: usize = 128 * 1024;
 
-/// The output of a task, and the process that takes it to the log.
+/// The init's handle to a task's output pipe and its log process.
 pub(crate) struct Output {
     spec: LogSpec,
     lines: LogLines,
@@ -45,23 +45,23 @@ pub(crate) struct Output {
     nice: i32,
     from_task: OwnedFd,
     process: Option<LogProcess>,
-    /// When a process is started in the place of one that ended.
+    /// When to restart the process after it has died or failed to start.
     again_at_ns: Option<u64>,
-    /// The task has ended: the process says its last words.
+    /// Whether the task has ended, and the process was asked to flush and report its drop counts.
     ending: bool,
     dropped_bytes: u64,
 }
 
 struct LogProcess {
-    /// `None` once it has ended by itself.
+    /// `None` once the process has exited.
     pid: Option<Pid>,
-    /// Shut down to ask for the end. The process then says how many bytes it dropped, and, if the disk lets it get
-    /// that far, how many the disk did not take.
+    /// The init shuts down its write side to ask the process to exit. The process then sends the number of bytes that it dropped
+    /// and, unless the disk stalls, the number that it failed to write.
     wire: UnixStream,
 }
 
 impl Output {
-    /// Starts the process. `from_task` is the reading end of the task's output.
+    /// Starts the log process. `from_task` is the read end of the task's output pipe.
     pub(crate) fn begin(spec: &LogSpec, launch: &Launch, from_task: OwnedFd) -> nix::Result<Self> {
         kernel::set_nonblocking(from_task.as_fd())?;
         let nice = launch.ordinary.nice;
@@ -80,12 +80,12 @@ impl Output {
         Ok(output)
     }
 
-    /// When [`Self::tend`] has something to do.
+    /// Returns the time at which [`Self::tend`] must next be called.
     pub(crate) const fn due_ns(&self) -> Option<u64> {
         self.again_at_ns
     }
 
-    /// Starts another process if it is time, or hears the last words of the one that ends.
+    /// Reads a drop count from the exiting process if `last_words` is set, and restarts the process if a restart is due.
     pub(crate) fn tend(&mut self, last_words: bool) {
         if last_words {
             self.hear();
@@ -95,27 +95,27 @@ impl Output {
         }
     }
 
-    /// The task has ended: lets the process write what it has.
+    /// Asks the process to write its remaining output and exit, because the task has ended.
     pub(crate) fn end(&mut self) {
         self.ending = true;
         self.again_at_ns = None;
         if let Some(process) = &self.process {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ended = process.wire.shutdown(Shutdown::Write);
         }
     }
 
-    /// What the process tells last, once it was asked to end; -1 before that, and when all is told.
+    /// Returns the descriptor on which the drop counts arrive, or -1 before [`Self::end`] and after the last count.
     pub(crate) fn last_words_fd(&self) -> i32 {
         self.process.as_ref().filter(|_| self.ending).map_or(-1, |process| process.wire.as_raw_fd())
     }
 
-    /// The process, as long as it runs.
+    /// Returns the PID of the process while it is running.
     pub(crate) fn pid(&self) -> Option<Pid> {
         self.process.as_ref().and_then(|process| process.pid)
     }
 
-    /// How many bytes are known to be lost.
+    /// Returns the number of bytes known to be lost.
     pub(crate) const fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes
     }
@@ -130,12 +130,12 @@ impl Output {
         }
     }
 
-    /// Notes that a child ended, which may be the process: somebody killed it, the task perhaps with all else that it
-    /// can see, or the host lacked what it needs. The output still needs a reader.
+    /// Handles the exit of a child. If it was the log process and it failed, schedules a restart, because the output still needs a
+    /// reader. The task may have killed every process that it can see, or the host may have run out of resources.
     pub(crate) fn note_ended(&mut self, pid: Pid, how: ExitHow) {
         let Some(process) = self.process.as_mut().filter(|process| process.pid == Some(pid)) else { return };
         process.pid = None;
-        // By itself it ends when all of the task's writers have; what it dropped is asked for in the end.
+        // The process exits with status 0 once all writers have closed the pipe. Its drop counts are read when the task ends.
         if how != ExitHow::Code(0) && !self.ending {
             self.process = None;
             self.start_later();
@@ -155,7 +155,7 @@ impl Output {
         self.again_at_ns = Some(clock::now().boottime_ns.saturating_add(AGAIN_AFTER_NS));
     }
 
-    /// A task never waits for its log, even where no process can be had.
+    /// Drains the pipe, so that the task does not block even if no log process can be started.
     fn drop_what_waits(&mut self) {
         let mut chunk = [0; CHUNK_BYTES];
         for _ in 0..LAST_CHUNKS {
@@ -171,7 +171,7 @@ impl LogProcess {
         match kernel::fork_helper()? {
             Fork::Parent(pid) => Ok(Self { pid: Some(pid), wire }),
             Fork::Child => {
-                // Refused without privileges if it is negative.
+                // A negative nice value is refused without privileges.
                 let _refused = kernel::set_ordinary_priority(output.nice);
                 title::show(&format!("log {}", output.name));
                 let log = (&output.spec, &output.lines);
@@ -182,7 +182,7 @@ impl LogProcess {
     }
 }
 
-/// The life of the process. Everything that may wait for the disk is here, the opening of the file too.
+/// The main function of the log process. All disk I/O happens here, including opening the file.
 fn live(
     (spec, lines): (&LogSpec, &LogLines),
     from_task: BorrowedFd<'_>,
@@ -193,12 +193,12 @@ fn live(
     kernel::place_fd(from_task, 0)?;
     kernel::place_fd(wire.as_fd(), 1)?;
     std::mem::forget(wire);
-    // Above all what tells the guard that the init lives.
+    // In particular, close the init's socket to the guard: its hang-up tells the guard that the init has exited.
     kernel::close_from(2, false);
     nix::sys::prctl::set_name(c"muster-log")?;
     let (from_task, wire) = (kernel::inherited(0), kernel::inherited(1));
     let (waiting, to_disk) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
-    // A smaller pipe is better than none: the limit for unprivileged users may be used up.
+    // Keep the default size on failure: an unprivileged user may have reached the limit on pipe memory.
     let _smaller = nix::fcntl::fcntl(&to_disk, nix::fcntl::FcntlArg::F_SETPIPE_SZ(WAITING_BYTES));
     kernel::set_nonblocking(to_disk.as_fd())?;
     if again {
@@ -219,25 +219,25 @@ fn live(
     Ok(())
 }
 
-/// Moves output from the task to the thread that writes.
+/// Moves output from the task to the writer thread.
 struct Relay<'a> {
     from_task: OwnedFd,
     wire: &'a OwnedFd,
     to_disk: OwnedFd,
-    /// Dropped since the last output that went through.
+    /// The bytes dropped since the last notice about dropped output.
     dropped_now: u64,
     dropped: u64,
 }
 
 impl Relay<'_> {
-    /// Until the task's side is closed or the init asks for the end; the result is the number of bytes dropped.
+    /// Runs until the task closes the pipe or the init asks for an exit. Returns the number of bytes dropped.
     fn run(mut self) -> io::Result<u64> {
         let fds = [self.from_task.as_raw_fd(), self.wire.as_raw_fd()];
         loop {
             let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
             kernel::poll_for(&mut entries, None)?;
             let ending = entries[1].revents != 0;
-            // What is there, but no more in the end: something the task left behind may write without end.
+            // Bound the final drain: a leftover process of the task may write indefinitely.
             let chunks = if ending { LAST_CHUNKS } else { 1 };
             if !self.relay(chunks) || ending {
                 return Ok(self.dropped);
@@ -245,7 +245,7 @@ impl Relay<'_> {
         }
     }
 
-    /// False when the task's side is closed.
+    /// Relays up to `chunks` reads. Returns false if the task has closed the pipe.
     fn relay(&mut self, chunks: usize) -> bool {
         let mut chunk = [0; CHUNK_BYTES];
         for _ in 0..chunks {
@@ -262,7 +262,7 @@ impl Relay<'_> {
     fn pass_on(&mut self, output: &[u8]) {
         if self.dropped_now > 0 {
             let note = format!("\n[muster: {} bytes of output dropped]\n", self.dropped_now);
-            // Below PIPE_BUF it is written whole or not at all.
+            // A write below `PIPE_BUF` is atomic.
             if nix::unistd::write(&self.to_disk, note.as_bytes()).is_ok() {
                 self.dropped_now = 0;
             }

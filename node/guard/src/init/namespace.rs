@@ -1,4 +1,4 @@
-//! The inside of a task's namespaces: the identity in a user namespace, and a /proc of its own.
+//! Set-up inside a task's namespaces: ID maps, mounts, a private `/proc` and the first PID.
 
 use std::io;
 
@@ -9,24 +9,24 @@ use nix::unistd::{Gid, Uid};
 
 use crate::launch::Isolation;
 
-/// The process id that a namespace gives out next is one more than this.
+/// The last PID allocated in the namespace. The next process gets the following one.
 const LAST_PID: &str = "/proc/sys/kernel/ns_last_pid";
-/// Where process ids end, and where they do unless that was changed.
+/// The file with the kernel's PID limit, followed by that limit's default.
 const PID_MAX: &str = "/proc/sys/kernel/pid_max";
 const USUAL_PID_MAX: u32 = 32_768;
-/// Below it are those of former lives that began at 1.
+/// Lower PIDs may have been used by earlier runs whose numbering started at 1.
 const PID_MIN: u32 = 1000;
 
 /// Maps the guard's user and group to themselves. Must be called first in a new user namespace.
 pub(crate) fn map_identity(uid: Uid, gid: Gid) -> std::io::Result<()> {
-    // Without this the kernel lets no unprivileged process write a group map.
+    // The kernel requires this before an unprivileged process may write `gid_map`.
     std::fs::write("/proc/self/setgroups", "deny")?;
     std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     std::fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
 
-/// Begins with the mounts that another process sees, given by its id outside. Where there are namespaces the own ones stay apart from
-/// then on. Must be called while /proc is still that of the outside.
+/// Enters the mount namespace of the process with host PID `pid`. An isolated task then unshares it, to keep its own mounts
+/// separate. Must be called while `/proc` is still the host's.
 pub(crate) fn take_mounts_of(pid: i32, isolation: Isolation) -> io::Result<()> {
     let theirs = std::fs::File::open(format!("/proc/{pid}/ns/mnt"))?;
     setns(theirs, CloneFlags::CLONE_NEWNS)?;
@@ -36,14 +36,14 @@ pub(crate) fn take_mounts_of(pid: i32, isolation: Isolation) -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts a /proc that shows the task's own PID namespace. The result is a note when that is refused, as it is
-/// in many containers: the task goes on with the host's /proc, which shows it foreign process ids.
+/// Mounts a `/proc` for the task's PID namespace. Returns a warning if that is refused, as in many containers. The task then runs
+/// with the host's `/proc`, whose PIDs do not match its own.
 pub(crate) fn own_proc(isolation: Isolation) -> Option<String> {
     let refused = |step: &str, errno: Errno| Some(format!("no private /proc: {step}: {errno}"));
     if isolation == Isolation::Nothing {
         return Some("no namespaces: its processes are found and killed individually".to_owned());
     }
-    // Slave, not private: what the host mounts later still appears in here.
+    // A slave mount rather than a private one, so that the host's later mounts propagate to the task.
     let slave = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     if let Err(errno) = mount(None::<&str>, "/", None::<&str>, slave, None::<&str>) {
         return refused("mount propagation", errno);
@@ -55,9 +55,9 @@ pub(crate) fn own_proc(isolation: Isolation) -> Option<String> {
     }
 }
 
-/// Has the namespace's process ids begin where no former life of the task had them. A file with the id of one that was killed
-/// lies there still, perhaps on a disk that goes from host to host; if that id is taken again, by the very program that looks
-/// for it, the program does not start. The result is a note when that is refused.
+/// Starts the namespace's PIDs at a random value, so that they are unlikely to match those of an earlier run. A killed task leaves
+/// its PID file behind, possibly on a shared disk. If that PID is in use again, even by the program that checks the file, the
+/// program refuses to start. Returns a warning if the kernel refuses the change.
 pub(crate) fn begin_pids_anywhere(isolation: Isolation) -> Option<String> {
     let begin = || {
         let mut random = [0; 4];
@@ -65,12 +65,12 @@ pub(crate) fn begin_pids_anywhere(isolation: Isolation) -> Option<String> {
         let pid_max = std::fs::read_to_string(PID_MAX)?.trim().parse().unwrap_or(USUAL_PID_MAX);
         std::fs::write(LAST_PID, last_pid(u32::from_ne_bytes(random), pid_max).to_string())
     };
-    // Without a namespace the host gives them out, which begins anew only with its boot.
+    // Without a namespace the host allocates the PIDs, and restarts the numbering only at boot.
     let refused = if isolation == Isolation::Nothing { None } else { begin().err() };
     refused.map(|error: io::Error| format!("its process ids start at 1 each time: {LAST_PID}: {error}"))
 }
 
-/// In the lower half, so that they rarely come to the end and begin anew.
+/// Picks a value in the lower half of the range, so that PIDs rarely wrap around.
 fn last_pid(random: u32, pid_max: u32) -> u32 {
     PID_MIN + random % (pid_max / 2).max(1)
 }

@@ -1,4 +1,4 @@
-//! The processes of a task, as its init sees them: all but the init's own helpers, which [`kernel::fork_helper`] tells apart.
+//! Finds and signals a task's processes, excluding the init's helpers ([`kernel::fork_helper`]).
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -12,20 +12,20 @@ use crate::kernel;
 use crate::launch::Isolation;
 use crate::stray;
 
-/// How many processes are looked at to name them: an init must not be busy for long.
+/// The maximum number of processes inspected for their names. The init must not be busy for long.
 const LOOKED_AT_MAX: usize = 128;
-/// How many programs are named, each with the number of its processes.
+/// The maximum number of programs listed, each with its process count.
 const NAMED_MAX: usize = 5;
-/// The init itself.
+/// The init's own PID.
 const INIT: i32 = 1;
 
-/// Whether any is left, ended but not reaped ones among them. Whatever loses its parent becomes a child of the init.
+/// Whether any process of the task remains, including zombies. Orphans are reparented to the init, so checking its children suffices.
 pub(super) fn are_left() -> bool {
     let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     waitid(Id::All, look) != Err(Errno::ECHILD)
 }
 
-/// Sends all of them a signal. Helpers keep signals blocked, but not those that nobody can block.
+/// Sends a signal to all processes of the task. In a PID namespace it also reaches the helpers, which block all but SIGKILL and SIGSTOP.
 pub(super) fn signal(isolation: Isolation, signal: Signal, helpers: &[Pid]) {
     if isolation == Isolation::Nothing {
         stray::signal_descendants(helpers, signal);
@@ -34,8 +34,8 @@ pub(super) fn signal(isolation: Isolation, signal: Signal, helpers: &[Pid]) {
     }
 }
 
-/// Their programs, for people to read; `None` when all have ended. Needs a /proc of the namespace's own. Of /proc only what is read under no lock that
-/// anybody holds for long.
+/// Returns a human-readable list of the programs still running, or `None` if all have exited. Requires the namespace's own `/proc`,
+/// and reads only entries that take no long-held lock.
 pub(super) fn named(helpers: &[Pid]) -> Option<String> {
     let pid_of = |entry: std::fs::DirEntry| entry.file_name().to_str()?.parse().ok();
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();

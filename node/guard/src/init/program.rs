@@ -1,7 +1,7 @@
-//! Why a program that is there can't be executed. The kernel's own words mislead: of a script whose interpreter is missing it
-//! says that there is no such file.
+//! Explains why an existing program cannot be executed. The errno alone is misleading: for a script whose interpreter is missing,
+//! the kernel reports "No such file or directory".
 //!
-//! Runs in the task's own process, which may wait for the disk.
+//! This runs in the task's own process, which may block on disk I/O.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -11,19 +11,19 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
-/// The kernel looks no further for the name of an interpreter.
+/// The number of bytes that the kernel reads to find the interpreter.
 const HEAD_BYTES: u64 = 256;
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
-/// What the first line of a script names.
+/// The contents of a script's `#!` line.
 struct Interpreter {
     path: String,
     argument: String,
 }
 
 impl Interpreter {
-    /// As the kernel reads it, so that the first half of the end of a Windows line belongs to the last word.
+    /// Parses the line as the kernel does, so the CR of a Windows line ending becomes part of the last word.
     fn of(head: &[u8]) -> Option<Self> {
         let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
         let line = String::from_utf8_lossy(line);
@@ -33,7 +33,7 @@ impl Interpreter {
         Some(Self { path: path.to_owned(), argument: argument.trim_matches(blanks).to_owned() })
     }
 
-    /// The program that `env` is to look up, if it has only that to do.
+    /// Returns the program name if the line has the simple form `#!/usr/bin/env NAME`.
     fn looked_up(&self) -> Option<&str> {
         let is_env = Path::new(&self.path).file_name().is_some_and(|name| name == "env");
         let word = Some(self.argument.as_str()).filter(|_| is_env)?;
@@ -41,7 +41,7 @@ impl Interpreter {
     }
 }
 
-/// What is wrong with a script that has `env` look up its interpreter, which would say so to nobody but the task's log.
+/// Checks before the exec that `env` can find the script's interpreter. Otherwise the error would appear only in the task's log.
 pub(super) fn fault_before(path: &Path, search: &str) -> Option<String> {
     let interpreter = Interpreter::of(&head_of(path)?)?;
     let word = interpreter.looked_up()?;
@@ -52,7 +52,7 @@ pub(super) fn fault_before(path: &Path, search: &str) -> Option<String> {
     Some(missing(path, word, "which is not found in PATH"))
 }
 
-/// What is wrong with a program that the kernel did not execute; `None` when `errno` says it.
+/// Explains a failed exec. Returns `None` if there is nothing to add to `errno`.
 pub(super) fn fault_after(path: &Path, errno: Errno) -> Option<String> {
     if path.is_dir() {
         return Some(format!("'{}' is a directory", path.display()));
@@ -107,9 +107,9 @@ fn may_execute(path: &Path) -> bool {
     path.is_file() && access(path, AccessFlags::X_OK).is_ok()
 }
 
-/// `None` also of a program that may be executed but not read.
+/// Reads the start of the file. Returns `None` if it is unreadable, as an execute-only program is.
 fn head_of(path: &Path) -> Option<Vec<u8>> {
-    // It may be anything, a pipe too.
+    // Do not block: the path may be a FIFO.
     let file: File = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
     let mut head = Vec::new();
     file.take(HEAD_BYTES).read_to_end(&mut head).ok()?;

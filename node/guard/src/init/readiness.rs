@@ -1,7 +1,7 @@
-//! Where a task says that it is ready, as `sd_notify` does: a socket whose name it finds in `NOTIFY_SOCKET`.
+//! The socket on which a task reports readiness with the `sd_notify` protocol. Its name is passed in `NOTIFY_SOCKET`.
 //!
-//! Whoever writes there may send descriptors along, and to close one may take long: a connection that lingers, a file on a
-//! server that is gone. So the init never has it open while the task runs; the process for checks does.
+//! A sender may attach descriptors, and closing one can block: for example a lingering connection, or a file on an unreachable
+//! server. The health check process therefore reads the socket, and the init does not keep it open while the task runs.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -13,17 +13,17 @@ use crate::link;
 /// The variable that names the socket.
 pub(super) const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// How many messages are heard before everything else is looked at.
+/// The maximum number of messages read in one iteration of the event loop.
 const HEARD_AT_ONCE: usize = 16;
 
-/// The socket.
+/// The notification socket, and whether `READY=1` has been received on it.
 pub(super) struct Readiness {
     socket: OwnedFd,
     is_told: bool,
 }
 
 impl Readiness {
-    /// Hears at a socket of [`open`].
+    /// Wraps a socket returned by [`open`].
     pub(super) const fn at(socket: OwnedFd) -> Self {
         Self { socket, is_told: false }
     }
@@ -32,13 +32,13 @@ impl Readiness {
         self.socket.as_raw_fd()
     }
 
-    /// Hears what was said; true when the task has become ready by it.
+    /// Reads pending messages. Returns true the first time that the task reports readiness.
     pub(super) fn hear(&mut self) -> bool {
         let was_told = self.is_told;
-        // No more in one turn: whoever knows the name can write without a pause, and checks have to end in time.
+        // Bounded, because any process that knows the name can flood the socket, and checks must still time out promptly.
         for _ in 0..HEARD_AT_ONCE {
             match link::receive(&self.socket, false) {
-                // Of a process outside of the namespace the kernel tells no id.
+                // The kernel reports no PID for a sender outside the PID namespace; such messages are ignored.
                 Ok(Some(message)) if message.pid.is_some() => self.is_told |= says_ready(&message.bytes),
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(_) => break,
@@ -48,15 +48,15 @@ impl Readiness {
     }
 }
 
-/// A new value of the variable. The name is one of the host's network, and no file: the task's user may write to it, and
-/// nothing is left behind.
+/// Returns a random value for `NOTIFY_SOCKET`. It is an abstract socket name in the host's network namespace, so the task's user
+/// needs no file permissions and no file is left behind.
 pub(crate) fn new_name() -> nix::Result<String> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|_| Errno::EAGAIN)?;
     Ok(format!("@muster-{:016x}", u64::from_ne_bytes(random)))
 }
 
-/// Opens the socket of that name.
+/// Creates the socket and binds it to `name`.
 pub(crate) fn open(name: &str) -> nix::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Unix, SockType::Datagram, flags, None)?;

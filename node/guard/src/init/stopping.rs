@@ -1,7 +1,7 @@
-//! The orderly stop of a task: whom its signal reaches, and when the task is over.
+//! Graceful stop: which processes receive the stop signal, and when the task counts as exited.
 //!
-//! Without one a task is over when its main process has ended, and everything else is killed. In an orderly stop all others
-//! have until the end of its time as well: a start script ends at once, while the database that it started writes its data.
+//! Normally a task ends when its main process exits, and all other processes are killed. In a graceful stop, the others may run
+//! until the grace period expires: a start script may exit at once while the database that it started is still writing its data.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use super::{End, Init, others};
 use crate::clock;
 use crate::protocol::{ExitHow, KillMode};
 
-/// How long the end of a task waits for its last output to be written, in nanoseconds.
+/// How long to wait for an exited task's final output to be written, in nanoseconds.
 const LAST_OUTPUT_NS: u64 = 1_000_000_000;
-/// How long a command has to let go of what it holds, in nanoseconds, and how often is looked whether it has.
+/// How long a command has to release its resource after the release signal, in nanoseconds, followed by the polling interval.
 const LET_GO_NS: u64 = 1_000_000_000;
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// What is said to be left where the programs can't be named.
+/// Reported in place of the remaining programs' names when these are unavailable.
 const UNNAMED: &str = "its processes";
 
-/// The end of the main process.
+/// The exit of the main process.
 pub(super) struct Ended {
     how: ExitHow,
-    /// Known once no other process is waited for.
+    /// The deadline for writing the final output. Set once the init no longer waits for other processes of the task.
     wait_until_ns: Option<u64>,
 }
 
@@ -40,20 +40,20 @@ impl Ended {
 }
 
 impl Init {
-    /// Begins the stop.
+    /// Starts a graceful stop by sending the stop signal.
     pub(super) fn stop(&mut self, signal: i32, whom: KillMode) {
         let Ok(signal) = Signal::try_from(signal) else { return };
         if signal == Signal::SIGKILL {
-            // Sent to all it would end the log's process too, before that has written what the task said last.
+            // Sent to all processes, SIGKILL would also kill the log process before it has written the final output.
             return self.kill_main();
         }
         self.stopping = true;
-        // One that somebody stopped has to go on to hear the first.
+        // A stopped process needs SIGCONT to handle the stop signal.
         for signal in [signal, Signal::SIGCONT] {
             match (whom, self.main) {
                 (KillMode::All, _) => others::signal(self.launch.isolation, signal, &self.helpers()),
                 (KillMode::Main, Some(main)) => {
-                    // It may have ended just now.
+                    // The process may have just exited.
                     let _ended = kill(main, signal);
                 }
                 (KillMode::Main, None) => {}
@@ -61,7 +61,7 @@ impl Init {
         }
     }
 
-    /// Kills the main process. Nothing else is waited for any more, and so all of it ends.
+    /// Sends the main process SIGKILL, or its release signal, and ends any graceful stop. Once it has exited, the rest is killed.
     pub(super) fn kill_main(&mut self) {
         self.stopping = false;
         let _ended = self.main.map(|main| kill(main, self.release_signal().unwrap_or(Signal::SIGKILL)));
@@ -72,12 +72,12 @@ impl Init {
         self.launch.spec.release_signal.and_then(|signal| Signal::try_from(signal).ok())
     }
 
-    /// A command that holds something lets go of it before it is killed. Whoever kills this init meanwhile does not spoil that: the
-    /// kernel sends the signal once more.
+    /// Sends the command its release signal, if it has one, and waits up to a second for it to release its resource and exit. If
+    /// the init is killed meanwhile, the kernel sends the signal again as the parent-death signal.
     pub(super) fn let_go(&self) {
         let (Some(main), Some(signal)) = (self.main, self.release_signal()) else { return };
         for signal in [signal, Signal::SIGCONT] {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ended = kill(main, signal);
         }
         let until_ns = clock::now().boottime_ns.saturating_add(LET_GO_NS);
@@ -88,7 +88,7 @@ impl Init {
         }
     }
 
-    /// What of the task still runs, for people to read.
+    /// Returns a human-readable list of the task's programs that are still running.
     pub(super) fn left_over(&self) -> Option<String> {
         if !others::are_left() {
             return None;
@@ -100,10 +100,10 @@ impl Init {
         self.output.as_ref().and_then(Output::pid).into_iter().chain(self.checks.pid()).collect()
     }
 
-    /// Notes that the task is over, if it is.
+    /// Starts the final log flush, if the main process has exited and no other process needs to be waited for.
     pub(super) fn conclude(&mut self) {
         let Some(ended) = self.ended.as_mut().filter(|ended| ended.wait_until_ns.is_none()) else { return };
-        // One that holds something leaves nothing to wait for.
+        // A command with a release signal leaves no processes to wait for.
         if self.stopping && self.launch.spec.release_signal.is_none() && others::are_left() {
             return;
         }
@@ -113,7 +113,8 @@ impl Init {
         }
     }
 
-    /// The task is over and its last output is written. On a disk that stalls that is lost: ending in time matters more.
+    /// Returns the exit status once the task has ended and its final output is written. If the disk stalls, that output is dropped
+    /// after a timeout: exiting on time matters more.
     pub(super) fn exited(&self) -> Option<End> {
         let ended = self.ended.as_ref()?;
         let wait_until_ns = ended.wait_until_ns?;

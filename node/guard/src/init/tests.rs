@@ -1,4 +1,4 @@
-//! What an init makes of the guard's messages, in moments that real processes pass too quickly to be tested.
+//! Tests of the init's handling of guard messages, in states that are too brief to test with real processes.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -7,7 +7,7 @@ use crate::fixture::{ends_within, idle, launch};
 use crate::protocol::TaskSpec;
 use crate::timer_page::TimerPage;
 
-/// One that was told these, and the guard's end of its wire.
+/// Returns an init with these messages queued, and the guard's end of its socket.
 fn told(messages: &[ToInit]) -> (Init, OwnedFd) {
     let launch = launch(TaskSpec::default());
     let (guard, wire) = link::pair().unwrap();

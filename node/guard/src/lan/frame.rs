@@ -1,11 +1,11 @@
-//! Frames by which neighbours learn who has an address: ARP for IPv4, neighbour discovery (ICMPv6) for IPv6.
+//! Builds and parses address resolution frames: ARP for IPv4, and neighbour discovery (NDP) for IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A hardware address.
+/// A MAC address.
 pub type Mac = [u8; 6];
 
-/// Longer than any frame that is meant here.
+/// A buffer size that is sufficient for these frames.
 pub const BYTES_MAX: usize = 256;
 
 const EVERYBODY: Mac = [0xff; 6];
@@ -17,11 +17,11 @@ const ARP_HEAD: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 pub(super) const ICMPV6: u8 = 58;
-/// Others are not from the same link.
+/// The hop limit that NDP requires. A packet with a lower one did not originate on this link.
 const HOPS: u8 = 255;
 pub(super) const SOLICITATION: u8 = 135;
 pub(super) const ADVERTISEMENT: u8 = 136;
-/// Of an advertisement: it is an answer, and it replaces what was known.
+/// Advertisement flags: it responds to a solicitation, and it overrides cached entries.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 const OWN_MAC: [u8; 2] = [2, 1];
@@ -29,29 +29,29 @@ const OWN_MAC: [u8; 2] = [2, 1];
 const SOURCE_MAC: [u8; 2] = [1, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// What somebody said about an address.
+/// The meaning of a received frame for one IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Who has it?
+    /// An ARP request or neighbour solicitation for the address.
     Question {
-        /// Who asks.
+        /// The sender's MAC address.
         by: Mac,
-        /// The address of who asks; unspecified: one who wants to have it.
+        /// The sender's IP address. Unspecified if the sender is probing for duplicates before taking the address.
         from: IpAddr,
     },
-    /// I have it.
+    /// The sender claims to have the address.
     Claim {
-        /// Who says so.
+        /// The sender's MAC address.
         by: Mac,
     },
 }
 
-/// A hardware address as people write it.
+/// Formats a MAC address as colon-separated hexadecimal.
 pub fn text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// What a frame says about the address; nothing, if it is from one of its `own` or about others.
+/// Parses a frame. Returns `None` if it does not concern `address`, or was sent from one of the `own` MAC addresses.
 pub fn read(frame: &[u8], address: IpAddr, own: &[Mac]) -> Option<Heard> {
     let (kind, payload) = (frame.get(12..14)?, frame.get(14..)?);
     let heard = match address {
@@ -94,7 +94,7 @@ fn read_ndp(by: Mac, packet: &[u8], address: Ipv6Addr) -> Option<Heard> {
     }
 }
 
-/// Asks whether somebody has the address, without a claim to it.
+/// Builds a duplicate address probe, which asks for the address without claiming it.
 pub fn question(address: IpAddr, own: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => arp(EVERYBODY, REQUEST, (own, Ipv4Addr::UNSPECIFIED), (NOBODY, address)),
@@ -105,7 +105,7 @@ pub fn question(address: IpAddr, own: Mac) -> Vec<u8> {
     }
 }
 
-/// Resolves `target`, with `source` as the sender's address. Both must be of one family.
+/// Builds a request that resolves `target`, with `source` as the sender's address. Both must be of one family.
 pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
     match (target, source) {
         (IpAddr::V4(target), IpAddr::V4(source)) => arp(EVERYBODY, REQUEST, (own, source), (NOBODY, target)),
@@ -117,7 +117,7 @@ pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Tells all neighbours who has it.
+/// Builds a gratuitous ARP or an unsolicited neighbour advertisement for the address.
 pub fn claim(address: IpAddr, own: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => arp(EVERYBODY, REQUEST, (own, address), (NOBODY, address)),
@@ -128,14 +128,14 @@ pub fn claim(address: IpAddr, own: Mac) -> Vec<u8> {
     }
 }
 
-/// Tells the one who asked.
+/// Builds the reply to a request from the MAC address `by` and the IP address `from`.
 pub fn answer(address: IpAddr, own: Mac, by: Mac, from: IpAddr) -> Vec<u8> {
     match (address, from) {
         (IpAddr::V4(address), IpAddr::V4(from)) => arp(by, REPLY, (own, address), (by, from)),
         (IpAddr::V6(address), IpAddr::V6(from)) if !from.is_unspecified() => {
             ndp((own, address), (by, from), &advertisement(address, own, SOLICITED | OVERRIDE))
         }
-        // Who has no address yet listens to what all are told.
+        // A sender that has no IPv6 address yet is answered by multicast to all nodes.
         _ => claim(address, own),
     }
 }
@@ -154,7 +154,7 @@ fn advertisement(address: Ipv6Addr, own: Mac, flags: u8) -> Vec<u8> {
     [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &address.octets(), &OWN_MAC, &own].concat()
 }
 
-/// The group that hears questions about an address.
+/// Returns the solicited-node multicast group of an address.
 pub fn group_of(address: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = address.octets();
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c])
@@ -185,7 +185,7 @@ fn ndp(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr), icmp: &[u8]) -> Vec<u8> {
     parts.concat()
 }
 
-/// The internet's checksum, of an even number of bytes.
+/// Computes the Internet checksum of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok());
     let mut sum: u32 = words.map(|pair| u32::from(u16::from_be_bytes(pair))).sum();
@@ -238,7 +238,7 @@ mod tests {
         let ndp = question("fd00::50".parse().unwrap(), OWN);
         assert_eq!(ndp.len(), 14 + 40 + 24);
         assert_eq!(ndp[..6], [0x33, 0x33, 0xff, 0, 0, 0x50]);
-        // With its checksum in place a message sums up to nothing.
+        // A message that includes its correct checksum sums to zero.
         let counted = [&ndp[22..54], &[0, 0, 0, 24, 0, 0, 0, ICMPV6], &ndp[54..]].concat();
         assert_eq!(checksum(&counted), 0);
     }

@@ -33,13 +33,14 @@ pub struct GatewayProbe {
 }
 
 impl GatewayProbe {
-    /// The probe as an item of [`Request::Look`](crate::protocol::Request::Look). It is missing if the gateway is silent.
+    /// Encodes the probe as an item of [`Request::Look`](crate::protocol::Request::Look). It counts as missing if the gateway does
+    /// not reply.
     #[must_use]
     pub fn to_path(&self) -> HostPath {
         HostPath::Vip(serde_json::to_string(self).unwrap_or_default())
     }
 
-    /// Runs the probe in the text of [`Self::to_path`]. A probe that cannot be sent says nothing about the gateway.
+    /// Runs a probe encoded by [`Self::to_path`]. Returns true if the gateway does not reply, and false if the probe cannot be sent.
     pub(crate) fn finds_silence(text: &str) -> bool {
         serde_json::from_str::<Self>(text).is_ok_and(|probe| matches!(probe.is_answered(), Ok(false)))
     }

@@ -108,7 +108,7 @@ fn a_file_without_predecessors_is_emptied() {
     assert_eq!(log.read("main.log"), "two\n");
 }
 
-/// As logrotate does it.
+/// Replaces the file as logrotate does.
 #[test]
 fn a_file_that_is_replaced_gets_the_rest_of_its_line() {
     let mut log = Log::new(1 << 20, false);

@@ -1,4 +1,4 @@
-//! What operators ask of a task that runs. A guard that knows none of it answers [`Refusal::UnknownRequest`].
+//! Operator requests to a running task. A guard that does not support them responds with [`Refusal::UnknownRequest`].
 
 use muster_core::id::{SlotId, TaskName};
 use serde::{Deserialize, Serialize};
@@ -7,29 +7,29 @@ use super::ExitHow;
 #[cfg(doc)]
 use super::{Refusal, Reply};
 
-/// A call to one task.
+/// An operator's request to one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskCall {
     /// The slot.
     pub slot: SlotId,
     /// The task.
     pub task: TaskName,
-    /// What is asked.
+    /// The operation.
     pub call: Call,
 }
 
-/// What is asked.
+/// An operation on a running task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
-    /// Sends one signal to all processes of the task. [`Reply::Ok`] once the task's init has it.
+    /// Sends one signal to all processes of the task. Returns [`Reply::Ok`] once the request has been sent to the task's init.
     SignalAll {
         /// The signal's number.
         signal: i32,
     },
-    /// Runs a command beside the task: in its namespaces and its cgroup, as its user, in its directory and with its
-    /// environment. [`Reply::Ok`] once the task's init has it. Everything else is said over the agent's own socket, so that
-    /// neither guard nor init has to do with what the command reads and writes:
+    /// Runs a command inside the task, with its namespaces, cgroup, user, working directory and environment. Returns [`Reply::Ok`]
+    /// once the request has been sent to the task's init. The rest of the exchange uses the agent's own socket, so that neither the
+    /// guard nor the init handles the command's input and output:
     ///
     /// ```text
     ///   command's watcher ──connects──▶ agent
@@ -37,37 +37,37 @@ pub enum Call {
     ///                     ◀── a frame: RunOrder ── agent
     ///                     ── a frame: RunOutcome ──▶ agent
     /// ```
-    /// With one descriptor instead of three the command runs in that terminal. The watcher says so with a byte of its own
-    /// before it hears the order; an older one hangs up.
+    /// If the agent sends one descriptor instead of three, it is a terminal for the command. The watcher acknowledges it with one
+    /// byte before reading the order; an older watcher disconnects.
     ///
-    /// The command, and all that it started, ends when it has ended, when the agent hangs up, and with the task.
+    /// The command's descendants are killed when it exits. It is killed with them when the agent disconnects or the task ends.
     Run {
         /// The path of the socket.
         socket: String,
     },
 }
 
-/// What is run beside a task.
+/// The command of an exec session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOrder {
     /// The command and its arguments. A name without a slash is looked up in the task's PATH.
     pub argv: Vec<String>,
-    /// What kind of terminal it runs in: its variable TERM.
+    /// The terminal type, passed in `TERM`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<String>,
 }
 
-/// What came of it. Nothing of it runs any more.
+/// The result of an exec session, sent after its remaining processes have been killed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunOutcome {
-    /// The command ended.
+    /// The command exited.
     Ended(ExitHow),
-    /// It was not executed.
+    /// The command could not be executed.
     Failed {
-        /// Why, for people to read.
+        /// A human-readable cause.
         reason: String,
-        /// The status that a shell would end with.
+        /// The exit status that a shell would return.
         status: i32,
     },
 }

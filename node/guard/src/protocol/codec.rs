@@ -8,24 +8,24 @@ use super::FRAME_BYTES_MAX;
 
 const HEADER_BYTES: usize = 4;
 
-/// Why a frame can't be read or written. The connection is useless afterwards.
+/// An error in encoding or decoding a frame. The connection cannot be used afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// Longer than [`FRAME_BYTES_MAX`].
+    /// The frame is longer than [`FRAME_BYTES_MAX`].
     #[error("a frame of {bytes} bytes is longer than the limit of {FRAME_BYTES_MAX}")]
     TooLong {
         /// Its length.
         bytes: usize,
     },
-    /// Not the JSON that was expected.
+    /// The frame does not contain the expected JSON.
     #[error("a frame could not be read")]
     Json(#[source] serde_json::Error),
 }
 
-/// One message as a frame.
+/// Encodes one message as a frame.
 ///
 /// # Errors
-/// [`FrameError::TooLong`] when it does not fit.
+/// [`FrameError::TooLong`] if the message exceeds the limit.
 pub fn encode_frame<T: Serialize>(message: &T) -> Result<Vec<u8>, FrameError> {
     let mut frame = vec![0; HEADER_BYTES];
     serde_json::to_writer(&mut frame, message).map_err(FrameError::Json)?;
@@ -39,7 +39,7 @@ pub fn encode_frame<T: Serialize>(message: &T) -> Result<Vec<u8>, FrameError> {
     }
 }
 
-/// Collects received bytes and hands out whole messages.
+/// Buffers received bytes and returns complete messages.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct FrameDecoder {
     bytes: Vec<u8>,
@@ -48,19 +48,19 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// An empty decoder.
+    /// Creates an empty decoder.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds received bytes. Feed no more than a few kilobytes between calls of [`Self::next`]: that bounds it.
+    /// Appends received bytes. To keep the buffer bounded, push at most a few kilobytes between calls to [`Self::next`].
     pub fn push(&mut self, received: &[u8]) {
         self.forget_read();
         self.bytes.extend_from_slice(received);
     }
 
-    /// Wipes what has been handed out: it may hold secrets.
+    /// Zeroes and removes the frames that were already returned, because they may contain secrets.
     fn forget_read(&mut self) {
         if self.start > 0 {
             let left = self.bytes.len() - self.start;
@@ -71,7 +71,7 @@ impl FrameDecoder {
         }
     }
 
-    /// The next whole message, or `None` until more bytes came.
+    /// Returns the next complete message, or `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`FrameError`]: the connection must be closed.
@@ -84,7 +84,7 @@ impl FrameDecoder {
         serde_json::from_slice(frame).map(Some).map_err(FrameError::Json)
     }
 
-    /// The next whole frame's JSON, for a reader that must tell a bad request from a bad connection.
+    /// Returns the JSON of the next complete frame, for a caller that must distinguish a malformed request from a broken connection.
     ///
     /// # Errors
     /// [`FrameError::TooLong`]: the connection must be closed.

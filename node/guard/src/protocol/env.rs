@@ -1,15 +1,15 @@
-//! The value of a variable in a task's environment: it may be a secret.
+//! The value of a task's environment variable, which may be a secret.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
-/// A text that is never shown, and wiped from memory when it is dropped.
+/// A string that is redacted in debug output and zeroed when dropped.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct EnvText(String);
 
 impl EnvText {
-    /// The text itself.
+    /// Returns the unredacted value.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

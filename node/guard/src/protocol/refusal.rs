@@ -1,63 +1,63 @@
-//! Why the guard refuses a request.
+//! The errors that the guard returns to clients.
 
 use muster_core::id::{BootId, Generation, SessionId};
 use serde::{Deserialize, Serialize};
 
-/// Why a request was refused. Nothing was changed by it.
+/// The reason why a request was refused. A refused request changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// The versions do not overlap.
+    /// The client and the guard have no protocol version in common.
     #[error("the guard supports protocol versions {lowest} to {highest}")]
     Version {
-        /// Lowest version of the guard.
+        /// The lowest version that the guard supports.
         lowest: u32,
-        /// Highest version of the guard.
+        /// The highest version that the guard supports.
         highest: u32,
     },
     /// The first request was not `Hello`.
     #[error("the first request must be Hello")]
     NoHello,
-    /// Only the agent may ask this.
+    /// The request requires the agent role.
     #[error("only the agent may do this")]
     NotAgent,
     /// This build does not know the request, or its content is malformed.
     #[error("unknown or malformed request: {reason}")]
     UnknownRequest {
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
     /// There is no valid lease.
     #[error("there is no valid lease")]
     NoValidLease,
-    /// Another session is open.
+    /// The request names a session that the guard does not hold.
     #[error("the guard's session is {}", held.map_or("none".to_owned(), |s| s.to_string()))]
     WrongSession {
-        /// The session that is open.
+        /// The guard's session, if any.
         held: Option<SessionId>,
     },
     /// The session was opened for another start of the guard.
     #[error("this is guard boot {boot}")]
     WrongBoot {
-        /// This guard's.
+        /// This guard's boot ID.
         boot: BootId,
     },
-    /// The session before this one is not at its end yet; it is being ended, try again.
+    /// The previous session is still closing. The client should retry.
     #[error("session {session} is still closing")]
     SessionEnding {
         /// The old session.
         session: SessionId,
     },
-    /// The grant is not usable.
+    /// The session grant is invalid.
     #[error("the session grant is invalid: {reason}")]
     BadGrant {
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// The generation, or a higher one, was revoked.
     #[error("generations up to {revoked} of this slot were revoked")]
     GenerationRevoked {
-        /// The last revoked one.
+        /// The highest revoked generation.
         revoked: Generation,
     },
     /// R23: the attempt of a job has started this task before, or has ended.
@@ -66,35 +66,35 @@ pub enum Refusal {
         /// The generation of the attempt.
         generation: Generation,
     },
-    /// Another generation of the slot still runs, or this task does.
+    /// This task, or another generation of the slot, is still running.
     #[error("generation {running} of this slot is still running")]
     SlotBusy {
-        /// The generation that runs.
+        /// The running generation.
         running: Generation,
     },
-    /// No such task runs.
+    /// No such task is running.
     #[error("no such task is running")]
     NoSuchTask,
-    /// The task's init is of an older version.
+    /// The task's init belongs to an older version that does not support the request.
     #[error("the task was started by an older version that does not support this; restart the task")]
     TaskTooOld,
-    /// The task can't be bound to the lease later: it was not started as promotable.
+    /// The task cannot be bound to the lease, because it was not started as promotable.
     #[error("the task was not started as promotable")]
     NotPromotable,
-    /// Limits of the guard itself.
+    /// An internal limit of the guard was reached.
     #[error("the guard has reached its limit of {limit} {what}")]
     TooMany {
-        /// Of what.
+        /// The limited resource.
         what: String,
         /// The limit.
         limit: u64,
     },
-    /// The command is empty or contains a NUL byte.
+    /// A field of the request is invalid, such as a command that is empty or contains a NUL byte.
     #[error("the task's {field} is invalid: {reason}")]
     BadSpec {
-        /// Which field.
+        /// The name of the field.
         field: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// The command does not exist.
@@ -103,7 +103,7 @@ pub enum Refusal {
         /// The command.
         path: String,
     },
-    /// The command may not be executed.
+    /// The command is not executable.
     #[error("'{path}' is not executable")]
     CommandNotExecutable {
         /// The command.
@@ -127,7 +127,7 @@ pub enum Refusal {
         /// The directory.
         path: String,
     },
-    /// This guard is not allowed to change users.
+    /// The guard lacks the privilege to switch users.
     #[error("the guard lacks the privilege to switch to user '{user}'")]
     MayNotBecome {
         /// The user.
@@ -138,7 +138,7 @@ pub enum Refusal {
     StartFailed {
         /// The step, as a verb phrase.
         step: String,
-        /// The system's error number.
+        /// The errno.
         errno: i32,
     },
     /// The task was killed while it was being started.
@@ -149,7 +149,7 @@ pub enum Refusal {
     CannotTakeOver {
         /// The binary.
         exe: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// The watchdog cannot be armed, or a task needs one and none is armed.
@@ -158,7 +158,7 @@ pub enum Refusal {
         /// The cause and the remedy.
         reason: String,
     },
-    /// The guard is on its way out.
+    /// The guard is shutting down.
     #[error("the guard is stopping")]
     Stopping,
 }

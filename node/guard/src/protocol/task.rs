@@ -1,4 +1,4 @@
-//! What a task is to the guard: a command with its surroundings, and what became of it.
+//! Task specs and task status in the guard protocol.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Enforcement, EnvText};
 
-/// How a task hangs on the lease (LEASES.md R4, R13).
+/// How a task is bound to the lease (LEASES.md R4, R13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Binding {
-    /// Needs a valid lease to start, and dies with it.
+    /// Needs a valid lease to start, and is killed before the lease expires.
     Exclusive,
     /// Runs with or without a lease.
     Free,
@@ -20,7 +20,7 @@ pub enum Binding {
     Promotable,
 }
 
-/// A command and its surroundings.
+/// A command and its execution environment. Guards with an older protocol version ignore the fields marked with a later one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// The command and its arguments. A name without a slash is looked up in the PATH of `env`.
@@ -34,64 +34,63 @@ pub struct TaskSpec {
     /// Working directory; `None`: `/`.
     #[serde(default)]
     pub directory: Option<String>,
-    /// The name of a directory below `/run` that is made for the user; the task sees its path as `RUNTIME_DIRECTORY`. Version 3.
+    /// The name of a directory under `/run` that is created for the task's user. Its path is passed in `RUNTIME_DIRECTORY`. Version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime_directory: Option<String>,
-    /// The same below `/var/lib`, as `STATE_DIRECTORY`. Version 3.
+    /// The name of such a directory under `/var/lib`. Its path is passed in `STATE_DIRECTORY`. Version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_directory: Option<String>,
-    /// Mount points that are kept from being unmounted while the task runs. Version 3.
+    /// Mount points that are kept busy, so that they are not unmounted while the task runs. Version 3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<String>,
-    /// Version 4. The command holds something of which a kill would not let go in time, such as a file system. It gets this signal
-    /// instead, a moment before its own kill, also from the kernel when the guard ends. So it has no PID namespace: it has to end by
-    /// itself, and leave nothing running.
+    /// For a command that holds a resource that SIGKILL would not release in time, such as a file system. The command receives this
+    /// signal shortly before SIGKILL; the kernel also sends it if the guard exits. The task therefore has no PID namespace, and
+    /// must exit by itself without leaving processes behind. Version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_signal: Option<i32>,
-    /// Version 4. It is started in the mount namespace of the newest task of its slot that has a `release_signal`, and refused while
-    /// none runs.
+    /// Whether to start the task in the mount namespace of the slot's newest task with a `release_signal`. The start is refused if
+    /// no such task is running. Version 4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub among_held: bool,
-    /// The whole environment. Without PATH a usual one is added; HOME, USER, LOGNAME and SHELL follow the user; by `MUSTER_GUARD`
-    /// the next guard finds what a killed one left running.
+    /// The complete environment. PATH has a default, and HOME, USER, LOGNAME and SHELL default to the user's. `MUSTER_GUARD` lets
+    /// the next guard find the processes that a killed guard left running.
     #[serde(default)]
     pub env: BTreeMap<String, EnvText>,
-    /// Files with more variables, which win over `env`; with `-` before it a file may be missing. This and what
-    /// says 'version 3' below is not heeded by guards of earlier protocol versions.
+    /// Files with further variables, which override `env`. A path prefixed with `-` is optional. Version 3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_files: Vec<String>,
-    /// Whether it may open ports below 1024 as another user than root. Version 3.
+    /// Whether the task may bind ports below 1024 as a non-root user. Version 3.
     #[serde(default)]
     pub low_ports: bool,
-    /// Which permissions its new files don't get; `None`: as the guard's. Version 3.
+    /// The file mode creation mask; `None`: the guard's. Version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub umask: Option<u32>,
     /// Resource limits.
     #[serde(default)]
     pub limits: Limits,
-    /// The signal of an orderly stop; `None`: SIGTERM.
+    /// The signal for a graceful stop; `None`: SIGTERM.
     #[serde(default)]
     pub stop_signal: Option<i32>,
-    /// Whom that signal reaches. Older guards send it to the main process alone, and kill all others when that has ended.
+    /// Which processes receive the stop signal. Older guards signal only the main process, and kill the others when it exits.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub kill_mode: KillMode,
-    /// How long an orderly stop by the guard itself waits for the task, in milliseconds (the guard is told to
-    /// end, or the controller asks for a release while no agent is there).
+    /// The grace period for a stop that the guard initiates, in milliseconds. It does so when it shuts down, and when the
+    /// controller requests a release while no agent is connected.
     #[serde(default)]
     pub stop_grace_ms: u64,
-    /// Where its output goes; `None`: nowhere.
+    /// The log file for the task's output; `None` discards the output.
     #[serde(default)]
     pub log: Option<LogSpec>,
-    /// What becomes of each line of it.
+    /// The processing applied to each line of output.
     #[serde(default)]
     pub log_lines: LogLines,
-    /// Whether `RunCheck` will be asked for: what runs the checks is then started before the task.
+    /// Whether the agent will send `RunCheck`. If so, the health check process is started before the command.
     #[serde(default)]
     pub checks: bool,
-    /// Whether it says itself when it is ready: it finds `NOTIFY_SOCKET` in its environment, as under systemd. Version 3.
+    /// Whether the task reports readiness through `NOTIFY_SOCKET`, as under systemd. Version 3.
     #[serde(default)]
     pub notify: bool,
-    /// What takes away what the task leaves in the kernel. A guard of protocol 1 does not do it.
+    /// The command that removes the kernel state that the task leaves behind. Version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_up: Option<CleanUp>,
     /// R22: the watchdog resets the host if the task or its clean-up outlasts the lease. The task is refused without an armed
@@ -104,30 +103,30 @@ fn is_usual(mode: &KillMode) -> bool {
     *mode == KillMode::default()
 }
 
-/// A command that takes away what a task has set in the kernel, which its death does not: an address, a mount, the role
-/// of a disk.
+/// A command that removes kernel state that outlives a task, such as an address, a mount or the role of a disk.
 ///
-/// It runs as the guard's user in the host's own namespaces after all processes of a task are gone, whatever ended them,
-/// if the task's command was executed, and has said that it is ready if it has a [`TaskSpec::release_signal`]. Until it
-/// exits with 0 the task counts as alive: it is tried again after 1 to 30 seconds. So it has to exit with 0 when nothing is
-/// left to take away.
+/// It runs as the guard's user in the host's namespaces after all processes of the task have exited, for whatever reason. It runs
+/// only if the task's command was executed and, for a task with a [`TaskSpec::release_signal`], has reported readiness.
+///
+/// The task counts as alive until the clean-up exits with status 0, and a failure is retried after 1 to 30 seconds. The command
+/// must therefore also exit with status 0 when there is nothing to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CleanUp {
     /// The command and its arguments, as in [`TaskSpec::argv`].
     pub argv: Vec<String>,
-    /// Its whole environment; without PATH a usual one is added. It stands in the guard's run directory, for a guard that
-    /// has to clean up after this one: no place for secrets.
+    /// The complete environment; PATH has a default. It must not contain secrets, because it is stored in the guard's run directory
+    /// for crash recovery.
     #[serde(default)]
     pub env: BTreeMap<String, EnvText>,
-    /// An attempt that takes longer is killed, with all that it started.
+    /// The time after which an attempt and all its descendants are killed.
     pub timeout_ms: u64,
-    /// A digest of the task that it was declared with, without itself: see [`super::Request::MendCleanUp`].
+    /// A digest of the task with which this clean-up was declared, excluding the clean-up; see [`super::Request::MendCleanUp`].
     #[serde(default)]
     pub of: u32,
 }
 
-/// Resource limits (soft and hard alike); `None` leaves the guard's own as it found it. Not those of a service file: released
-/// guards know them by these names.
+/// Resource limits, applied as both soft and hard limits. `None` keeps the limit that the guard started with. The field names
+/// differ from those in a service file and must not change, because released guards depend on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Open files.
@@ -151,21 +150,21 @@ pub struct Limits {
     /// Stack, in bytes.
     #[serde(default)]
     pub stack_bytes: Option<u64>,
-    /// Memory of all processes of the task, in bytes: where the guard has cgroups that can hold them to it. Version 3.
+    /// Total memory of the task's processes, in bytes. Enforced only where the guard can use cgroups for it. Version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_bytes: Option<u64>,
-    /// Processor time of all of them, in percent of one core; likewise. Version 3.
+    /// Total CPU time of the task's processes, in percent of one core. Also requires cgroups. Version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_max_percent: Option<u32>,
 }
 
-/// What is done with the lines of a log. A guard of an earlier version leaves them as they are.
+/// The processing applied to log lines. Older guards write the lines unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLines {
-    /// Whether each begins with its time, as in `2026-01-31T12:00:00.000Z`, and a space.
+    /// Whether each line is prefixed with a timestamp, such as `2026-01-31T12:00:00.000Z`, and a space.
     #[serde(default)]
     pub times: bool,
-    /// The fields with which each goes to the host's journal, too; none: it does not.
+    /// If not empty, each line is also sent to the systemd journal with these fields.
     #[serde(default)]
     pub journal: BTreeMap<String, String>,
 }
@@ -173,50 +172,50 @@ pub struct LogLines {
 /// A log file that is rotated by size: `path`, `path.1` … `path.N`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSpec {
-    /// The file; its directory is made if needed.
+    /// The path of the file. Its directory is created if necessary.
     pub path: String,
-    /// Rotated before a line that would make it grow beyond this, in bytes.
+    /// The file is rotated before a line that would make it exceed this size, in bytes.
     pub max_bytes: u64,
     /// How many rotated files are kept.
     pub keep: u32,
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExitHow {
     /// It exited with this code.
     Code(i32),
-    /// It was ended by this signal. SIGKILL is also reported for what the lease's end or a guard's order killed.
+    /// It was terminated by this signal. A kill at lease expiry or on the guard's order is reported as SIGKILL.
     Signal(i32),
 }
 
-/// Where a task stands.
+/// The state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// Its command was not executed yet.
+    /// Its command has not been executed yet.
     Starting,
-    /// It runs.
+    /// Its command is running.
     Running {
-        /// Process id of its command, as the host sees it.
+        /// The host PID of its command.
         pid: i32,
     },
-    /// It was told to stop, is being killed, or is being cleaned up after ([`TaskSpec::clean_up`]).
+    /// It is being stopped, killed or cleaned up ([`TaskSpec::clean_up`]).
     Stopping {
-        /// Process id of its command, as the host sees it; 0 when it had not started yet, or is gone.
+        /// The host PID of its command; 0 if the command had not started or has exited.
         pid: i32,
     },
-    /// It ended and nothing of it is left.
+    /// It has exited, and none of its processes remain.
     Exited {
-        /// How.
+        /// Its exit status.
         how: ExitHow,
-        /// When the guard saw it, by `CLOCK_BOOTTIME`.
+        /// When the guard observed the exit, on `CLOCK_BOOTTIME`.
         at_boottime_ns: u64,
     },
 }
 
-/// A task as `ListTasks` shows it.
+/// The status of a task, as returned by `ListTasks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskReport {
     /// Its slot.
@@ -225,22 +224,22 @@ pub struct TaskReport {
     pub task: TaskName,
     /// Its generation.
     pub generation: Generation,
-    /// How it hangs on the lease.
+    /// How it is bound to the lease.
     pub binding: Binding,
     /// Whether it holds the primary role (promotable only).
     pub primary: bool,
-    /// What enforces its end.
+    /// How its kill at lease expiry is enforced.
     pub enforcement: Enforcement,
-    /// Where it stands.
+    /// Its state.
     pub state: TaskState,
     /// Bytes of output that were dropped because the log could not be written fast enough.
     #[serde(default)]
     pub log_dropped_bytes: u64,
-    /// Why its clean-up failed last, for people to read; `None` when it did not, or has succeeded since.
+    /// A human-readable cause of the last clean-up failure; `None` if the clean-up has not failed, or has succeeded since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_up_failure: Option<String>,
-    /// The programs of it that an orderly stop did not end in time, so that they were killed, for people to read; empty where
-    /// they can't be named. Of one that was not stopped: what it left running when it ended with status 0.
+    /// A human-readable list of the programs that were killed because they outlasted the grace period, or because the command
+    /// exited with status 0 and left them running. A generic phrase if their names are unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed: Option<String>,
 }

@@ -30,15 +30,15 @@ use self::socket::{Listening, Reply, Space};
 use crate::raft::VoterGate;
 use muster_base::clock;
 
-/// How long the thread waits for datagrams before it tells the lease that it is awake: well below R6's 50 ms.
+/// The longest wait for datagrams between two calls of `tick`. It is well below R6's stall threshold of 50 ms.
 const TICK: Duration = Duration::from_millis(20);
-/// How many keys of closed sessions are kept, so that their guards can be told.
+/// The number of closed sessions whose keys are kept, so that their guards can still receive `Closed`.
 const KEPT_CLOSED_KEYS: usize = 1024;
-/// How many datagrams are read from one socket before the others get their turn.
+/// The maximum number of datagrams read from one socket before the other sockets are served.
 const BATCH: usize = 64;
-/// With so many open sessions it costs more to wake up for each heartbeat than to answer it:
+/// With this many open sessions, waking up for each heartbeat costs more than answering it, so heartbeats are batched.
 const CROWD: usize = 100;
-/// they are left to gather for so long. A lease counts from when its heartbeat was sent, so none gets longer by that.
+/// The delay during which a batch accumulates. It extends no lease, because a lease counts from the heartbeat's send time.
 const GATHER: Duration = Duration::from_millis(1);
 
 /// The voter side of the leases, shared by the datagram thread, the replica, the log store and the controller.
@@ -64,19 +64,19 @@ struct Inner {
     last_ack: Option<HostInstant>,
 }
 
-/// What the datagram thread counted since its start.
+/// The datagram thread's counters since it started.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Datagrams that were answered.
     pub answered: AtomicU64,
-    /// Datagrams that were passed over, in the order of [`Rejection::ALL`].
+    /// Rejected datagrams by reason, in the order of [`Rejection::ALL`].
     rejected: [AtomicU64; Rejection::ALL.len()],
     /// Datagrams that the kernel dropped because a receive buffer was full.
     pub overflowed: AtomicU64,
 }
 
 impl Counters {
-    /// How many datagrams were passed over for that.
+    /// Returns the number of datagrams rejected for this reason.
     #[must_use]
     pub fn rejected(&self, rejection: Rejection) -> u64 {
         self.rejected[rejection as usize].load(Ordering::Relaxed)
@@ -88,7 +88,7 @@ impl Counters {
 }
 
 impl LeaseVoter {
-    /// A voter that has applied nothing yet.
+    /// Creates a voter that has applied no entries yet.
     #[must_use]
     pub fn new(identity: VoterIdentity) -> Self {
         let lease = VoterLease::new(clock::host_now(), identity, Applied::default());
@@ -109,27 +109,27 @@ impl LeaseVoter {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This start of the voter.
+    /// Returns the voter's identity, including its current boot.
     #[must_use]
     pub fn identity(&self) -> VoterIdentity {
         self.identity
     }
 
-    /// What the thread counted.
+    /// Returns the datagram thread's counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    // ---- told by the replica ------------------------------------------------------------------------------
+    // ---- called by the replica ----------------------------------------------------------------------------
 
-    /// Runs `tell` under the lock with the present time. The replica calls it for each entry that matters.
+    /// Runs `tell` under the lock. The replica calls this for each applied entry that affects leases.
     pub fn applied(&self, tell: impl FnOnce(&mut AppliedEntry<'_>)) {
         let mut inner = self.lock();
         tell(&mut AppliedEntry { inner: &mut inner });
     }
 
-    /// A snapshot replaced the state (R6).
+    /// Reloads the sessions and the voter list after a snapshot has replaced the state, and resets all ages (R6).
     pub fn snapshot_installed(&self, state: &State) {
         let mut inner = self.lock();
         inner.applied_to(state.revision);
@@ -147,7 +147,7 @@ impl LeaseVoter {
         inner.note_drill_and_holds(state);
     }
 
-    // ---- asked by the controller and by other voters ------------------------------------------------------
+    // ---- called by the controller and by other voters -----------------------------------------------------
 
     /// The ages of all open sessions.
     #[must_use]
@@ -161,25 +161,25 @@ impl LeaseVoter {
         self.lock().last_ack.map(|at| clock::host_now().longest_since(at))
     }
 
-    /// R5.
+    /// Promises never to acknowledge the session again (R5).
     ///
     /// # Errors
-    /// Why not.
+    /// [`Refusal`] names the first condition that is not met.
     pub fn promise(&self, request: CloseRequest) -> Result<Promise, Refusal> {
         self.lock().lease.promise(clock::host_now(), request)
     }
 
-    // ---- called by whoever has the datagrams ---------------------------------------------------------------
+    // ---- called by the datagram thread ---------------------------------------------------------------------
 
-    /// Tells that the voter is awake: a gap between two calls is a stall of its own (R6).
+    /// Records that the voter is running, and updates its wall clock. A long gap between calls counts as a stall (R6).
     pub fn tick(&self) {
         let mut inner = self.lock();
         inner.lease.tick(clock::host_now());
         inner.lease.set_wall_clock(clock::wall_now());
     }
 
-    /// What to answer to a datagram. What does not verify is counted by its kind and gets nothing. A session that is
-    /// proven to be over goes to `fenced`.
+    /// Returns the response to a datagram, if any. An invalid datagram is counted by reason and gets no response. Sessions
+    /// whose guard has sent `Fenced` are passed to `fenced`.
     #[must_use]
     pub fn answer(&self, datagram: &[u8], fenced: &mpsc::Sender<SessionId>) -> Option<(Buffer, usize)> {
         let (answer, key) = match self.judge(datagram, fenced) {
@@ -194,8 +194,8 @@ impl LeaseVoter {
         Some((buffer, length))
     }
 
-    /// What costs nothing is looked at first. The MAC is computed for known sessions only, and outside the lock: a flood
-    /// that names one keeps nobody waiting.
+    /// Validates a datagram, cheapest checks first. The MAC is computed only for known sessions and outside the lock, so a
+    /// flood of datagrams that name a known session blocks no other thread.
     fn judge(
         &self,
         datagram: &[u8],
@@ -236,7 +236,7 @@ impl LeaseVoter {
             FromGuard::Fenced(proof) => match self.lock().lease.on_fenced(&proof) {
                 FencedEffect::Answer(closed) if !is_awaited => Some(Answer::Closed(closed)),
                 FencedEffect::Answer(_) | FencedEffect::Forward(_) => {
-                    // A full queue drops it: the guard repeats it every heartbeat.
+                    // A full queue may drop it, because the guard repeats `Fenced` every heartbeat period.
                     let _queued = fenced.try_send(header.session);
                     None
                 }
@@ -246,7 +246,7 @@ impl LeaseVoter {
         Ok(answer.map(|answer| (answer, key)))
     }
 
-    /// Which sessions' acks ask for an orderly stop; all others do not.
+    /// Sets `release`, the request for a graceful stop, in the acks of these sessions, and clears it for all others.
     pub fn set_release(&self, sessions: &BTreeSet<SessionId>) {
         let mut inner = self.lock();
         let all: Vec<SessionId> = inner.keys.keys().copied().collect();
@@ -256,7 +256,7 @@ impl LeaseVoter {
     }
 }
 
-/// R2b: the gate closes before a membership entry goes to disk.
+/// R2b: the voter stops acknowledging before a membership entry is written to disk.
 impl VoterGate for LeaseVoter {
     fn appended_membership(&self, index: u64) {
         self.lock().hold_back(index);
@@ -297,29 +297,29 @@ impl Inner {
     }
 }
 
-/// One applied entry, as the lease is told about it, under its lock.
+/// Passes the effects of one applied entry to the voter while its lock is held.
 pub struct AppliedEntry<'a> {
     inner: &'a mut Inner,
 }
 
 impl AppliedEntry<'_> {
-    /// The membership or an address changed.
+    /// Updates the voter list after the membership or an address has changed.
     pub fn list(&mut self, state: &State) {
         self.inner.lease.list_applied(clock::host_now(), Arc::new(state.voter_list()));
     }
 
-    /// R8.
+    /// Records an applied `VoterUp` (R8).
     pub fn voter_up(&mut self, voter: NodeId, boot: muster_core::id::BootId) {
         self.inner.lease.voter_up_applied(voter, boot);
     }
 
-    /// R6: counts as just acked.
+    /// Starts tracking a new session, which counts as just acked (R6).
     pub fn opened(&mut self, session: &Session) {
         self.inner.lease.session_opened(clock::host_now(), session.tracked());
         self.inner.keys.insert(session.id, session.key);
     }
 
-    /// From now on the guard is told so.
+    /// Records that a session is closed. Its key is kept for a while, so that its guard receives `Closed`.
     pub fn closed(&mut self, session: SessionId) {
         if !self.inner.lease.session_closed(session) {
             return;
@@ -332,7 +332,7 @@ impl AppliedEntry<'_> {
         }
     }
 
-    /// R15: the terms of any session may have changed.
+    /// Reloads the lease terms of all sessions (R15).
     pub fn terms(&mut self, state: &State) {
         for (session, terms) in
             state.sessions.values().filter_map(|session| Some((session.id, session.terms?)))
@@ -341,23 +341,23 @@ impl AppliedEntry<'_> {
         }
     }
 
-    /// A drill or the held slots may have changed.
+    /// Reloads the drilled session and the held slots.
     pub fn drill_and_holds(&mut self, state: &State) {
         self.inner.note_drill_and_holds(state);
     }
 
-    /// R9.
+    /// Records an applied `Reopen` (R9).
     pub fn reopened(&mut self, session: SessionId, reopens: Reopens) {
         self.inner.lease.session_reopened(clock::host_now(), session, reopens);
     }
 
-    /// Everything up to here is applied.
+    /// Records that all entries up to `revision` are applied.
     pub fn up_to(&mut self, revision: Revision) {
         self.inner.applied_to(revision);
     }
 }
 
-/// The datagram thread; it ends when this is dropped.
+/// The handle of the datagram thread. Dropping it stops the thread.
 pub struct AckThread {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -367,16 +367,16 @@ impl Drop for AckThread {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has ended the process already.
+            // A panic in the thread would already have terminated the process.
             let _ended = thread.join();
         }
     }
 }
 
-/// Answers heartbeats on `sockets`, one thread for all. Sessions proven to be over go to `fenced`.
+/// Starts one thread that answers heartbeats on all `sockets`. Sessions whose guard has sent `Fenced` are passed to `fenced`.
 ///
 /// # Errors
-/// If the thread can't be started.
+/// If a socket cannot be configured or the thread cannot be started.
 pub fn serve(
     lease_voter: LeaseVoter,
     sockets: Vec<UdpSocket>,
@@ -405,18 +405,18 @@ fn wait_readable(sockets: &[Listening]) {
     let mut fds: Vec<PollFd<'_>> =
         sockets.iter().map(|s| PollFd::new(s.socket.as_fd(), PollFlags::POLLIN)).collect();
     let timeout = PollTimeout::try_from(TICK).unwrap_or(PollTimeout::ZERO);
-    // An interrupted or failed wait is as good as a short one: the sockets are non-blocking.
+    // An interrupted or failed poll only shortens the wait, because the sockets are non-blocking.
     let _ready = poll(&mut fds, timeout);
 }
 
-/// Answers one batch; how many datagrams it had.
+/// Answers one batch of datagrams and returns its size.
 fn drain(
     lease_voter: &LeaseVoter,
     listening: &mut Listening,
     spaces: &mut [Space],
     fenced: &mpsc::Sender<SessionId>,
 ) -> usize {
-    // An error is that nothing waits, or is about an earlier datagram.
+    // An error means that no datagram is queued, or concerns an earlier datagram.
     let batch = listening.receive(spaces).unwrap_or_default();
     let count = batch.len();
     let mut replies = Vec::with_capacity(count);
@@ -426,12 +426,12 @@ fn drain(
             replies.push(Reply { to, bytes, length });
         }
     }
-    // A lost answer is what the protocol is made for.
+    // Failed sends are not retried: the protocol tolerates lost responses.
     lease_voter.counters.answered.fetch_add(listening.answer(&replies) as u64, Ordering::Relaxed);
     count
 }
 
-/// Real-time priority where it is allowed: contention for the CPU matters more than lost datagrams.
+/// Raises this thread to real-time priority where permitted. CPU contention harms leases more than packet loss does.
 fn raise_priority() {
     let raised = muster_guard::priority::raise_this_thread();
     tracing::debug!(raised, "priority of the heartbeat thread");

@@ -26,60 +26,60 @@ use crate::lease::membership::Membership;
 use crate::lease::voter::{AgeReports, AgentHeard, CloseRequest, GuardReport, OpenSession, Promise, Refusal};
 use crate::time::{HostInstant, Timing};
 
-/// A session is overdue when its lease is older than this part of its TTL.
+/// A session is overdue when its lease age reaches the TTL divided by this value.
 pub const OVERDUE_DIVISOR: u32 = 3;
-/// The voters are asked for ages at most this many times in a TTL.
+/// The maximum number of age polls per TTL.
 const POLLS_IN_TTL: u32 = 8;
-/// As long as every lease is known to be younger than this part of its TTL, nobody is asked: an idle cluster costs
-/// half as much, and all leases stay well below the age at which they are overdue.
+/// Polling is skipped while every lease age is known to be below the TTL divided by this value. That halves the cost of an idle
+/// cluster, and still keeps all ages well below the overdue threshold.
 const FRESH_DIVISOR: u32 = 4;
-/// A voter from which so many polls brought no report may be out of reach.
+/// A voter that has not reported for this many poll intervals may be unreachable.
 const POLLS_UNHEARD: u32 = 4;
-/// For how long it is remembered how old a lease has become.
+/// How long the highest observed lease age is remembered.
 const OLDEST_KEPT: Duration = Duration::from_secs(600);
-/// A close or re-opening that has not been applied after this is asked for again.
+/// A close or reopen that has not been applied within this time is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_millis(500);
 
-/// What the leader should do.
+/// An action that the leader should take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Ask these voters for the ages of all sessions.
     AskAges {
-        /// Whom.
+        /// The voters to poll.
         voters: Vec<NodeId>,
     },
     /// Ask these voters for their promises.
     AskPromise {
-        /// Whom.
+        /// The voters to ask.
         voters: Vec<NodeId>,
-        /// What.
+        /// The request to send to each.
         request: CloseRequest,
     },
-    /// Propose this close, together with a plan for what the node held.
+    /// Propose this close, together with a plan that reschedules the node's instances.
     Close(CloseSession),
-    /// Propose to re-open this session.
+    /// Propose to reopen this session.
     Reopen {
         /// The session.
         session: SessionId,
-        /// The count that it raises to.
+        /// The new reopen count.
         to: Reopens,
     },
 }
 
-/// How a session does, for people and for the controller.
+/// The health of a session, for status output and for the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionHealth {
-    /// Whose session.
+    /// The node that holds the session.
     pub node: NodeId,
     /// How long ago a majority acked; `None` until a majority has reported to this leader.
     pub lease_age: Option<Duration>,
-    /// TTL less the age of the lease; zero when that is not known.
+    /// The TTL minus the lease age; zero if the age is unknown.
     pub headroom: Duration,
-    /// The least headroom of the last ten minutes, as far as this leader saw it.
+    /// The lowest headroom that this leader has observed in the last ten minutes.
     pub least: Duration,
     /// The host is suspect: its lease is older than a third of its TTL.
     pub overdue: bool,
-    /// What is heard of the host's agent while its guard keeps the lease.
+    /// The agent's presence, as reported by the guard's heartbeats.
     pub agent: AgentHeard,
     /// The guard's state according to its newest reported heartbeat.
     pub guard: Option<GuardReport>,
@@ -96,13 +96,13 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// A detector for one leadership, with the membership that the leader has applied.
+    /// Creates a detector for one leadership, with the membership that the leader has applied.
     #[must_use]
     pub fn new(timing: Timing, membership: Membership) -> Self {
         Self { timing, membership, boots: BTreeMap::new(), sessions: BTreeMap::new(), polled_at: None }
     }
 
-    // ---- what the leader applies ----------------------------------------------------------------------------
+    // ---- applied entries ------------------------------------------------------------------------------------
 
     /// A membership entry was applied: promises under the old one are void (R7).
     pub fn membership_applied(&mut self, membership: Membership) {
@@ -122,12 +122,12 @@ impl Detector {
         self.boots.insert(voter, boot);
     }
 
-    /// A session was opened, is open when the leadership begins, or has new terms.
+    /// Starts watching a session that was just opened or was open when the leadership began, or updates its terms.
     pub fn session_opened(&mut self, open: OpenSession) {
         self.sessions.entry(open.session).or_insert_with(|| Watched::new(open)).open.terms = open.terms;
     }
 
-    /// A session was re-opened: promises of a lower count are void (R9).
+    /// Records a reopen, which voids the promises with a lower reopen count (R9).
     pub fn session_reopened(&mut self, session: SessionId, reopens: Reopens) {
         if let Some(watched) = self.sessions.get_mut(&session).filter(|known| known.open.reopens != reopens) {
             watched.open.reopens = reopens;
@@ -135,19 +135,19 @@ impl Detector {
         }
     }
 
-    /// A session was closed.
+    /// Stops watching a closed session.
     pub fn session_closed(&mut self, session: SessionId) {
         self.sessions.remove(&session);
     }
 
-    /// The sessions that it watches.
+    /// Returns the watched sessions.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
         self.sessions.keys().copied()
     }
 
-    // ---- what the voters say --------------------------------------------------------------------------------
+    // ---- responses from voters ------------------------------------------------------------------------------
 
-    /// A voter has reported its ages.
+    /// Records a voter's age reports.
     pub fn on_ages(&mut self, now: HostInstant, reports: &AgeReports) {
         for report in &reports.sessions {
             if let Some(watched) = self.sessions.get_mut(&report.session) {
@@ -167,7 +167,7 @@ impl Detector {
         }
     }
 
-    /// A voter has promised. What was promised under another membership or count is dropped.
+    /// Records a voter's promise, unless it names another membership or reopen count.
     pub fn on_promise(&mut self, promise: Promise) {
         let Some(watched) = self.sessions.get_mut(&promise.session) else { return };
         if promise.membership == self.membership.id && promise.reopens == watched.open.reopens {
@@ -175,7 +175,7 @@ impl Detector {
         }
     }
 
-    /// A voter has refused to promise.
+    /// Records a voter's refusal to promise. Only `TooYoung` has an effect: it updates the age and schedules a retry.
     pub fn on_refusal(&mut self, now: HostInstant, voter: NodeId, session: SessionId, refusal: Refusal) {
         let Some(watched) = self.sessions.get_mut(&session) else { return };
         if let Refusal::TooYoung { wait } = refusal {
@@ -190,9 +190,9 @@ impl Detector {
         }
     }
 
-    // ---- what to do -----------------------------------------------------------------------------------------
+    // ---- decisions ------------------------------------------------------------------------------------------
 
-    /// What to do now. Repeats what stays unanswered, at a measured pace.
+    /// Returns the requests that are due. Unanswered requests are repeated at a limited rate.
     pub fn poll(&mut self, now: HostInstant) -> Vec<Request> {
         let mut requests = Vec::new();
         if self.poll_is_due(now) {
@@ -211,7 +211,7 @@ impl Detector {
     pub fn next_wakeup(&self, now: HostInstant) -> Duration {
         let expiries = self.sessions.values().filter_map(|watched| {
             let expires_in = watched.majority_expires_in(&self.membership, now)?;
-            // Once it has expired, the next thing to do is to ask again.
+            // After expiry, the next action is to repeat the promise request.
             Some(if expires_in.is_zero() { self.ask_again() } else { expires_in })
         });
         let waits = self.sessions.values().flat_map(|watched| {
@@ -220,9 +220,9 @@ impl Detector {
         expiries.chain(waits).fold(self.poll_due_in(now), Duration::min)
     }
 
-    // ---- for people and the controller --------------------------------------------------------------------
+    // ---- queries for status output and the controller -----------------------------------------------------
 
-    /// How a session does at `now`; `None` unless it is open.
+    /// Returns the health of a session at `now`; `None` unless it is open.
     #[must_use]
     pub fn health(&self, now: HostInstant, session: SessionId) -> Option<SessionHealth> {
         let watched = self.sessions.get(&session)?;
@@ -254,8 +254,8 @@ impl Detector {
         self.sessions.get(&session)?.is_heard(&self.membership)
     }
 
-    /// Whether the leader may propose a membership change (R7): every session is known to be in time. A change
-    /// restarts all ages and would delay a failover that is under way.
+    /// Whether the leader may propose a membership change (R7): every session must be known not to be overdue. A change resets
+    /// all ages and would delay a failover in progress.
     #[must_use]
     pub fn membership_change_allowed(&self, now: HostInstant) -> bool {
         self.sessions
@@ -275,7 +275,7 @@ impl Detector {
         self.poll_every().saturating_sub(now.longest_since(polled)).max(self.all_fresh_for(now))
     }
 
-    /// Whether `poll_due_in` is zero; asked after every input, so the cheap half of the answer comes first.
+    /// Whether `poll_due_in` is zero. This runs after every input, so the cheap check comes first.
     fn poll_is_due(&self, now: HostInstant) -> bool {
         let Some(polled) = self.polled_at else { return true };
         if now.longest_since(polled) < self.poll_every() {
@@ -290,7 +290,7 @@ impl Detector {
         (self.timing.ttl() / POLLS_IN_TTL).max(self.ask_again())
     }
 
-    /// For how long all leases stay fresh without a further report; nothing while one's age is unknown.
+    /// Returns how long all leases stay fresh without a further report; zero if any age is unknown.
     fn all_fresh_for(&self, now: HostInstant) -> Duration {
         let fresh_for = self.sessions.values().map(|watched| {
             let age = watched.lease_age(&self.membership, now);
@@ -299,22 +299,22 @@ impl Detector {
         fresh_for.min().unwrap_or_default()
     }
 
-    /// How long an unanswered request for a promise waits before it is repeated.
+    /// The retry interval for an unanswered promise request.
     fn ask_again(&self) -> Duration {
         Duration::from_millis(u64::from(self.timing.heartbeat_ms))
     }
 }
 
-/// How long the detector waits for answers.
+/// The detector's timeouts.
 #[derive(Clone, Copy)]
 struct Pace {
-    /// For one that was asked for, until it is asked for again.
+    /// The retry interval for an unanswered promise request.
     ask_again: Duration,
-    /// For a report, until its voter may be out of reach.
+    /// A voter whose last report is older than this may be unreachable.
     heard_within: Duration,
 }
 
-/// What to do about one session: close it, ask for promises, or take it back.
+/// Decides the next action for one session: close it, reopen it, or request promises.
 fn decide(
     watched: &mut Watched,
     membership: &Membership,
@@ -325,7 +325,7 @@ fn decide(
     if watched.is_quiet(now) {
         return None;
     }
-    // A promise of an earlier boot is worth nothing (R7); the voter is asked again.
+    // A promise from an earlier boot of the voter is void (R7), so the voter is asked again.
     watched.promises.retain(|voter, boot| boots.get(voter) == Some(boot));
     let OpenSession { session, reopens, .. } = watched.open;
     let may_propose = watched.proposed_at.is_none_or(|at| now.longest_since(at) >= PROPOSE_AGAIN);

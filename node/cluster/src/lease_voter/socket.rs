@@ -13,32 +13,32 @@ use nix::sys::socket::{
     setsockopt, sockopt,
 };
 
-/// Room for a datagram; a longer one shows by its length.
+/// A receive buffer for one datagram. The extra byte reveals an oversized datagram.
 pub(super) type Space = [u8; DATAGRAM_BYTES_MAX + 1];
 
-/// A socket, and what the kernel said that it dropped there.
+/// A socket, and the last drop count that the kernel reported for it.
 pub(super) struct Listening {
     pub(super) socket: UdpSocket,
     overflowed: u32,
 }
 
-/// A datagram besides its bytes.
+/// The metadata of a received datagram.
 pub(super) struct Received {
     pub(super) length: usize,
     from: Option<SockaddrStorage>,
     asked: Option<Asked>,
-    /// How many the kernel dropped since the last one.
+    /// The number of datagrams that the kernel dropped since the previous one.
     pub(super) dropped: u32,
 }
 
-/// What is said to one.
+/// The response to a received datagram.
 pub(super) struct Reply {
     pub(super) to: Received,
     pub(super) bytes: Buffer,
     pub(super) length: usize,
 }
 
-/// Which address of this host was asked, but not by which link: the kernel chooses the way back.
+/// The local address at which a datagram arrived. The interface is cleared, so that the kernel chooses the return route.
 #[derive(Clone, Copy, PartialEq)]
 enum Asked {
     V4(in_pktinfo),
@@ -56,9 +56,9 @@ impl Listening {
         Ok(Self { socket, overflowed: 0 })
     }
 
-    /// The datagrams that wait, one in each space.
+    /// Receives the queued datagrams, one into each buffer, without blocking.
     pub(super) fn receive(&mut self, spaces: &mut [Space]) -> nix::Result<Vec<Received>> {
-        // New ones for each call: the kernel writes into them how much of their room it took.
+        // The headers cannot be reused, because the kernel overwrites their buffer lengths with the lengths that it used.
         let control = cmsg_space!(u32, in6_pktinfo);
         let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(spaces.len(), Some(control));
         let mut spaces: Vec<_> = spaces.iter_mut().map(|space| [IoSliceMut::new(space)]).collect();
@@ -79,21 +79,21 @@ impl Listening {
                     _ => {}
                 }
             }
-            // The kernel counts since the socket was opened, and wraps.
+            // The kernel's counter is cumulative since the socket was opened, and wraps around.
             let dropped = total.wrapping_sub(std::mem::replace(&mut self.overflowed, total));
             Received { length: message.bytes, from: message.address, asked, dropped }
         });
         Ok(received.collect())
     }
 
-    /// Sends each to where its datagram came from; says how many are on their way.
+    /// Sends each reply to the source of its datagram, and returns the number sent.
     pub(super) fn answer(&self, replies: &[Reply]) -> usize {
         let mut all = 0;
         for mut rest in replies.chunk_by(|one, next| one.to.asked == next.to.asked) {
             while let [first, ..] = rest {
                 let sent = self.send(first.to.asked, rest).unwrap_or_default();
                 all += sent;
-                // The kernel stops at one that it can't send: those behind it are for other hosts.
+                // `sendmmsg` stops at the first datagram that it cannot send. Skip that one: the rest are for other hosts.
                 rest = &rest[sent.max(1)..];
             }
         }
@@ -119,7 +119,8 @@ impl Listening {
 mod tests {
     use super::*;
 
-    /// Asks a socket by these addresses of the host, and has it answer all at once but the `lost` one; who answers.
+    /// Sends a datagram to each of the `asked` local addresses, and answers all but the `lost` one in one batch. Returns the
+    /// source addresses of the responses.
     fn answerers(listen: &str, asked: &[&str], from: &str, lost: Option<usize>) -> Vec<String> {
         let mut listening = Listening::new(UdpSocket::bind(listen).unwrap()).unwrap();
         let port = listening.socket.local_addr().unwrap().port();
@@ -144,7 +145,7 @@ mod tests {
         let several = ["127.0.0.7", "127.0.0.7", "127.0.0.9", "127.0.0.7"];
         assert_eq!(answerers("0.0.0.0:0", &several, "127.0.0.1:0", None), several);
         assert_eq!(answerers("127.0.0.8:0", &["127.0.0.8"], "127.0.0.1:0", None), ["127.0.0.8"]);
-        // Where there is no IPv6 at all, nobody listens there.
+        // Skipped on hosts without IPv6.
         if UdpSocket::bind("[::1]:0").is_ok() {
             assert_eq!(answerers("[::]:0", &["::1"], "[::1]:0", None), ["::1"]);
             assert_eq!(answerers("[::]:0", &several, "127.0.0.1:0", None), several);

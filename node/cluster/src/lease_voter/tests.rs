@@ -22,10 +22,10 @@ const SESSION_IDENTITY: SessionIdentity = SessionIdentity {
     session: SessionId(20),
 };
 const KEY: DatagramKey = DatagramKey([3; 32]);
-/// Nothing comes later than that over loopback, unless the test is to fail.
+/// The timeout for a response over loopback. Only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The voter's half on its thread, and a guard's socket.
+/// A lease voter running on its thread, and a socket that acts as the guard.
 struct Voter {
     lease_voter: LeaseVoter,
     address: SocketAddr,
@@ -55,7 +55,7 @@ impl Voter {
             };
             inner.lease.snapshot_installed(clock::host_now(), applied);
             inner.keys.insert(SESSION_IDENTITY.session, SessionKey(KEY.0));
-            // Closed, but its guard can still be told so.
+            // A closed session whose key is kept, so that its guard can receive `Closed`.
             inner.keys.insert(SessionId(12), SessionKey(KEY.0));
         }
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -77,7 +77,7 @@ impl Voter {
         buffer[..length].to_vec()
     }
 
-    /// Sends what must get no answer. The heartbeat behind it does; whatever came first would be received first.
+    /// Asserts that `bytes` gets no response. A valid heartbeat follows it, whose ack must be the first datagram received.
     fn is_passed_over(&self, bytes: &[u8], rejection: Rejection, seq: u64) {
         let (age, seen) = (self.lease_voter.ages(), self.lease_voter.counters().rejected(rejection));
         self.send(bytes);
@@ -159,7 +159,7 @@ fn a_datagram_that_comes_back_is_passed_over() {
     voter.send(&heartbeat(SESSION_IDENTITY, 1, KEY));
     let ack = voter.receive();
     voter.is_passed_over(&ack, Rejection::Direction, 100);
-    // Called a heartbeat, it is still MACed as an answer.
+    // An ack relabelled as a heartbeat still has the MAC of a response.
     let mut turned = ack;
     turned[3] = Kind::Heartbeat as u8;
     voter.is_passed_over(&turned, Rejection::Mac, 101);
@@ -220,7 +220,7 @@ fn what_the_kernel_drops_is_counted() {
     let mut listening = Listening::new(socket).unwrap();
     (0..200).for_each(|_| drop(sender.send_to(&[0; 1000], address)));
     let (fenced, _proofs) = mpsc::channel(1);
-    // The count comes with the next datagram that finds room.
+    // The kernel reports the drop count with the next datagram that fits in the buffer.
     drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);
     sender.send_to(&[0; 10], address).unwrap();
     drain(&lease_voter, &mut listening, &mut [[0; _]; BATCH], &fenced);

@@ -102,7 +102,7 @@ fn the_round_starts_the_moment_a_majority_is_at_w() {
 fn a_leader_that_is_cut_off_asks_nobody_not_even_itself() {
     let mut detector = detector();
     (1..=3).for_each(|voter| report(&mut detector, 0, voter, 40, None));
-    // From here on only its own voter answers.
+    // From here on, only the leader's own voter responds.
     for now in (100..5000).step_by(20) {
         report(&mut detector, now, 1, 40 + now, None);
         let asks = |request: &Request| matches!(request, Request::AskPromise { .. });

@@ -9,14 +9,14 @@ use crate::lease::membership::{MAX_VOTERS, Membership, majority_of};
 use crate::lease::voter::{AgentHeard, GuardReport, OpenSession};
 use crate::time::{HostInstant, closing_age_ms};
 
-/// What a voter last said of the session.
+/// A voter's latest report on the session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reported {
     pub(super) age: Duration,
     /// The age at which the voter may promise: W, or more under a longer grant (R15).
     pub(super) closing_age: Duration,
     pub(super) promised: Option<Reopens>,
-    /// With the number of the heartbeat that it was heard with.
+    /// The agent's presence, with the sequence number of the heartbeat that reported it.
     pub(super) agent: (u64, AgentHeard),
     /// When the leader received it.
     pub(super) at: HostInstant,
@@ -36,17 +36,17 @@ impl Reported {
 #[derive(Clone, Debug)]
 pub(super) struct Watched {
     pub(super) open: OpenSession,
-    /// One a voter: a list, because they are few and looked up after every input.
+    /// One report per voter. A `Vec` suits them, because they are few and are looked up after every input.
     pub(super) reports: Vec<(NodeId, Reported)>,
-    /// Promises under the present membership and count of re-openings.
+    /// Promises under the current membership and reopen count.
     pub(super) promises: BTreeMap<NodeId, BootId>,
-    /// From when a voter may be asked again for its promise.
+    /// The earliest time at which each voter may be asked again for its promise.
     pub(super) ask_again_at: BTreeMap<NodeId, HostInstant>,
-    /// When a close or a re-opening was last asked for.
+    /// When a close or a reopen was last requested.
     pub(super) proposed_at: Option<HostInstant>,
     /// The guard's state according to the newest heartbeat that any voter reported, with its sequence number.
     pub(super) guard: Option<(u64, GuardReport)>,
-    /// How old the lease has become lately, and when.
+    /// The highest recent lease age, and when it was observed.
     oldest: Option<(Duration, HostInstant)>,
 }
 
@@ -63,14 +63,14 @@ impl Watched {
         }
     }
 
-    /// What was promised so far is void: another membership, or the session was re-opened.
+    /// Discards all promises, after a membership change or a reopen.
     pub(super) fn void_promises(&mut self) {
         self.promises.clear();
         self.ask_again_at.clear();
         self.proposed_at = None;
     }
 
-    /// W.
+    /// The closing age W.
     pub(super) fn closing_age(&self) -> Duration {
         Duration::from_millis(closing_age_ms(self.ttl_ms()))
     }
@@ -85,18 +85,18 @@ impl Watched {
         self.open.terms.filter(|_| has_epochs).map_or(self.open.ttl_ms, |terms| terms.timing.ttl_ms)
     }
 
-    /// From which age of the lease on the session is overdue.
+    /// The lease age at which the session becomes overdue.
     pub(super) fn overdue_age(&self) -> Duration {
         self.ttl() / OVERDUE_DIVISOR
     }
 
-    /// A voter's age of the session at `now`: what it reported plus the time since. If it has acked meanwhile the
-    /// true age is less; asked for a promise it then says so.
+    /// Extrapolates a voter's reported age to `now`. If the voter has acked since, the true age is lower, and the voter reveals
+    /// that when it is asked for a promise.
     pub(super) fn age_at(&self, voter: NodeId, now: HostInstant) -> Option<Duration> {
         self.report_of(voter).map(|report| report.age_at(now))
     }
 
-    /// Notes what a voter has said; its former word is replaced.
+    /// Stores a voter's report, replacing its previous one.
     pub(super) fn report(&mut self, voter: NodeId, report: Reported) {
         match self.reports.iter_mut().find(|(known, _)| *known == voter) {
             Some((_, former)) => *former = report,
@@ -104,8 +104,8 @@ impl Watched {
         }
     }
 
-    /// Remembers the age of the lease if it was not exceeded lately. It is that of the voters' last words, carried forward, until a
-    /// majority has answered the last question.
+    /// Records the lease age if it is the highest recent one. Does nothing until a majority has answered the latest poll,
+    /// because until then the age is only extrapolated from older reports.
     pub(super) fn note_age(&mut self, membership: &Membership, asked: Option<HostInstant>, now: HostInstant) {
         let answered = |voter| {
             self.report_of(voter).is_some_and(|report| asked.is_none_or(|asked| reached(report.at, asked)))
@@ -119,7 +119,7 @@ impl Watched {
         }
     }
 
-    /// The greatest age of the lease that is remembered.
+    /// Returns the highest lease age that is still remembered.
     pub(super) fn oldest_since(&self, now: HostInstant) -> Option<Duration> {
         self.oldest.filter(|(_, at)| now.longest_since(*at) < OLDEST_KEPT).map(|(age, _)| age)
     }
@@ -128,16 +128,17 @@ impl Watched {
         self.reports.iter().find(|(known, _)| *known == voter).map(|(_, report)| report)
     }
 
-    /// Whether there is certainly nothing to do about the session: nobody has promised or reached W. Asked after every
-    /// input, and mostly true.
+    /// Whether the session certainly needs no action: no voter has promised or reached W. This fast path runs after every
+    /// input, and is usually true.
     pub(super) fn is_quiet(&self, now: HostInstant) -> bool {
         let quiet = |report: &Reported| report.promised.is_none() && !report.is_expired(now);
         self.promises.is_empty() && self.reports.iter().all(|(_, report)| quiet(report))
     }
 
-    /// Whether a majority (joint: of both halves) has reached W, and has been heard from within that time. To a leader that is
-    /// cut off everybody looks expired. The few voters on its side, itself first, would give up what a majority holds
-    /// on to, and be missing there when a voter of that majority dies, until each session is re-opened (R9).
+    /// Whether a majority (of both voter sets, if joint) has reached W and has reported within `heard_within`. The reports must
+    /// be recent because every session appears expired to a partitioned leader. The voters on its side, including its own,
+    /// would promise to close sessions that the majority still acks. Until each session is reopened (R9), their acks would be
+    /// missing if a voter of that majority failed.
     pub(super) fn majority_expired(
         &self,
         membership: &Membership,
@@ -160,13 +161,13 @@ impl Watched {
         membership.is_majority(|voter| self.report_of(voter).is_some_and(is_fresh)).then_some(true)
     }
 
-    /// Whether a majority (joint: of both halves) has acked within `age`.
+    /// Whether a majority (of both voter sets, if joint) has acked within `age`.
     pub(super) fn majority_within(&self, membership: &Membership, now: HostInstant, age: Duration) -> bool {
         membership.is_majority(|voter| self.age_at(voter, now).is_some_and(|known| known < age))
     }
 
-    /// The age of the lease: the least age within which a majority (joint: of both halves) has acked. `None`
-    /// until a majority has reported.
+    /// Returns the lease age: the lowest age within which a majority (of both voter sets, if joint) has acked. `None` until a
+    /// majority has reported.
     pub(super) fn lease_age(&self, membership: &Membership, now: HostInstant) -> Option<Duration> {
         let mut oldest = None;
         for voters in &membership.configs {
@@ -176,7 +177,7 @@ impl Watched {
         oldest
     }
 
-    /// How long until a majority (joint: of both halves) has reached W if nobody acks meanwhile.
+    /// Returns the time until a majority (of both voter sets, if joint) reaches W, assuming no further acks.
     pub(super) fn majority_expires_in(&self, membership: &Membership, now: HostInstant) -> Option<Duration> {
         let mut longest = None;
         for voters in &membership.configs {
@@ -189,15 +190,14 @@ impl Watched {
         longest
     }
 
-    /// The ages that these voters have reported, carried forward to `now`.
+    /// Returns the ages that these voters have reported, extrapolated to `now`.
     fn ages_of(&self, voters: &BTreeSet<NodeId>, now: HostInstant) -> Ages {
         let mut ages = Ages::default();
         voters.iter().filter_map(|voter| self.age_at(*voter, now)).for_each(|age| ages.insert(age));
         ages
     }
 
-    /// Whether a minority gave the session up by mistake (R9): some voter has promised, and a majority that has
-    /// not keeps acking.
+    /// Whether a minority has promised by mistake (R9): some voter has promised, while a majority that has not keeps acking.
     pub(super) fn wants_reopening(&self, membership: &Membership, now: HostInstant) -> bool {
         let promised = |voter: NodeId| {
             let said = self.report_of(voter).and_then(|report| report.promised);
@@ -208,7 +208,7 @@ impl Watched {
             && membership.is_majority(|voter| fresh(voter) && !promised(voter))
     }
 
-    /// Which voters of those at W should be asked for a promise now.
+    /// Returns the voters that have reached W, have not promised, and are due for a promise request.
     pub(super) fn voters_to_ask(&self, membership: &Membership, now: HostInstant) -> Vec<NodeId> {
         let expired = |voter: &NodeId| self.report_of(*voter).is_some_and(|report| report.is_expired(now));
         let due = |voter: &NodeId| self.ask_again_at.get(voter).is_none_or(|at| reached(now, *at));
@@ -216,8 +216,9 @@ impl Watched {
         membership.voters().into_iter().filter(|voter| expired(voter) && open(voter) && due(voter)).collect()
     }
 
-    /// What the voters with a fresh age have heard of the agent: that it is there, or the shortest absence. A fresh age is
-    /// no fresh word (R6 makes sessions younger without a heartbeat): 'there' counts unless a newer heartbeat says otherwise.
+    /// Returns the agent's presence according to the voters with a fresh age: present, or the shortest reported absence. A
+    /// fresh age does not imply a recent heartbeat, because R6 resets ages without one. `Present` therefore holds only if no
+    /// newer heartbeat reports an absence.
     pub(super) fn agent(&self, now: HostInstant) -> AgentHeard {
         let fresh = self.reports.iter().filter(|(_, report)| report.age_at(now) < self.overdue_age());
         let (mut present, mut absent) = (None, None::<(u64, Duration)>);
@@ -239,7 +240,7 @@ impl Watched {
     }
 }
 
-/// The ages of the voters of one set, ascending. The detector looks after every input, so this allocates nothing.
+/// The ages of one voter set, in ascending order. The detector builds this after every input, so it does not allocate.
 #[derive(Default)]
 struct Ages {
     ages: [Duration; MAX_VOTERS],
@@ -260,18 +261,18 @@ impl Ages {
         self.len += 1;
     }
 
-    /// The age that `count` of them don't exceed.
+    /// Returns the `count`-th lowest age.
     fn least(&self, count: usize) -> Option<Duration> {
         self.ages[..self.len].get(count.checked_sub(1)?).copied()
     }
 }
 
-/// Whether the moment `at` has come, by either clock.
+/// Whether either clock has reached `at`.
 pub(super) fn reached(now: HostInstant, at: HostInstant) -> bool {
     now.boottime_ns >= at.boottime_ns || now.raw_ns >= at.raw_ns
 }
 
-/// The moment `after` from `now`, on both clocks.
+/// Returns `now` plus `after`, on both clocks.
 pub(super) fn plus(now: HostInstant, after: Duration) -> HostInstant {
     let after_ns = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
     HostInstant {

@@ -9,65 +9,65 @@ use super::membership::Membership;
 use super::rules::Rules;
 use crate::id::{BootId, MembershipId, NodeId, Reopens, SessionId};
 
-/// R7: `CloseSession{E, C, gen, [(voter, boot)…]}`, without the plan that travels with it.
+/// R7: `CloseSession{E, C, gen, [(voter, boot)…]}`, without its accompanying plan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CloseSession {
     /// The session E.
     pub session: SessionId,
     /// The membership C under which the voters promised.
     pub membership: MembershipId,
-    /// How often E was re-opened when they promised.
+    /// The reopen count of E when they promised.
     pub reopens: Reopens,
-    /// Who promised, and in which boot.
+    /// The voters that promised, each with its boot.
     pub promises: Vec<(NodeId, BootId)>,
 }
 
-/// Why a `CloseSession` does nothing.
+/// The reason why a `CloseSession` has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseRefusal {
-    /// It is closed already or was never open.
+    /// The session is already closed or was never open.
     #[error("the session is not open")]
     NotOpen,
-    /// The voters have changed since they promised.
+    /// The membership has changed since the voters promised.
     #[error("the membership is {current} by now")]
     OtherMembership {
-        /// The state machine's at this index.
+        /// The state machine's membership at this log index.
         current: MembershipId,
     },
-    /// The session was re-opened since.
+    /// The session was reopened after the voters promised.
     #[error("the session was re-opened {current} times by now")]
     OtherReopens {
-        /// The state machine's at this index.
+        /// The session's reopen count at this log index.
         current: Reopens,
     },
-    /// A promise of somebody who has no vote.
+    /// A promise comes from a node that is not a voter.
     #[error("node {node} is not a voter")]
     NotVoter {
-        /// Who.
+        /// The node that promised.
         node: NodeId,
     },
-    /// Two promises of the same voter.
+    /// Two promises come from the same voter.
     #[error("voter {node} is named twice")]
     NamedTwice {
-        /// Who.
+        /// The duplicate voter.
         node: NodeId,
     },
-    /// The voter has restarted since, and forgotten its promise.
+    /// A voter has restarted since it promised, and has therefore forgotten its promise.
     #[error("voter {node} has restarted since it promised")]
     OldBoot {
-        /// Who.
+        /// The restarted voter.
         node: NodeId,
     },
-    /// Too few.
+    /// The promises do not form a majority.
     #[error("the promises are of no majority of the voters")]
     NoMajority,
 }
 
-/// R7: judges a close at apply. `open_reopens` is the count of re-openings if E is open, `membership` the state
-/// machine's at this index, `newest_boot` the boot of a voter's newest `VoterUp`.
+/// R7: validates a close at apply. `open_reopens` is the reopen count if E is open, `membership` is the state machine's
+/// membership at this log index, and `newest_boot` returns the boot of a voter's newest `VoterUp`.
 ///
 /// # Errors
-/// [`CloseRefusal`]: the entry does nothing.
+/// [`CloseRefusal`]: the entry has no effect.
 pub fn validate_close<R: Rules>(
     close: &CloseSession,
     open_reopens: Option<Reopens>,
@@ -101,25 +101,25 @@ pub fn validate_close<R: Rules>(
     }
 }
 
-/// Why a `VoterUp` does nothing.
+/// The reason why a `VoterUp` has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VoterUpRefusal {
-    /// 0 stands for 'none yet'.
+    /// The boot is 0, which is reserved for 'no boot yet'.
     #[error("0 is not a boot")]
     NoBoot,
-    /// A late duplicate, or the voter was started twice.
+    /// The entry does not replace the current boot: it is a late duplicate, or the voter was started twice.
     #[error("the voter's current boot is {current}, not the one to be replaced")]
     OtherPredecessor {
-        /// The state machine's at this index; 0: none.
+        /// The voter's boot at this log index; 0 if it has none.
         current: BootId,
     },
 }
 
-/// R8: judges a `VoterUp{v, boot, replaces}` at apply; `current` is v's newest boot so far (0: none). Refused
-/// unless it replaces that one, because a late duplicate would bring old promises back to life.
+/// R8: validates a `VoterUp{v, boot, replaces}` at apply. `current` is v's newest boot so far, or 0. The entry must replace
+/// that boot, because a late duplicate would otherwise revive old promises.
 ///
 /// # Errors
-/// [`VoterUpRefusal`]: the entry does nothing.
+/// [`VoterUpRefusal`]: the entry has no effect.
 pub fn validate_voter_up<R: Rules>(
     current: BootId,
     boot: BootId,
@@ -134,24 +134,24 @@ pub fn validate_voter_up<R: Rules>(
     Ok(())
 }
 
-/// Why a `Reopen` does nothing.
+/// The reason why a `Reopen` has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReopenRefusal {
-    /// A closed session is never opened again.
+    /// The session is not open. A closed session can never be reopened.
     #[error("the session is not open")]
     NotOpen,
-    /// A duplicate, or another `Reopen` came first.
+    /// The entry is a duplicate, or another `Reopen` was applied first.
     #[error("the session was re-opened {current} times by now")]
     OtherReopens {
-        /// The state machine's at this index.
+        /// The session's reopen count at this log index.
         current: Reopens,
     },
 }
 
-/// R9: judges a `Reopen{E}` to the count `to` at apply: it raises the count by exactly one.
+/// R9: validates a `Reopen{E}` at apply. `to` must be exactly one above the current reopen count.
 ///
 /// # Errors
-/// [`ReopenRefusal`]: the entry does nothing.
+/// [`ReopenRefusal`]: the entry has no effect.
 pub fn validate_reopen(open_reopens: Option<Reopens>, to: Reopens) -> Result<(), ReopenRefusal> {
     let current = open_reopens.ok_or(ReopenRefusal::NotOpen)?;
     if to.0 == current.0.saturating_add(1) { Ok(()) } else { Err(ReopenRefusal::OtherReopens { current }) }

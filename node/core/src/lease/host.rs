@@ -43,13 +43,13 @@ use super::terms::LeaseReport;
 use crate::id::{Epoch, NodeId};
 use crate::time::HostInstant;
 
-/// A session that no majority has acked within this many TTLs of its grant is given up: it may never get a lease.
+/// The guard abandons a session that no majority has acked within this many TTLs of its grant, because it may never get a lease.
 const WAITING_TTLS: u32 = 2;
 
-/// What the guard is given when its session is open.
+/// The parameters that the guard receives once its session is open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The session and whose it is.
+    /// The session and its node.
     pub tenure: SessionIdentity,
     /// The TTL with which the session was opened.
     pub ttl_ms: u32,
@@ -57,43 +57,43 @@ pub struct Grant {
     pub heartbeat_ms: u32,
     /// Kill budget, K.
     pub kill_budget_ms: u32,
-    /// The voters, as the state machine had them when it gave the grant.
+    /// The voter list in the applied state at the time of the grant.
     pub list: VoterList,
 }
 
-/// How far the life of a lease has got. The drawing above has the ways between them.
+/// The phase of a lease. The module documentation shows the transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
-    /// Heartbeats are sent, no majority has acked yet: nothing exclusive may run.
+    /// The guard sends heartbeats, but no majority has acked yet. No exclusive task may run.
     Waiting,
     /// Exclusive tasks may run until the deadline.
     Active,
-    /// Every exclusive task must be killed now; for good.
+    /// Every exclusive task must be killed now. This is irrevocable.
     Killing,
-    /// Nothing exclusive is left; the voters are told so until one answers that the session is closed.
+    /// No exclusive task remains. The guard sends `Fenced` until a voter responds with `Closed`.
     Fencing,
-    /// The voters know that the session is over. The value has no further use.
+    /// The session is closed and no exclusive task remains. The value can be dropped.
     Ended,
 }
 
-/// What an answer of a voter changed. The caller acts on each flag that is set.
+/// The effects of a voter's response. The caller must act on each flag that is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostEffect {
     /// The deadline moved: re-arm the kernel timer.
     pub renewed: bool,
     /// The deadline moved to an *earlier* time (R15): re-arm every timer, then call [`HostLease::confirm_epoch`].
     pub shortened: bool,
-    /// A newer list of voters is held.
+    /// A newer voter list was adopted.
     pub list_adopted: bool,
     /// [`HostLease::targets`] changed.
     pub targets_changed: bool,
-    /// The session is closed: kill at once.
+    /// The session is closed: kill the exclusive tasks immediately.
     pub kill: bool,
-    /// The controller wishes an orderly stop: stop the tasks, then call [`HostLease::end`].
+    /// The controller requests a graceful stop: stop the tasks, then call [`HostLease::end`].
     pub release: bool,
 }
 
-/// An address of a voter to which heartbeats go.
+/// A voter address to which heartbeats are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     /// The voter.
@@ -102,12 +102,12 @@ pub struct Target {
     pub address: SocketAddr,
 }
 
-/// The host's half of one session's lease.
+/// The host side of one session's lease.
 #[derive(Clone, Debug)]
 pub struct HostLease<R: Rules = Sound> {
     grant: Grant,
     granted_at: HostInstant,
-    /// Latched; [`HostLease::phase`] moves it on by the clocks.
+    /// Latched; [`HostLease::phase`] advances it according to the clocks.
     phase: Phase,
     closed_seen: bool,
     deadline: Option<HostInstant>,
@@ -122,7 +122,7 @@ pub struct HostLease<R: Rules = Sound> {
 }
 
 impl<R: Rules> HostLease<R> {
-    /// Begins to hold a session that was just granted. There is no lease before a majority has acked.
+    /// Creates the state for a newly granted session. The lease begins only when a majority has acked.
     #[must_use]
     pub fn new(now: HostInstant, grant: Grant) -> Self {
         let mut lease = Self {
@@ -144,25 +144,25 @@ impl<R: Rules> HostLease<R> {
         lease
     }
 
-    /// Whose session this is.
+    /// Returns the session's identity.
     #[must_use]
     pub fn tenure(&self) -> SessionIdentity {
         self.grant.tenure
     }
 
-    /// The list of voters held.
+    /// Returns the adopted voter list.
     #[must_use]
     pub fn list(&self) -> &VoterList {
         &self.grant.list
     }
 
-    /// Where each heartbeat and each `Fenced` goes: every address of every voter heard of (R1), each once.
+    /// Returns the destinations of heartbeats and `Fenced`: every address of every known voter, without duplicates (R1).
     #[must_use]
     pub fn targets(&self) -> &[Target] {
         &self.targets
     }
 
-    /// How far the lease has got at `now`. Once it has said [`Phase::Killing`] it never goes back (R4).
+    /// Returns the phase at `now`. Once it has returned [`Phase::Killing`], it never returns an earlier phase (R4).
     pub fn phase(&mut self, now: HostInstant) -> Phase {
         let over = match (self.phase, self.kill_at()) {
             (Phase::Waiting, _) => now.longest_since(self.granted_at) >= self.ttl() * WAITING_TTLS,
@@ -180,8 +180,8 @@ impl<R: Rules> HostLease<R> {
         self.phase(now) == Phase::Active
     }
 
-    /// The next heartbeat, to be sent to every target *after* this call, which notes its send time (R1).
-    /// `None` once killing has begun: after a lapse no heartbeat is sent.
+    /// Returns the next heartbeat and records its send time, so it must be sent to every target *after* this call (R1). Returns
+    /// `None` once killing has begun: a lapsed session sends no heartbeats.
     pub fn heartbeat(&mut self, now: HostInstant, agent_present: bool) -> Option<Heartbeat> {
         match self.phase(now) {
             Phase::Waiting | Phase::Active => Some(Heartbeat {
@@ -224,7 +224,7 @@ impl<R: Rules> HostLease<R> {
         self.grant.heartbeat_ms
     }
 
-    /// How long until the next heartbeat or `Fenced` is due; zero when it is. `None` when neither is sent any more.
+    /// Returns the time until the next heartbeat or `Fenced` is due; zero if it is due now. `None` in phases that send neither.
     pub fn send_due_in(&mut self, now: HostInstant) -> Option<Duration> {
         let last = match self.phase(now) {
             Phase::Waiting | Phase::Active => self.sends.last().map(|(_, sent)| sent),
@@ -234,7 +234,7 @@ impl<R: Rules> HostLease<R> {
         Some(last.map_or(Duration::ZERO, |last| self.period().saturating_sub(now.longest_since(last))))
     }
 
-    /// Takes what a voter sent back. The caller has checked its MAC under the session's key.
+    /// Processes a voter's response. The caller must have verified its MAC under the session key.
     pub fn on_answer(&mut self, now: HostInstant, answer: &Answer) -> HostEffect {
         let phase = self.phase(now);
         match answer {
@@ -246,22 +246,21 @@ impl<R: Rules> HostLease<R> {
         }
     }
 
-    /// The agent has read in the applied state that the session is closed: as good as a voter's `Closed`. Without
-    /// it a guard would fence for ever when no voter remembers the key of a session that was closed long ago.
+    /// Handles the agent's notice that the session is closed in the applied state, like a voter's `Closed`. Without it, a guard
+    /// would send `Fenced` forever once no voter remembers the key of a session that was closed long ago.
     pub fn told_closed(&mut self, now: HostInstant) -> HostEffect {
         let phase = self.phase(now);
         self.on_closed(phase)
     }
 
-    /// The deadline on both clocks; whichever clock reaches its value first ends the lease. `None` before the
-    /// first majority of acks.
+    /// Returns the deadline on both clocks. The lease expires when either clock reaches its value. `None` until a majority has acked.
     #[must_use]
     pub fn deadline(&self) -> Option<HostInstant> {
         self.deadline
     }
 
-    /// For people who ask why a lease was lost: how long ago the newest heartbeat was sent that each voter acked.
-    /// `None`: longer ago than is remembered (two TTLs), or never.
+    /// Returns, for each voter, how long ago the newest heartbeat that it acked was sent. Used to diagnose a lost lease. `None`
+    /// means never, or too long ago to be remembered (about two TTLs).
     #[must_use]
     pub fn acked_ago(&self, now: HostInstant) -> Vec<(NodeId, Option<Duration>)> {
         let ago = |voter: NodeId| {
@@ -277,7 +276,7 @@ impl<R: Rules> HostLease<R> {
         self.deadline.map(|deadline| self.kill_at_of(deadline))
     }
 
-    /// How long the lease still lasts by the clock that reaches the deadline first. Zero unless it is active.
+    /// Returns the remaining lease on the clock that reaches the deadline first; zero unless the lease is active.
     pub fn remaining(&mut self, now: HostInstant) -> Duration {
         match (self.phase(now), self.deadline) {
             (Phase::Active, Some(deadline)) => deadline.shortest_since(now),
@@ -287,11 +286,10 @@ impl<R: Rules> HostLease<R> {
         }
     }
 
-    /// The value for the shim's timer, which is absolute on `CLOCK_BOOTTIME`, in nanoseconds (R4): what remains until
-    /// killing starts, shortened by the most that a time daemon can take from that clock meanwhile. So a guard that is
-    /// well arms anew with every heartbeat, and then loses next to nothing by it. `now` itself once killing has begun;
-    /// `None` before the first lease. Arm it with `TIMER_ABSTIME`: a relative timer would count from whenever the guard
-    /// got around to arming it.
+    /// Returns the value for the shim's timer, as absolute nanoseconds on `CLOCK_BOOTTIME` (R4). The time until killing starts
+    /// is shortened by the most that a time daemon can slow that clock. A healthy guard re-arms the timer at every heartbeat,
+    /// so it loses almost nothing to this margin. Returns `now` once killing has begun, and `None` before the first lease. Arm
+    /// the timer with `TIMER_ABSTIME`: a relative timer would be late by any delay before it is armed.
     pub fn timer_boottime_ns(&mut self, now: HostInstant) -> Option<u64> {
         let is_alive = self.phase(now) == Phase::Active;
         let kill_at = self.kill_at()?;
@@ -299,22 +297,22 @@ impl<R: Rules> HostLease<R> {
         Some(at_ns.max(1))
     }
 
-    /// Gives the session up: the tasks are killed and the session is fenced. The end of an orderly stop, too.
+    /// Abandons the session: killing begins, and `Fenced` follows. This is also the last step of a graceful stop.
     pub fn end(&mut self, now: HostInstant) {
         if self.phase(now) <= Phase::Active {
             self.phase = Phase::Killing;
         }
     }
 
-    /// The caller has verified that nothing exclusive of this session is left on the host. Ignored unless killing
-    /// has begun: while the lease lives, something may be started at any moment.
+    /// Records that the caller has verified that nothing exclusive of this session remains on the host. Ignored unless killing
+    /// has begun, because a task may start at any moment while the lease is valid.
     pub fn nothing_left(&mut self, now: HostInstant) {
         if self.phase(now) == Phase::Killing {
             self.phase = if self.closed_seen { Phase::Ended } else { Phase::Fencing };
         }
     }
 
-    /// The `Fenced` to send to every target now; at most one every h, until a voter answers `Closed` (R4, 'Lapse').
+    /// Returns the `Fenced` to send to every target now: at most one every h, until a voter responds with `Closed` (R4, 'Lapse').
     pub fn fenced(&mut self, now: HostInstant) -> Option<Fenced> {
         if self.phase(now) != Phase::Fencing || self.send_due_in(now) != Some(Duration::ZERO) {
             return None;
@@ -323,7 +321,7 @@ impl<R: Rules> HostLease<R> {
         Some(Fenced { tenure: self.grant.tenure })
     }
 
-    /// Everything that is known, for the guard's re-exec.
+    /// Returns the lease's state as plain data, for the guard's re-exec.
     #[must_use]
     pub fn save(&self) -> HostLeaseState {
         // The deadline already includes the other votes, and the next heartbeat replaces them.
@@ -347,7 +345,7 @@ impl<R: Rules> HostLease<R> {
         }
     }
 
-    /// Goes on where another binary of this guard stopped, on the same kernel boot.
+    /// Restores the state that the guard's previous binary saved during the same kernel boot.
     #[must_use]
     pub fn restore(now: HostInstant, state: HostLeaseState) -> Self {
         let deadline: Option<HostInstant> = state.deadline.map(Into::into);
@@ -393,7 +391,7 @@ impl<R: Rules> HostLease<R> {
         }
     }
 
-    /// Lists the targets anew; true when they changed.
+    /// Rebuilds the targets, and returns whether they changed.
     fn list_targets(&mut self) -> bool {
         let offered = self.offers.iter().flat_map(|(_, list)| &list.voters);
         let mut targets: Vec<Target> = self
@@ -426,7 +424,7 @@ impl<R: Rules> HostLease<R> {
     }
 }
 
-/// Whether the list held or a list that was offered names this voter.
+/// Whether the adopted list or any offered list contains this voter.
 fn is_named(list: &VoterList, offers: &Offers, voter: NodeId) -> bool {
     list.membership.contains(voter) || offers.iter().any(|(_, list)| list.membership.contains(voter))
 }

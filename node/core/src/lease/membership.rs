@@ -27,7 +27,7 @@ impl Membership {
         Self { id, configs: vec![voters.into_iter().collect()] }
     }
 
-    /// A joint membership on the way from `old` to `new`.
+    /// A joint membership for the transition from `old` to `new`.
     #[must_use]
     pub fn joint(
         id: MembershipId,
@@ -53,7 +53,7 @@ impl Membership {
         self.configs.iter().any(|voters| voters.contains(&node))
     }
 
-    /// All voters, each once, ascending.
+    /// Returns the voters of all sets, in ascending order and without duplicates.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.configs.iter().flatten().copied().collect()
@@ -73,7 +73,7 @@ impl Membership {
     }
 }
 
-/// How many of `voters` are a majority.
+/// Returns the size of a majority of `voters`.
 #[must_use]
 pub const fn majority_of(voters: usize) -> usize {
     voters / 2 + 1

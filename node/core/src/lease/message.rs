@@ -17,10 +17,10 @@ use crate::id::{BootId, ClusterId, Incarnation, MembershipId, NodeId, Revision, 
 
 /// The largest number of addresses of a voter in a list (R1).
 pub const MAX_ADDRESSES: usize = 4;
-/// The largest number of voters in a list: both halves of a joint membership.
+/// The largest number of voters in a list: both voter sets of a joint membership.
 pub const MAX_LISTED: usize = 2 * MAX_VOTERS;
 
-/// Which cluster's which session a datagram speaks of. A datagram that names another one is dropped.
+/// The cluster and the session to which a datagram belongs. A datagram that names a different one is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SessionIdentity {
     /// The cluster.
@@ -33,16 +33,16 @@ pub struct SessionIdentity {
     pub session: SessionId,
 }
 
-/// How new a list of voters is: first by membership, then by addresses.
+/// The version of a voter list, ordered by membership and then by address revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ListVersion {
-    /// The membership that the list spells out.
+    /// The membership that the list describes.
     pub membership: MembershipId,
     /// The revision at which an address of one of its voters last changed.
     pub addresses: Revision,
 }
 
-/// One voter and where its heartbeats go.
+/// A voter and its heartbeat addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoterAddresses {
     /// The voter.
@@ -51,25 +51,25 @@ pub struct VoterAddresses {
     pub addresses: Vec<SocketAddr>,
 }
 
-/// A membership with its voters' addresses, as the state machine applied it. Id and content travel together (R3).
+/// An applied membership with its voters' addresses. The ID and the contents are always sent together (R3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoterList {
     /// The membership.
     pub membership: Membership,
     /// The revision at which an address of one of these voters last changed.
     pub addresses_revision: Revision,
-    /// Where each voter of the membership is reached, ascending by node.
+    /// The addresses of each voter in the membership, sorted by node.
     pub voters: Vec<VoterAddresses>,
 }
 
 impl VoterList {
-    /// How new the list is.
+    /// Returns the list's version.
     #[must_use]
     pub fn version(&self) -> ListVersion {
         ListVersion { membership: self.membership.id, addresses: self.addresses_revision }
     }
 
-    /// Whether the list keeps all limits and has an entry for each voter of its membership and for nobody else.
+    /// Whether the list is within all limits, is sorted, and has exactly one entry for each voter of its membership.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
         let ascending = self.voters.windows(2).all(|pair| pair[0].node < pair[1].node);
@@ -83,14 +83,14 @@ impl VoterList {
     }
 }
 
-/// R1: the guard's sign of life, which asks for an ack.
+/// R1: the guard's heartbeat, which requests an ack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Whose.
+    /// The sender's session.
     pub tenure: SessionIdentity,
-    /// Grows with every heartbeat of the session, from 1. All addresses of one round carry the same number.
+    /// The sequence number: starts at 1 and increases with each heartbeat. The copies sent to all addresses share one number.
     pub seq: u64,
-    /// The list that the guard holds; a voter with a newer one sends it along.
+    /// The version of the guard's voter list. A voter with a newer list includes it in the ack.
     pub list: ListVersion,
     /// Whether the host's agent is connected to the guard.
     pub agent_present: bool,
@@ -98,49 +98,49 @@ pub struct Heartbeat {
     pub lease: Option<LeaseReport>,
 }
 
-/// R4: nothing exclusive of this session is left on the host. Only the guard that held the session can say so:
-/// it needs the session's key.
+/// R4: nothing exclusive of this session remains on the host. Only the guard that held the session can send this, because it
+/// requires the session key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fenced {
-    /// Whose.
+    /// The sender's session.
     pub tenure: SessionIdentity,
 }
 
-/// R2: a voter has noted the heartbeat and counts the session's age from then.
+/// R2: a voter acknowledges a heartbeat, and measures the session's age from its first receipt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ack {
     /// The session that was acked.
     pub tenure: SessionIdentity,
-    /// Who acks. Votes count per voter, never per address.
+    /// The acknowledging voter. Acks count per voter, never per address.
     pub voter: NodeId,
     /// The voter's boot.
     pub boot: BootId,
-    /// The heartbeat that is acked.
+    /// The sequence number of the acknowledged heartbeat.
     pub seq: u64,
     /// The voter's applied membership C and the version of its list.
     pub list_version: ListVersion,
     /// The list itself, when the heartbeat named an older one.
     pub list: Option<Arc<VoterList>>,
-    /// The controller wishes an orderly stop of this session (LEASES.md, 'Agent gone').
+    /// The controller requests a graceful stop of this session (LEASES.md, 'Agent gone').
     pub release: bool,
     /// R15. `None` stands for epoch 0 and the TTL with which the session was opened.
     pub terms: Option<AckTerms>,
 }
 
-/// R2: the session is closed in this voter's applied state: for good.
+/// R2: the session is permanently closed in this voter's applied state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Closed {
     /// The session that is closed.
     pub tenure: SessionIdentity,
-    /// Who says so.
+    /// The responding voter.
     pub voter: NodeId,
 }
 
-/// What a voter sends back.
+/// A voter's response to a guard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
-    /// The heartbeat counts.
+    /// The heartbeat is acknowledged.
     Ack(Ack),
-    /// The session is over.
+    /// The session is closed.
     Closed(Closed),
 }

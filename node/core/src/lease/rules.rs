@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use crate::time::{self, HostInstant};
 
-/// The rules, each with the sound choice as its default.
+/// The rules of the protocol. Each default is the sound choice.
 pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     /// Parameters: W = ⌈TTL·(1+ρ)/(1−ρ)⌉ + m, in milliseconds.
     #[must_use]
@@ -20,19 +20,19 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
     const GATE_ON_APPEND: bool = true;
     /// R2(c), R5: no ack and no promise before the voter's own `VoterUp` is applied.
     const NEEDS_VOTER_UP: bool = true;
-    /// R2(d): a session that the applied state doesn't hold open is not acked.
+    /// R2(d): a session that is not open in the applied state is not acked.
     const UNKNOWN_IS_NOT_OPEN: bool = true;
-    /// R2(d), R5: who has promised never acks that session again. Without it an age report is taken for a promise.
+    /// R2(d), R5: a voter that has promised never acks that session again. Otherwise a promise would be only an age report.
     const PROMISE_ENDS_ACKS: bool = true;
 
-    /// R3: a lease rests on acks of a majority, of both halves of a joint membership; not on one ack.
+    /// R3: a lease needs acks from a majority, of both voter sets in a joint membership. One ack is not enough.
     const LEASE_NEEDS_MAJORITY: bool = true;
-    /// R3: only acks that name the membership held count, and a newer one is adopted. Without it the host goes on
-    /// with the list of its grant and counts whatever that list's voters ack.
+    /// R3: only acks that name the adopted membership count, and the host adopts newer ones. Otherwise it would keep the voter
+    /// list of its grant and count every ack from those voters.
     const FOLLOWS_MEMBERSHIP: bool = true;
-    /// R3: a newer list is adopted when a majority of the list held vouches for it; not on one voter's word.
+    /// R3: a newer list is adopted only when a majority of the current list vouches for it. One voter is not enough.
     const LIST_NEEDS_MAJORITY: bool = true;
-    /// R3: from which moment a lease counts: the send time, never the time of receipt.
+    /// R3: a lease counts from the send time, never from the time of receipt.
     #[must_use]
     fn lease_base(sent: HostInstant, received: HostInstant) -> HostInstant {
         let _ = received;
@@ -45,31 +45,31 @@ pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
         kill_budget_ms
     }
 
-    /// R5: a promise names the voter's own applied membership, never the one that was asked for.
+    /// R5: a promise names the voter's own applied membership. A request for another one is refused.
     const PROMISE_NAMES_OWN_MEMBERSHIP: bool = true;
-    /// R5: a promise names the voter's own applied count of re-openings, never the one that was asked for.
+    /// R5: a promise names the voter's own applied reopen count. A request for another one is refused.
     const PROMISE_NAMES_OWN_REOPENS: bool = true;
     /// R5: a promise is given only at age W or above.
     const PROMISE_NEEDS_AGE: bool = true;
 
-    /// R6: everything counts as just acked when the voter starts.
+    /// R6: all sessions count as just acked when the voter starts.
     const RESET_ON_START: bool = true;
-    /// R6: everything counts as just acked when a membership entry is applied.
+    /// R6: all sessions count as just acked when a membership entry is applied.
     const RESET_ON_MEMBERSHIP: bool = true;
-    /// R6: everything counts as just acked when a snapshot is installed.
+    /// R6: all sessions count as just acked when a snapshot is installed.
     const RESET_ON_SNAPSHOT: bool = true;
 
-    /// R5, R7: a close needs promises of a majority; not one promise.
+    /// R5, R7: a close needs promises from a majority. One promise is not enough.
     const CLOSE_NEEDS_MAJORITY: bool = true;
     /// R7: the close names the state machine's membership at its own index.
     const CLOSE_CHECKS_MEMBERSHIP: bool = true;
-    /// R7: every promise is of that voter's newest boot.
+    /// R7: every promise comes from that voter's newest boot.
     const CLOSE_CHECKS_BOOTS: bool = true;
-    /// R7, R9: the close names the current count of re-openings, so that a `Reopen` voids older promises.
+    /// R7, R9: the close names the current reopen count, so that a `Reopen` voids older promises.
     const CLOSE_CHECKS_REOPENS: bool = true;
     /// R8: a `VoterUp` is refused unless it replaces the voter's current boot.
     const VOTER_UP_NAMES_PREDECESSOR: bool = true;
-    /// R9: a `Reopen` forgets promises of lower counts only.
+    /// R9: a `Reopen` discards only the promises with a lower reopen count.
     const REOPEN_KEEPS_NEWER_PROMISES: bool = true;
 
     /// R15: a new epoch never lowers the bound.

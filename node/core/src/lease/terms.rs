@@ -27,12 +27,12 @@ impl From<Timing> for LeaseTiming {
     }
 }
 
-/// A pause, as far as leases depend on it.
+/// The properties of a pause that affect leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PauseWindow {
-    /// When it ends, by wall clocks.
+    /// The wall-clock time at which the pause expires.
     pub until: Timestamp,
-    /// Its whole length.
+    /// The total length of the pause.
     pub length_ms: u32,
 }
 

@@ -31,7 +31,7 @@ use crate::time::{HostInstant, Timestamp};
 /// A gap between ticks above this is a stall of the voter itself, and all ages are shifted by it (R6).
 pub const STALL: Duration = Duration::from_millis(50);
 
-/// Who the voter is.
+/// The identity of a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterIdentity {
     /// The cluster.
@@ -40,7 +40,7 @@ pub struct VoterIdentity {
     pub incarnation: Incarnation,
     /// This node.
     pub node: NodeId,
-    /// This start of it; random. 0 for a bystander, which never acks or promises.
+    /// The random ID of this start of the voter. 0 for a bystander, which never acks or promises.
     pub boot: BootId,
 }
 
@@ -49,17 +49,17 @@ pub struct VoterIdentity {
 pub struct OpenSession {
     /// The session.
     pub session: SessionId,
-    /// Whose it is.
+    /// The node that holds the session.
     pub node: NodeId,
     /// The TTL with which it was opened.
     pub ttl_ms: u32,
     /// Its terms; `None` in epoch 0.
     pub terms: Option<Terms>,
-    /// How often it was re-opened.
+    /// Its reopen count.
     pub reopens: Reopens,
 }
 
-/// What of the applied state a voter needs: at its start and when it installs a snapshot.
+/// The part of the applied state that a voter needs at start-up and when it installs a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     /// The index of the last applied entry.
@@ -68,37 +68,37 @@ pub struct Applied {
     pub list: Arc<VoterList>,
     /// The open sessions.
     pub sessions: Vec<OpenSession>,
-    /// The newest `VoterUp` of this voter; 0 without one.
+    /// The boot of this voter's newest `VoterUp`; 0 if there is none.
     pub own_boot: BootId,
     /// The membership entries that the log holds above `revision`.
     pub pending: BTreeSet<MembershipId>,
 }
 
-/// What to do with a `Fenced` datagram.
+/// The action to take for a `Fenced` datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FencedEffect {
-    /// The session is open: forward to the leader that it may be closed without promises.
+    /// The session is open: notify the leader, which may close it without promises.
     Forward(SessionId),
-    /// The session is closed already: answer so.
+    /// The session is already closed: respond with `Closed`.
     Answer(Closed),
-    /// Of another cluster, another node, or of a session that this voter has not heard of yet.
+    /// The datagram names another cluster, another node, or a session that this voter has not applied yet.
     Ignore,
 }
 
-/// Why a heartbeat gets no answer.
+/// The reason why a heartbeat gets no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoAnswer {
-    /// It is of another cluster or incarnation.
+    /// It belongs to another cluster or incarnation.
     OtherCluster,
-    /// It is of another node than the session's.
+    /// It names a node that does not hold the session.
     OtherNode,
-    /// It is too old for its answer to be worth anything.
+    /// It is too old for an ack to be useful, or predates the guard's upgrade to a version with epochs.
     Replayed,
     /// The voter may not ack it now: R2(a) to (d), R5.
     NotNow,
 }
 
-/// The voter's half.
+/// The voter side of all leases.
 #[derive(Clone, Debug)]
 pub struct VoterLease<R: Rules = Sound> {
     identity: VoterIdentity,
@@ -113,8 +113,8 @@ pub struct VoterLease<R: Rules = Sound> {
 }
 
 impl<R: Rules> VoterLease<R> {
-    /// A voter that starts at `now` with what its disk held. Every session counts as just acked (R6); nothing is
-    /// acked or promised before this boot's `VoterUp` is applied (R2c).
+    /// Creates a voter from the state on its disk. Every session counts as just acked (R6). The voter neither acks nor promises
+    /// until this boot's `VoterUp` is applied (R2c).
     #[must_use]
     pub fn new(now: HostInstant, identity: VoterIdentity, applied: Applied) -> Self {
         let mut voter = Self {
@@ -137,7 +137,7 @@ impl<R: Rules> VoterLease<R> {
         voter
     }
 
-    /// Who the voter is.
+    /// Returns the voter's identity.
     #[must_use]
     pub fn identity(&self) -> VoterIdentity {
         self.identity
@@ -165,15 +165,14 @@ impl<R: Rules> VoterLease<R> {
 
     // ---- the log and the applied state --------------------------------------------------------------------
 
-    /// R2(b): a membership entry is about to go to the log's disk. From here on nothing is acked or promised
-    /// until it is applied.
+    /// R2(b): a membership entry is about to be written to the log. The voter neither acks nor promises until it is applied.
     pub fn membership_appended(&mut self, id: MembershipId) {
         if id.0 > self.revision.0 {
             self.pending.insert(id);
         }
     }
 
-    /// R2(b): the log no longer holds anything at or above `from`.
+    /// R2(b): the log was truncated, and holds no entry at or above `from`.
     pub fn log_truncated(&mut self, from: u64) {
         self.pending.retain(|id| id.0 < from);
     }
@@ -209,8 +208,8 @@ impl<R: Rules> VoterLease<R> {
         self.sessions.remove(&session).is_some()
     }
 
-    /// R9: the session was re-opened to `reopens`. It counts as just acked, and a promise with a lower count is
-    /// forgotten. Harmless when told again.
+    /// R9: the session's reopen count was raised to `reopens`. The session counts as just acked, and a promise with a lower
+    /// count is discarded. A repeated call is harmless.
     pub fn session_reopened(&mut self, now: HostInstant, session: SessionId, reopens: Reopens) {
         if let Some(known) = self.sessions.get_mut(&session) {
             reopen::<R>(known, reopens);
@@ -229,20 +228,19 @@ impl<R: Rules> VoterLease<R> {
         }
     }
 
-    /// The state is applied up to here. What is not open and not above this is closed (R2d).
+    /// Records that the state is applied up to `revision`. A session up to that index that is not open is closed (R2d).
     pub fn applied_to(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
-    /// The controller wishes (or no longer wishes) an orderly stop of the session: the acks say so.
+    /// Sets or clears the controller's request for a graceful stop, which the session's acks carry.
     pub fn set_release(&mut self, session: SessionId, release: bool) {
         if let Some(known) = self.sessions.get_mut(&session) {
             known.release = release;
         }
     }
 
-    /// R6: a snapshot replaced the applied state: all ages are reset. Promises survive, unless the snapshot shows
-    /// a higher count of re-openings.
+    /// R6: a snapshot replaced the applied state, so all ages are reset. Promises survive unless the snapshot has a higher reopen count.
     pub fn snapshot_installed(&mut self, now: HostInstant, applied: Applied) {
         self.tick(now);
         self.take_over(now, applied);
@@ -253,7 +251,7 @@ impl<R: Rules> VoterLease<R> {
 
     // ---- time ---------------------------------------------------------------------------------------------
 
-    /// Notices a stall of this voter since the last call: its ages then say nothing about the hosts (R6).
+    /// Detects a stall of this voter since the last call and excludes it from all ages, because it says nothing about the hosts (R6).
     pub fn tick(&mut self, now: HostInstant) {
         let since = self.last_tick;
         if now.longest_since(since) > STALL {
@@ -269,15 +267,15 @@ impl<R: Rules> VoterLease<R> {
 
     // ---- datagrams ----------------------------------------------------------------------------------------
 
-    /// [`Self::validate_heartbeat`], where nobody asks why there is no answer.
+    /// Like [`Self::validate_heartbeat`], but discards the reason for not responding.
     pub fn on_heartbeat(&mut self, now: HostInstant, heartbeat: &Heartbeat) -> Option<Answer> {
         self.validate_heartbeat(now, heartbeat).ok()
     }
 
-    /// R2: answers a heartbeat whose MAC the caller has checked under the session's key.
+    /// R2: responds to a heartbeat whose MAC the caller has verified under the session key.
     ///
     /// # Errors
-    /// [`NoAnswer`]: why it gets none. One that is refused has no effect.
+    /// [`NoAnswer`]: the reason why the heartbeat is not acknowledged.
     pub fn validate_heartbeat(
         &mut self,
         now: HostInstant,
@@ -325,15 +323,14 @@ impl<R: Rules> VoterLease<R> {
             boot: self.identity.boot,
             seq: heartbeat.seq,
             list_version: version,
-            // Once for each heartbeat: to copies, which anybody may have recorded, no answer is longer than they are.
+            // Only the first copy of a heartbeat gets the list. Anyone can replay a copy, so its response must not amplify traffic.
             list: (is_new && heartbeat.list < version).then(|| Arc::clone(&self.list)),
             release,
             terms,
         }))
     }
 
-    /// R4, 'Lapse': takes a `Fenced` whose MAC the caller has checked under the session's key. It is never acked
-    /// as a heartbeat.
+    /// R4, 'Lapse': processes a `Fenced` whose MAC the caller has verified under the session key. It is never acked as a heartbeat.
     #[must_use]
     pub fn on_fenced(&self, fenced: &Fenced) -> FencedEffect {
         let SessionIdentity { node, session, .. } = fenced.tenure;
@@ -348,7 +345,7 @@ impl<R: Rules> VoterLease<R> {
         }
     }
 
-    // ---- the leader's questions -----------------------------------------------------------------------------
+    // ---- requests from the leader ---------------------------------------------------------------------------
 
     /// The age of an open session on this voter's slowest clock.
     pub fn age(&mut self, now: HostInstant, session: SessionId) -> Option<Duration> {
@@ -356,7 +353,7 @@ impl<R: Rules> VoterLease<R> {
         self.sessions.get(&session).map(|known| known.age(now))
     }
 
-    /// The ages of all open sessions. An age is no promise (R5).
+    /// Returns the ages of all open sessions. An age report is not a promise (R5).
     pub fn ages(&mut self, now: HostInstant) -> AgeReports {
         self.tick(now);
         let report = |(session, known): (&SessionId, &Tracked)| AgeReport {
@@ -372,14 +369,13 @@ impl<R: Rules> VoterLease<R> {
         AgeReports { voter, boot, sessions: self.sessions.iter().map(report).collect() }
     }
 
-    /// How long until the session's age is W if nothing is acked meanwhile; `None` unless it is open. The server
-    /// of the leader's request may wait that long, when it is short, instead of refusing.
+    /// Returns the time until the voter may promise, assuming no further acks; `None` unless the session is open.
     pub fn promise_possible_in(&mut self, now: HostInstant, session: SessionId) -> Option<Duration> {
         self.tick(now);
         self.sessions.get(&session).map(|known| known.wait(now))
     }
 
-    /// R5: promises never to ack this session again. Asked again, it promises again.
+    /// R5: promises never to ack this session again. A repeated request gets the promise again.
     ///
     /// # Errors
     /// [`Refusal`] names the first condition that is not met.
@@ -423,7 +419,7 @@ impl<R: Rules> VoterLease<R> {
         self.up = self.is_own(applied.own_boot);
     }
 
-    /// A bystander, whose boot is 0, has nothing in common with a node that never announced one.
+    /// Whether `boot` is this voter's. Boot 0 never matches: it denotes both a bystander and a node without a `VoterUp`.
     fn is_own(&self, boot: BootId) -> bool {
         boot == self.identity.boot && boot != BootId(0)
     }
@@ -436,7 +432,7 @@ impl<R: Rules> VoterLease<R> {
         tenure.cluster == self.identity.cluster && tenure.incarnation == self.identity.incarnation
     }
 
-    /// Sessions are named by the index of their opening: one that is applied and not open is closed.
+    /// A session's ID is the log index that opened it, so a session whose index is applied and that is not open is closed.
     fn is_closed(&self, session: SessionId) -> bool {
         session.0 <= self.revision.0 && !self.sessions.contains_key(&session)
     }
@@ -470,18 +466,18 @@ fn record_heartbeat<R: Rules>(known: &mut Tracked, now: HostInstant, wall: Times
     known.highest_seq = heartbeat.seq;
     known.last_ack = now;
     known.guard = Some(GuardReport { membership: heartbeat.list.membership, lease: heartbeat.lease });
-    // A guard without epochs takes every ack for the TTL with which its session was opened.
+    // A guard without epochs treats every ack as a grant of the TTL with which its session was opened.
     known.granted = known.terms.filter(|_| heartbeat.lease.is_some()).map(|terms| terms.grant(wall));
     // Until the session settles, the ack may reach a guard that was rolled back to such a version.
     let first_ms = if R::UNSETTLED_COVERS_FIRST_TTL { known.ttl_ms.min(known.bound_ms()) } else { 0 };
     known.cover::<R>(now, known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms.max(first_ms)));
     known.agent.hear(now, heartbeat.agent_present);
-    // An agent that is back ends the reason for a release. A voter that the leader can't reach would otherwise ask for it
-    // for ever, and the agent's next restart would be taken for its end.
+    // The agent's return removes the reason for a release. Otherwise a voter that the leader cannot reach would request the
+    // release forever, and the agent's next restart would be mistaken for a permanent failure.
     known.release &= !heartbeat.agent_present;
 }
 
-/// R9: a `Reopen` to a count forgets only promises with a lower one.
+/// R9: a `Reopen` discards only the promises with a lower reopen count.
 fn reopen<R: Rules>(known: &mut Tracked, reopens: Reopens) {
     known.reopens = known.reopens.max(reopens);
     known.promised = known.promised.filter(|promised| R::REOPEN_KEEPS_NEWER_PROMISES && *promised >= reopens);

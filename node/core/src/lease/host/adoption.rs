@@ -16,8 +16,8 @@ use crate::lease::rules::Rules;
 pub(super) struct Offers(Vec<(NodeId, Arc<VoterList>)>);
 
 impl Offers {
-    /// Notes the list that `voter` vouches for; its earlier word is replaced, unless that was newer.
-    /// True when something was noted.
+    /// Records the list that `voter` vouches for, replacing its earlier offer unless that one is newer. Returns whether the
+    /// offer was stored.
     pub(super) fn record(&mut self, held: ListVersion, voter: NodeId, list: &Arc<VoterList>) -> bool {
         if list.version() <= held || !list.is_well_formed() {
             return false;
@@ -46,7 +46,7 @@ impl Offers {
         lists.filter(|list| vouched(list)).max_by_key(|list| list.version()).cloned()
     }
 
-    /// Forgets what is not newer than `held`.
+    /// Discards the offers that are not newer than `held`.
     pub(super) fn forget_older(&mut self, held: ListVersion) {
         self.0.retain(|(_, list)| list.version() > held);
     }

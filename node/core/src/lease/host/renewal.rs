@@ -17,7 +17,7 @@ impl<R: Rules> HostLease<R> {
     pub(super) fn on_ack(&mut self, now: HostInstant, ack: &Ack) -> HostEffect {
         let mut effect = HostEffect { release: ack.release, ..HostEffect::default() };
         if self.sends.get(ack.seq).is_none() {
-            // Never sent by this session, or so long ago that it can't renew anything: no word of a voter.
+            // Ignore the ack: this session never sent that heartbeat, or sent it too long ago to renew the lease.
             return HostEffect::default();
         }
         if let Some(list) = ack.list.as_ref().filter(|_| R::FOLLOWS_MEMBERSHIP) {
@@ -37,8 +37,8 @@ impl<R: Rules> HostLease<R> {
         effect
     }
 
-    /// R3: notes what the voter vouches for, and adopts a newer list, id and content together, once a majority
-    /// of the list held vouches for it.
+    /// R3: records the list that the voter vouches for. Adopts a newer list, its ID and contents together, once a majority of
+    /// the current list vouches for it.
     fn on_list(&mut self, ack: &Ack, list: &Arc<VoterList>, effect: &mut HostEffect) {
         let held = self.grant.list.version();
         if list.version() != ack.list_version || !self.heard_of(ack.voter) {
@@ -93,7 +93,7 @@ impl<R: Rules> HostLease<R> {
         } else {
             self.votes.iter().filter_map(|vote| covers(&vote)).reduce(HostInstant::latest)
         };
-        // Acks that took nearly a TTL grant a lease that is over already.
+        // Acks that were delayed by nearly a TTL grant a lease whose kill time has already passed.
         let Some(until) = until.filter(|until| !reached(now, self.kill_at_of(*until))) else { return false };
         let deadline = self.deadline.map_or(until, |known| known.latest(until));
         let moved = self.deadline.replace(deadline) != Some(deadline);

@@ -6,7 +6,7 @@ use super::{Grant, HeldEpoch};
 use crate::id::{MembershipId, NodeId};
 use crate::time::HostInstant;
 
-/// A clock reading as plain data. Both clocks go on over an exec, so it stays comparable on the same kernel boot.
+/// A clock reading as plain data. Both clocks continue across an exec, so it stays valid during the same kernel boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedInstant {
     /// `CLOCK_BOOTTIME`, nanoseconds.
@@ -27,28 +27,28 @@ impl From<SavedInstant> for HostInstant {
     }
 }
 
-/// How far the life of a lease has got; see [`super::Phase`].
+/// The saved phase of a lease; see [`super::Phase`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SavedPhase {
-    /// No deadline yet, or one that had not come.
+    /// Waiting or active: killing had not begun.
     Alive,
     /// Killing had begun.
     Killing,
     /// Nothing exclusive was left.
     Fencing,
-    /// The voters know that the session is over.
+    /// The session was closed, and nothing exclusive was left.
     Ended,
 }
 
-/// Everything that [`super::HostLease`] knows. Lists that were offered but not adopted are left out: the voters
+/// The saved state of a [`super::HostLease`]. Voter lists that were offered but not adopted are omitted, because the voters
 /// send them again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLeaseState {
-    /// The grant, with the list of voters held now.
+    /// The grant, with the currently adopted voter list.
     pub grant: Grant,
     /// When the grant was received.
     pub granted_at: SavedInstant,
-    /// How far the lease has got.
+    /// The phase of the lease.
     pub phase: SavedPhase,
     /// Whether a voter answered that the session is closed.
     pub closed_seen: bool,
@@ -56,9 +56,9 @@ pub struct HostLeaseState {
     pub deadline: Option<SavedInstant>,
     /// The heartbeat whose ack last renewed the lease; 0 without one. Older guards require the field.
     pub base_seq: u64,
-    /// The recent heartbeats and when they were sent, ascending.
+    /// The sequence numbers and send times of recent heartbeats, in ascending order.
     pub sends: Vec<(u64, SavedInstant)>,
-    /// The voters' newest acks in epoch 0: who, under which membership, of which heartbeat.
+    /// Each voter's newest ack in epoch 0: the voter, the membership, and the heartbeat's sequence number.
     pub votes: Vec<(NodeId, MembershipId, u64)>,
     /// When the last `Fenced` was sent.
     pub fenced_at: Option<SavedInstant>,

@@ -7,15 +7,15 @@ use crate::time::HostInstant;
 pub(super) struct SendTimes {
     /// The time of `seq` is at `seq % slots.len()`, for the newest `slots.len()` numbers.
     slots: Vec<HostInstant>,
-    /// The newest number sent; 0 before the first.
+    /// The newest sequence number sent; 0 before the first heartbeat.
     last_seq: u64,
 }
 
-/// The least and the largest number of send times kept.
+/// The minimum and maximum number of send times kept.
 const SLOTS: std::ops::RangeInclusive<usize> = 32..=4096;
 
 impl SendTimes {
-    /// Room for twice the heartbeats of one TTL: whatever is older can't renew anything any more.
+    /// Allocates slots for two TTLs of heartbeats. An older heartbeat can no longer renew the lease.
     pub(super) fn new(ttl_ms: u32, heartbeat_ms: u32) -> Self {
         let heartbeats = u64::from(ttl_ms / heartbeat_ms.max(1));
         let wanted = usize::try_from(2 * heartbeats + 16).unwrap_or(usize::MAX);
@@ -23,7 +23,7 @@ impl SendTimes {
         Self { slots: vec![HostInstant::default(); slots], last_seq: 0 }
     }
 
-    /// Notes a send and returns its number.
+    /// Records a send time and returns the heartbeat's sequence number.
     pub(super) fn record(&mut self, now: HostInstant) -> u64 {
         self.last_seq += 1;
         let slot = self.slot(self.last_seq);
@@ -38,19 +38,19 @@ impl SendTimes {
         known.then(|| self.slots[self.slot(seq)])
     }
 
-    /// The newest number sent and when; `None` before the first.
+    /// Returns the newest sequence number and its send time; `None` before the first heartbeat.
     pub(super) fn last(&self) -> Option<(u64, HostInstant)> {
         self.get(self.last_seq).map(|sent| (self.last_seq, sent))
     }
 
-    /// All that are known, ascending: for the hand-over.
+    /// Returns all stored send times in ascending order, for the guard's re-exec.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, HostInstant)> + '_ {
         let kept = u64::try_from(self.slots.len()).unwrap_or(u64::MAX);
         let first = self.last_seq.saturating_sub(kept) + 1;
         (first..=self.last_seq).filter_map(|seq| self.get(seq).map(|sent| (seq, sent)))
     }
 
-    /// Takes over what `iter` gave; numbers without a gap.
+    /// Restores the output of `iter`. The sequence numbers must be consecutive.
     pub(super) fn restore(&mut self, sends: impl IntoIterator<Item = (u64, HostInstant)>) {
         for (seq, sent) in sends {
             let slot = self.slot(seq);

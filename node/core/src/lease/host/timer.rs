@@ -7,18 +7,17 @@ const ONE_PPM: u64 = 1_000_000;
 /// How much `CLOCK_BOOTTIME` can lose against `CLOCK_MONOTONIC_RAW`, in parts per million: the sum of everything that
 /// Linux lets a time daemon do at once. Both count the same oscillator, so ρ plays no part.
 const SLEW_PPM: u64 = TICK_PPM + FREQUENCY_PPM + ADJTIME_PPM + OFFSET_PPM;
-/// adjtimex(2) refuses a `tick` "outside the range 900000/HZ to 1100000/HZ". chrony slews by this one.
+/// adjtimex(2) rejects a `tick` "outside the range 900000/HZ to 1100000/HZ". chrony slews the clock this way.
 const TICK_PPM: u64 = 100_000;
-/// The same page: `freq` "is clamped to the range (-32768000, +32768000)" of 2⁻¹⁶ ppm.
+/// adjtimex(2): `freq` "is clamped to the range (-32768000, +32768000)", in units of 2⁻¹⁶ ppm.
 const FREQUENCY_PPM: u64 = 500;
-/// What adjtime(3) changes in a second at most: `MAX_TICKADJ` of the kernel's `kernel/time/ntp.c`.
+/// The maximum slew rate of adjtime(3): `MAX_TICKADJ` in the kernel's `kernel/time/ntp.c`.
 const ADJTIME_PPM: u64 = 500;
-/// An `offset` "is clamped to the range (-0.5s, +0.5s)", and the kernel takes up to a quarter of it (`SHIFT_PLL`) from the
-/// next second. systemd-timesyncd slews by this one.
+/// An `offset` "is clamped to the range (-0.5s, +0.5s)", and the kernel applies up to a quarter of it (`SHIFT_PLL`) during the
+/// next second. systemd-timesyncd slews the clock this way.
 const OFFSET_PPM: u64 = 500_000 / 4;
 
-/// The value of `CLOCK_BOOTTIME` that comes no later than either clock reaches `kill_at`, whatever is done to it from `now`
-/// on.
+/// Returns a `CLOCK_BOOTTIME` value that is reached no later than either clock reaches `kill_at`, however the clock is slewed after `now`.
 pub(super) fn fires_at_ns(now: HostInstant, kill_at: HostInstant) -> u64 {
     let left_ns = kill_at.shortest_since(now).as_nanos();
     let safe_ns = left_ns * u128::from(ONE_PPM - SLEW_PPM) / u128::from(ONE_PPM);
@@ -35,18 +34,18 @@ mod tests {
     use crate::time::Timing;
 
     const MS: u64 = 1_000_000;
-    /// What the kernel allows, written down once more.
+    /// The kernel's maximum slew, stated independently of `SLEW_PPM`.
     const WORST_PPM: u64 = 226_000;
 
-    /// What the clocks below lose by rounding: a nanosecond a stretch.
+    /// The rounding tolerance of the simulated clocks, which lose up to a nanosecond per interval.
     const ROUNDING_NS: u64 = 10;
 
-    /// Two clocks of which one is slewed now and then; true time is that of the other.
+    /// Two simulated clocks: `CLOCK_BOOTTIME` is slewed at varying rates, and the other shows true time.
     #[derive(Clone, Debug)]
     struct Clocks(Vec<(u64, u64)>);
 
     impl Clocks {
-        /// Stretches of true time, each with a rate of `CLOCK_BOOTTIME`; the last one goes on.
+        /// Generates intervals of true time, each with a rate of `CLOCK_BOOTTIME`. The last interval never ends.
         fn any(ttl_ns: u64) -> impl Strategy<Value = Self> {
             let rate = prop_oneof![
                 Just(ONE_PPM),
@@ -68,7 +67,7 @@ mod tests {
             HostInstant { boottime_ns, raw_ns: true_ns }
         }
 
-        /// When `CLOCK_BOOTTIME` shows this value.
+        /// Returns the true time at which `CLOCK_BOOTTIME` shows this value.
         fn when(&self, boottime_ns: u64) -> u64 {
             let (mut low, mut high) = (0, 2 * boottime_ns);
             while low < high {
@@ -78,7 +77,7 @@ mod tests {
             low
         }
 
-        /// When one of the two clocks reaches its value.
+        /// Returns the true time at which either clock first reaches `at`.
         fn reached(&self, at: HostInstant) -> u64 {
             at.raw_ns.min(self.when(at.boottime_ns))
         }
@@ -114,7 +113,7 @@ mod tests {
             prop_assert!(clocks.when(timer_ns) <= clocks.reached(kill_at) + ROUNDING_NS);
         }
 
-        /// Nobody acks any more; the guard arms at each heartbeat, and the timer fires between two of them.
+        /// Acks have stopped. The guard re-arms the timer at each heartbeat, until it fires between two of them.
         #[test]
         fn a_living_guard_loses_less_than_half_a_heartbeat((timing, clocks, _) in history()) {
             let mut lease = leased(timing, &clocks);

@@ -18,7 +18,7 @@ pub(super) struct Vote {
     pub(super) grant: Option<(Epoch, u32)>,
 }
 
-/// The newest acks, one a voter; room for all voters of a joint membership is allocated once.
+/// The newest ack of each voter. Capacity for all voters of a joint membership is preallocated.
 #[derive(Clone, Debug)]
 pub(super) struct Votes(Vec<Vote>);
 
@@ -27,7 +27,8 @@ impl Votes {
         Self(Vec::with_capacity(MAX_LISTED))
     }
 
-    /// Notes an ack. An ack under an older membership than the voter's last one is stale and changes nothing.
+    /// Records an ack. It is ignored if it names an older membership than the voter's last ack, or the same membership and no
+    /// newer heartbeat.
     pub(super) fn record(&mut self, vote: Vote) {
         match self.0.iter().position(|known| known.voter == vote.voter) {
             Some(at) if (self.0[at].membership, self.0[at].seq) < (vote.membership, vote.seq) => {
@@ -39,7 +40,7 @@ impl Votes {
         }
     }
 
-    /// Forgets the voters that `keep` doesn't name.
+    /// Removes the votes of the voters for which `keep` returns false.
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.0.retain(|vote| keep(vote.voter));
     }

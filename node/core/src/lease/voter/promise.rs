@@ -7,79 +7,79 @@ use serde::{Deserialize, Serialize};
 use crate::id::{BootId, MembershipId, NodeId, Reopens, SessionId};
 use crate::lease::terms::LeaseReport;
 
-/// The leader asks a voter to promise that it never acks this session again: Close{E, C, gen}.
+/// Close{E, C, gen}: the leader's request that a voter promise never to ack this session again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CloseRequest {
     /// The session E.
     pub session: SessionId,
     /// The membership C that the leader has applied.
     pub membership: MembershipId,
-    /// How often E was re-opened, as the leader has applied it.
+    /// The reopen count of E that the leader has applied.
     pub reopens: Reopens,
 }
 
-/// A voter's promise, valid for its present boot only.
+/// A voter's promise, valid only during its current boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Promise {
     /// The session E.
     pub session: SessionId,
     /// The voter's own applied membership.
     pub membership: MembershipId,
-    /// The voter's own applied count of re-openings.
+    /// The voter's own applied reopen count.
     pub reopens: Reopens,
-    /// Who promises.
+    /// The promising voter.
     pub voter: NodeId,
-    /// In which boot.
+    /// The voter's boot.
     pub boot: BootId,
 }
 
-/// Why a voter neither promises nor, but for the last three, acks.
+/// The reason why a voter refuses to promise. All but the last three also prevent acks, except those of a standby (R14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// R2(a).
+    /// R2(a): the node is not a voter in its applied membership.
     #[error("not a voter in the applied membership")]
     NotVoter,
-    /// R2(b).
+    /// R2(b): the log holds an unapplied membership entry.
     #[error("the log holds a membership entry that is not applied yet")]
     MembershipPending,
-    /// R2(c).
+    /// R2(c): the voter's own `VoterUp` is not applied.
     #[error("this start of the voter is not committed yet")]
     NotUp,
-    /// R2(d).
+    /// R2(d): the session is not open in the applied state.
     #[error("the session is not open in the applied state")]
     NotOpen,
-    /// R5.
+    /// R5: the request names another membership.
     #[error("the applied membership is {own}")]
     OtherMembership {
-        /// The voter's own.
+        /// The voter's applied membership.
         own: MembershipId,
     },
-    /// R5.
+    /// R5: the request names another reopen count.
     #[error("the session was re-opened {own} times in the applied state")]
     OtherReopens {
-        /// The voter's own.
+        /// The voter's applied reopen count.
         own: Reopens,
     },
-    /// R5: the age is below W.
+    /// R5: the age is below W, or a longer grant has not expired (R15).
     #[error("the session was acked too lately: ask again in {} ms", wait.as_millis())]
     TooYoung {
-        /// How long until the age is W if nothing is acked meanwhile, on the voter's slowest clock.
+        /// The time until the voter may promise, on its slowest clock and assuming no further acks.
         wait: Duration,
     },
 }
 
-/// What a voter tells the leader of one session. It is no promise (R5).
+/// A voter's report to the leader on one session. It is not a promise (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgeReport {
     /// The session.
     pub session: SessionId,
     /// Its age on the voter's slowest clock.
     pub age: Duration,
-    /// The count of re-openings that the voter's promise names; `None`: it has not promised.
+    /// The reopen count in the voter's promise; `None` if it has not promised.
     pub promised: Option<Reopens>,
-    /// What the heartbeats say of the host's agent.
+    /// The presence of the host's agent, according to the heartbeats.
     pub agent: AgentHeard,
-    /// The highest heartbeat number that this was heard with: of two voters' words the newer one counts.
+    /// The highest heartbeat sequence number that the voter has seen. If two voters disagree, the higher number wins.
     pub seq: u64,
     /// The time until the voter may promise. `None` from an older voter, which waits until the age is W.
     pub wait: Option<Duration>,
@@ -96,24 +96,24 @@ pub struct GuardReport {
     pub lease: Option<LeaseReport>,
 }
 
-/// What a voter has heard of a host's agent with the heartbeats of its guard.
+/// The presence of a host's agent, as a voter knows it from the guard's heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AgentHeard {
-    /// Nothing yet: the voter has just started, or the session was just opened.
+    /// No heartbeat has arrived yet: the voter has just started, or the session was just opened.
     #[default]
     Nothing,
-    /// It is there.
+    /// The agent is connected to the guard.
     Present,
-    /// It had been gone for so long when the newest heartbeat came.
+    /// The agent had been absent for this long when the newest heartbeat arrived.
     Absent(Duration),
 }
 
-/// What a voter tells the leader of all sessions at one moment.
+/// A voter's reports to the leader on all sessions at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgeReports {
-    /// Who reports.
+    /// The reporting voter.
     pub voter: NodeId,
-    /// In which boot.
+    /// The voter's boot.
     pub boot: BootId,
     /// One entry for each session open in the voter's applied state, ascending.
     pub sessions: Vec<AgeReport>,

@@ -8,8 +8,8 @@ use crate::lease::rules::Rules;
 use crate::lease::terms::{AckTerms, Terms};
 use crate::time::HostInstant;
 
-/// How many heartbeats back one that comes late is still answered: longer than any profile's TTL, beyond which an ack
-/// is worth nothing. What is older has been recorded by somebody.
+/// A late heartbeat is answered only if it is fewer than this many sequence numbers behind. The window exceeds every profile's
+/// TTL, after which an ack is useless. Older heartbeats are treated as replays.
 const REPLAY_WINDOW: u64 = 64;
 
 /// One session that is open in the voter's applied state.
@@ -18,7 +18,7 @@ pub(super) struct Tracked {
     pub(super) node: NodeId,
     /// The TTL with which the session was opened.
     pub(super) ttl_ms: u32,
-    /// As applied; `None` in epoch 0.
+    /// The applied terms; `None` in epoch 0.
     pub(super) terms: Option<Terms>,
     /// The terms of the ack for the newest heartbeat.
     pub(super) granted: Option<AckTerms>,
@@ -26,29 +26,29 @@ pub(super) struct Tracked {
     pub(super) not_before: HostInstant,
     /// The guard's state according to its newest heartbeat.
     pub(super) guard: Option<GuardReport>,
-    /// As applied.
+    /// The applied reopen count.
     pub(super) reopens: Reopens,
     /// When the session was last acked, or counts as acked.
     pub(super) last_ack: HostInstant,
     /// The highest heartbeat number seen in this boot of the voter.
     pub(super) highest_seq: u64,
-    /// The count of re-openings that the promise named; `None`: not promised. From the promise on the session
-    /// is never acked, until a `Reopen` to a higher count.
+    /// The reopen count in the voter's promise; `None` if it has not promised. After a promise, the session is not acked until
+    /// a `Reopen` to a higher count.
     pub(super) promised: Option<Reopens>,
-    /// What its newest heartbeat said of the agent.
+    /// The agent's presence according to the newest heartbeat.
     pub(super) agent: AgentSeen,
-    /// The controller wishes an orderly stop.
+    /// The controller requests a graceful stop.
     pub(super) release: bool,
 }
 
-/// What a session's newest heartbeat said of the host's agent.
+/// The presence of the host's agent according to a session's newest heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum AgentSeen {
-    /// There was none since this voter started.
+    /// No heartbeat has arrived since this voter started.
     #[default]
     Nothing,
     Present,
-    /// When the first and the last of those came that say so without a break.
+    /// The arrival times of the first and the last of the consecutive heartbeats that reported the agent absent.
     Absent {
         since: HostInstant,
         heard: HostInstant,
@@ -95,14 +95,14 @@ impl Tracked {
         self.not_before = if R::WAIT_COVERS_EVERY_GRANT { self.not_before.latest(until) } else { until };
     }
 
-    /// R6, R9: the session counts as just acked, with the longest lease that anybody may have granted.
+    /// R6, R9: treats the session as just acked, with the longest lease that any voter may have granted.
     pub(super) fn reset<R: Rules>(&mut self, now: HostInstant) {
         self.last_ack = now;
         let limit_ms = self.terms.map_or(self.ttl_ms, |terms| terms.limit_ms());
         self.cover::<R>(now, if R::RESET_WAITS_FOR_BOUND { self.bound_ms() } else { limit_ms });
     }
 
-    /// Takes over newly applied terms. A lower bound shortens the wait (R15).
+    /// Stores newly applied terms. A lower bound shortens the wait (R15).
     pub(super) fn set_terms<R: Rules>(&mut self, now: HostInstant, terms: Option<Terms>) {
         let before_ms = self.bound_ms();
         self.terms = terms;
@@ -111,12 +111,12 @@ impl Tracked {
         }
     }
 
-    /// Whether a heartbeat of that number is too old to be answered.
+    /// Whether a heartbeat with this sequence number is too old to be answered.
     pub(super) fn is_behind(&self, seq: u64) -> bool {
         self.highest_seq.saturating_sub(seq) >= REPLAY_WINDOW
     }
 
-    /// Makes the session `gap` younger, on each clock by that clock's part of it (R6, stalls).
+    /// Excludes a stall of the voter from the session's age and wait, using each clock's own measure of the stall (R6).
     pub(super) fn shift<R: Rules>(&mut self, stalled_since: HostInstant, now: HostInstant) {
         let boot_gap = now.boottime_ns.saturating_sub(stalled_since.boottime_ns);
         let raw_gap = now.raw_ns.saturating_sub(stalled_since.raw_ns);

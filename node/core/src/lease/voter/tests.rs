@@ -52,7 +52,7 @@ fn request() -> CloseRequest {
     CloseRequest { session: SESSION, membership: MembershipId(5), reopens: Reopens(0) }
 }
 
-/// Lets time pass without a stall.
+/// Advances the time in steps that are too short to count as a stall.
 fn pass(voter: &mut VoterLease, from_ms: u64, to_ms: u64) {
     (from_ms..=to_ms).step_by(10).for_each(|ms| voter.tick(at(ms)));
 }
@@ -263,7 +263,7 @@ fn a_copy_of_a_heartbeat_is_answered_shortly_and_changes_nothing() {
         Err(why) => Err(why),
     };
     assert_eq!(acked(10, &absent(7)), Ok((true, true)));
-    // However often: over each of the voter's addresses, and again where a network doubles what it carries.
+    // Any number of duplicates may arrive: one for each of the voter's addresses, and more if the network duplicates packets.
     for _ in 0..100 {
         assert_eq!(acked(40, &absent(7)), Ok((false, true)));
     }

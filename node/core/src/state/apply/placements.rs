@@ -17,7 +17,7 @@ use crate::state::session::Contact;
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
-/// Why a step of a plan is refused, in words.
+/// The result of validating a plan step. The error is the human-readable reason for the rejection.
 type Judged = Result<(), Cow<'static, str>>;
 
 impl State {
@@ -31,7 +31,7 @@ impl State {
         Ok(if plan.actions.is_empty() { Effect::NONE } else { Effect::TOPOLOGY })
     }
 
-    /// Runs each action that is allowed; a refused one is told and skipped.
+    /// Runs each valid action. A rejected action is skipped and reported in an event.
     pub(super) fn run_actions(&mut self, plan: &Plan, events: &mut Vec<Event>) {
         let mut occupancy = self.occupancy_of_targets(plan, assigned);
         for action in &plan.actions {
@@ -44,7 +44,7 @@ impl State {
         self.finish_removals(events);
     }
 
-    /// What the nodes carry that are targets of the plan: gathered once, however many they are.
+    /// Computes the occupancy of all the plan's target nodes in a single pass.
     fn occupancy_of_targets(&self, plan: &Plan, target: fn(&ActionKind) -> Option<Target>) -> Occupancy {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Occupancy::default();
@@ -55,7 +55,7 @@ impl State {
         Occupancy::of(self, nodes, |service| services.contains(service))
     }
 
-    /// Runs one action as a plan's apply would: how the scheduler tries its steps.
+    /// Runs one action as `apply` would, without events. The scheduler uses this to try its steps.
     pub(crate) fn try_action(&mut self, action: &Action, occupancy: &mut Occupancy) -> Judged {
         self.run_action(action, occupancy, &mut Vec::new())
     }
@@ -92,7 +92,7 @@ impl State {
         }
     }
 
-    /// The second half of a planned move: what stopped on one node is placed on its target.
+    /// The second step of a planned move: places an instance that has stopped on `from` on its target.
     fn arrive(
         &mut self,
         slot: &SlotId,
@@ -102,7 +102,7 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Judged {
         self.check_assignment(slot, target)?;
-        // A restart in place brings nothing new to the node.
+        // A restart in place adds no load to the node.
         if target.node != from && self.has_features(features::LEVEL_3_STRICT_APPLY) {
             let occupancy =
                 Occupancy::of(self, self.nodes.get(&target.node), |service| *service == slot.service);
@@ -112,8 +112,8 @@ impl State {
         Ok(())
     }
 
-    /// What the scheduler saw of the target may have changed since: two hosts that are given up in one round are planned
-    /// from the same state each. So its lasting judgements are repeated here.
+    /// Repeats the scheduler's time-independent checks, because the target may have changed since planning. For example, when
+    /// two hosts are lost in the same round, both plans are computed from the same state.
     fn check_fit(
         &self,
         slot: &SlotId,
@@ -130,7 +130,7 @@ impl State {
         objection.map_or(Ok(()), |why| Err(format!("{} {why}", node.name).into()))
     }
 
-    /// R10: the named session must be open and its node's; an exclusive slot must be free.
+    /// R10: the named session must be open and belong to the target node, and an exclusive slot must be free.
     fn check_assignment(&self, slot: &SlotId, target: Target) -> Judged {
         let service = self.services.get(&slot.service).ok_or("the service is not declared")?;
         if !service.wanted {
@@ -181,7 +181,7 @@ impl State {
         Err(refused.into())
     }
 
-    /// By which revision the declaration is called that an instance gets now.
+    /// Returns the revision that identifies the service spec that a new instance runs.
     fn made_now(&self, service: &ServiceName) -> Revision {
         let service =
             self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
@@ -219,7 +219,7 @@ impl State {
         self.begin_attempt(slot, target.node);
         self.pin_member(slot, target.node);
         self.record_placement(slot, target.node);
-        // It may have been the last one that could be started anew.
+        // This may have been the last instance that the rollout could restart.
         self.evaluate_needs_of(&slot.service, events);
     }
 
@@ -252,7 +252,7 @@ impl State {
         };
         self.edit_placement(slot, generation, |p| {
             p.phase = Phase::Revoking { target, since };
-            // Why it leaves is why it will be at its target.
+            // The reason for the move becomes the reason of the placement on the target.
             reason.clone_into(&mut p.reason);
         });
         let message = match target {
@@ -271,7 +271,7 @@ impl State {
         Ok(())
     }
 
-    /// R13: an adrift instance came back; its replacements go.
+    /// R13: keeps an orphaned instance that has returned, and revokes its replacements.
     fn keep(
         &mut self,
         slot: &SlotId,
@@ -318,7 +318,7 @@ impl State {
             return Ok(Effect::NONE);
         }
         self.slots.insert(slot.clone(), Slot { requested_node: to, ..entry.clone() });
-        // A non-exclusive instance gets its replacement first: the scheduler sees the wish and places it.
+        // A non-exclusive instance gets its replacement first, which the scheduler places when it sees `requested_node`.
         if let Some(placement) = current.filter(|_| self.is_exclusive(&slot.service)) {
             let revoked = self.revoke(slot, placement.generation, target, "an operator asked for it", events);
             debug_assert!(revoked.is_ok(), "the placement was read from the slot");
@@ -346,7 +346,7 @@ impl State {
         }
     }
 
-    /// Removes a placement; the slot is dropped with it when nothing about it needs to be remembered.
+    /// Removes a placement, and also its slot if that holds no state worth keeping.
     pub(super) fn forget_placement(&mut self, slot: &SlotId, generation: Generation) {
         let wanted = self.wants(slot);
         let now = self.now;
@@ -361,7 +361,7 @@ impl State {
     }
 }
 
-/// Where an action places its slot now.
+/// Returns the target on which an action places its slot immediately.
 fn assigned(kind: &ActionKind) -> Option<Target> {
     match *kind {
         ActionKind::Assign(target) => Some(target),

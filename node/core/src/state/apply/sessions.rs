@@ -22,11 +22,11 @@ use crate::state::slot::{InstanceState, Phase};
 use crate::state::{State, features};
 use crate::time::Timestamp;
 
-/// So many paths are named in one event.
+/// The maximum number of paths named in one event.
 const PATHS_TOLD: usize = 8;
 
 impl State {
-    /// R8.
+    /// R8: records a voter's new boot.
     pub(super) fn voter_up(&mut self, voter: NodeId, boot: BootId, replaces: Option<BootId>) -> Applied {
         let current = self.existing_node(voter)?.boot.unwrap_or_default();
         validate_voter_up::<Sound>(current, boot, replaces.unwrap_or_default())
@@ -35,7 +35,7 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// R11: refused until the node's old session is closed by R7 or Fenced.
+    /// R11: opens a session. Refused until the node's previous session is closed by R7 or `Fenced`.
     pub(super) fn open_session(&mut self, open: &OpenSession, events: &mut Vec<Event>) -> Applied {
         let node = self.existing_node(open.node)?;
         if let Some(session) = node.session {
@@ -80,8 +80,8 @@ impl State {
         Ok(Effect::TOPOLOGY.with(ReplyValue::Session(id)))
     }
 
-    /// R13: what the guard still runs at the recorded generation is bound to the new session without a restart;
-    /// what it does not run any more is gone.
+    /// R13: binds the instances that the guard still runs at the recorded generation to the new session, without a restart.
+    /// Removes the node's other placements.
     fn rebind_orphaned(
         &mut self,
         node: NodeId,
@@ -111,7 +111,7 @@ impl State {
         }
     }
 
-    /// R7.
+    /// R7: closes a session for which a majority of the voters has promised, and applies the failover plan.
     pub(super) fn close_by_promises(&mut self, close: &CloseSession, events: &mut Vec<Event>) -> Applied {
         let (session, proof) = (close.session, close.proof());
         let reopens = self.sessions.get(&session).map(|s| s.reopens);
@@ -121,7 +121,7 @@ impl State {
         Ok(self.fail_over(&close.plan, events))
     }
 
-    /// R4, R7: the guard that held the session proved that nothing of it is left.
+    /// R4, R7: closes a session whose guard has proved with `Fenced` that nothing exclusive remains.
     pub(super) fn close_by_fenced(
         &mut self,
         session: SessionId,
@@ -160,7 +160,7 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// What the leader has heard of a host's agent.
+    /// Records the leader's report on whether a host's agent is gone or is not replicating the log.
     pub(super) fn note_agent(
         &mut self,
         id: SessionId,
@@ -168,7 +168,7 @@ impl State {
         not_replicating: bool,
         events: &mut Vec<Event>,
     ) -> Applied {
-        // Agents that know one reason only keep the same state.
+        // Older agents do not know `not_replicating`, and all replicas must reach the same state.
         let not_replicating = gone && not_replicating && self.has_features(features::LEVEL_5_HOST_PROBES);
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
         if (session.agent_gone.is_some(), session.agent_not_replicating) == (gone, not_replicating) {
@@ -189,7 +189,7 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
-    /// What an agent did not find on its host of that which tasks need there.
+    /// Records the task requirements that an agent found missing on its host.
     pub(super) fn note_paths(
         &mut self,
         node: NodeId,
@@ -198,7 +198,7 @@ impl State {
         looked: Revision,
         events: &mut Vec<Event>,
     ) -> Applied {
-        // Older agents don't read it.
+        // Older agents do not read `looked`.
         let looked = if self.has_features(features::LEVEL_5_HOST_PROBES) { looked } else { Revision(0) };
         let stores_timeouts = self.has_features(features::LEVEL_14_SAFE_PLACEMENT);
         let is_stored = |path: &&HostPath| stores_timeouts || !matches!(path, HostPath::TimedOut(_));
@@ -217,7 +217,7 @@ impl State {
         }
         self.resolve_failures_by_paths(node, &lacked, missing);
         let name = self.name_of(node);
-        // How far an image is fetched is no event.
+        // The progress of an image pull causes no event.
         let is_in = |all: &BTreeSet<HostPath>, path: &HostPath| all.iter().any(|other| other.concerns(path));
         let gone = missing.iter().filter(|path| !is_in(&lacked, path)).map(|path| format!("{name} {path}"));
         let back = lacked
@@ -228,7 +228,7 @@ impl State {
         if !told.is_empty() {
             events.push(self.node_event(EventKind::NodeChanged, node, told.join("; ")));
         }
-        // Where an image is needed nothing is placed before the host has looked for it.
+        // An instance that needs an image is not placed on a host until the host has checked for the image.
         let waits_for_hosts = self.has_features(features::LEVEL_8_SAFE_ROLLOUTS);
         let opens_a_host = self.services.values().any(|service| {
             let is_first_word = known < service.declared && service.declared <= looked;
@@ -242,7 +242,7 @@ impl State {
         let mut pulled = lacked.iter().filter(|path| waits_for_hosts && is_pulling(path));
         let ends_a_pull = pulled.any(|path| !missing.iter().any(|now| now.concerns(path) && is_pulling(now)));
         let is_awaited = self.evaluate_needs(events) || opens_a_host || ends_a_pull || after_pins.is_some();
-        // That a host lacks nothing new matters to nobody but who waits for its word.
+        // A report without changes affects the scheduler only if a placement or a rollout is waiting for it.
         Ok(if told.is_empty() && !is_awaited { Effect::CHANGED } else { Effect::TOPOLOGY })
     }
 
@@ -279,7 +279,7 @@ impl State {
         });
     }
 
-    /// Ends a session: frees the exclusive slots of its node and marks the other instances adrift (R13).
+    /// Closes a session: frees the exclusive slots of its node and marks the other instances orphaned (R13).
     pub(super) fn close_session(
         &mut self,
         id: SessionId,

@@ -13,7 +13,8 @@ use crate::state::slot::{InstanceState, Slot};
 use crate::state::{State, features};
 
 impl State {
-    /// Carries out what still holds of a plan. The rest is not told: the next plan takes care of it. Whether anything was done.
+    /// Runs the steps of a late plan that are still valid, and returns whether any ran. The other steps are skipped without an
+    /// event, because the next plan handles them.
     pub(super) fn run_late(&mut self, plan: &Plan, events: &mut Vec<Event>) -> bool {
         if !self.has_features(features::LEVEL_6_DRIVERS)
             || plan.base < self.modified_revision.all
@@ -24,7 +25,7 @@ impl State {
         let mut occupancy = self.occupancy_of_targets(plan, destination);
         let (mut is_of_use, mut left_out) = (false, BTreeSet::new());
         for action in &plan.actions {
-            // A step builds on those before it that are about the same slot.
+            // A step depends on the earlier steps for the same slot.
             let holds = !left_out.contains(&action.slot) && self.still_holds(action, plan.base, &occupancy);
             if holds && self.run_action(action, &mut occupancy, events).is_ok() {
                 is_of_use = true;
@@ -38,8 +39,9 @@ impl State {
         is_of_use
     }
 
-    /// What counts of the plan that comes with the loss of a host. Its assignments are judged one by one, so that a failover is
-    /// one commit whatever else happens; room is made for them only in the state in which it was missing.
+    /// Returns the applicable part of the plan that accompanies the loss of a host. Its assignments are always kept and
+    /// validated individually, so a failover takes one commit despite concurrent changes. Its other steps, such as preemptions,
+    /// apply only to the state for which they were planned.
     pub(in crate::state::apply) fn plan_of_loss<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         if !self.has_features(features::LEVEL_6_DRIVERS) || plan.base == self.topology {
             return Cow::Borrowed(plan);
@@ -48,7 +50,7 @@ impl State {
         Cow::Owned(Plan { base: plan.base, actions: assignments.cloned().collect() })
     }
 
-    /// Whether nothing was touched since by which this step goes, and its target takes it after the steps before.
+    /// Whether none of the step's inputs has changed since `base`, and its target can take the instance after the earlier steps.
     fn still_holds(&self, action: &Action, base: Revision, occupancy: &Occupancy) -> bool {
         let slot = self.slots.get(&action.slot);
         let target = destination(&action.kind);
@@ -59,9 +61,9 @@ impl State {
             && self.would_arrive(action, occupancy)
     }
 
-    /// Whether a step was weighed against the whole cluster, so that any change may speak against it: one that stops a wanted
-    /// instance because another one needs its room, and one that replaces a lost instance while the brake is on. And one that
-    /// starts an instance anew while too few others run: that they crashed touches nothing, since their hosts mend it.
+    /// Whether a step depends on the whole cluster, so that any change may invalidate it. This applies to a preemption, to the
+    /// replacement of a lost instance while mass-failure protection is active, and to a rollout restart while too few other
+    /// instances run. Their crashes change no scheduler input, because their hosts restart them locally.
     fn weighs_everything(&self, action: &Action) -> bool {
         let slot = self.slots.get(&action.slot);
         let current = slot.and_then(Slot::current);
@@ -83,7 +85,7 @@ impl State {
         }
     }
 
-    /// Whether a running instance is to be started anew while as many others are down as may be at once.
+    /// Whether a rollout would restart this running instance while `max_parallel` or more other instances are already down.
     fn is_needed_by_rollout(&self, id: &SlotId, generation: Generation) -> bool {
         let Some(service) = self.services.get(&id.service) else { return false };
         let here = self.slots.get(id).and_then(|slot| slot.placement(generation));
@@ -98,7 +100,8 @@ impl State {
         down.count() >= most
     }
 
-    /// Nothing is stopped for a move that would end nowhere: one before it, which it was to follow, may have been left out.
+    /// Whether the target of a move can take the instance, so that nothing is stopped for a move that cannot finish. The move
+    /// may depend on an earlier step that was skipped.
     fn would_arrive(&self, action: &Action, occupancy: &Occupancy) -> bool {
         let ActionKind::Revoke { generation, target: Some(target) } = action.kind else { return true };
         let from = self.slots.get(&action.slot).and_then(|slot| slot.placement(generation)).map(|p| p.node);
@@ -106,7 +109,7 @@ impl State {
     }
 }
 
-/// Where an action brings its slot, at once or by and by.
+/// Returns the target to which an action takes its slot, either immediately or after a revocation.
 fn destination(kind: &ActionKind) -> Option<Target> {
     match *kind {
         ActionKind::Assign(target) => Some(target),

@@ -56,8 +56,8 @@ impl State {
                 .with("generation", stopped.generation)
         }));
         if let Phase::Revoking { target: Some(target), .. } = placement.phase {
-            // The target may have been lost meanwhile, or something else came there; then the slot stays vacant and the
-            // scheduler decides anew.
+            // The target may have been lost or taken by another instance meanwhile. The slot then stays vacant until the
+            // scheduler places it.
             if let Err(why) = self.arrive(&stopped.slot, stopped.node, target, &placement.reason, events) {
                 let message = format!("instance {} could not move as planned: {why}", stopped.slot);
                 events.push(self.service_event(EventKind::PlanRefused, &stopped.slot.service, message));
@@ -76,8 +76,8 @@ impl State {
         self.is_exclusive(&slot.service) || self.is_primary(slot)
     }
 
-    /// R10: only the guard that holds the session can know that nothing of an exclusive slot runs. That of a clone, or one
-    /// in another data directory, runs nothing of it and would free the slot.
+    /// R10: only the guard that holds the session can know that an exclusive slot has stopped. The guard of a cloned host, or
+    /// one with another data directory, runs nothing for the slot and would wrongly free it.
     fn is_told_by_its_guard(&self, stopped: &Stopped) -> bool {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_bound_to_lease(&stopped.slot) {
             return true;
@@ -87,7 +87,7 @@ impl State {
     }
 
     fn remember_failure(&mut self, stopped: &Stopped, message: &str, events: &mut Vec<Event>) {
-        // Of a slot that nobody wants any more nothing is remembered: its service could never be removed.
+        // Failures of an unwanted slot are not stored, because they would prevent the removal of its service.
         if self.wants(&stopped.slot) {
             let failure =
                 Failure { node: stopped.node, at: self.now, message: message.to_owned(), is_resolved: false };
@@ -116,7 +116,7 @@ impl State {
             return Err(stale());
         }
         let old = placement.observed.clone();
-        // What was started again has not run since before.
+        // A restart resets `since`, even if the state is unchanged.
         let is_restarted = self.has_features(features::LEVEL_4_TASK_OPTIONS) && old.restarts != seen.restarts;
         let since = if old.state == seen.state && !is_restarted { old.since } else { self.now };
         let observed =
@@ -139,7 +139,7 @@ impl State {
         Ok(if ended { Effect::TOPOLOGY } else { Effect::CHANGED })
     }
 
-    /// What an observation means for a rollout: whether it ends it.
+    /// Evaluates an observation for the service's rollout, and returns whether it ends the rollout.
     fn evaluate_observation(
         &mut self,
         seen: &Observation,
@@ -171,7 +171,7 @@ impl State {
         self.evaluate_rollout(&seen.slot, before, &why, events)
     }
 
-    /// What led to the last restart. Older agents don't read it.
+    /// Returns the cause of the last restart. It is ignored below feature level 5, because older agents do not read it.
     fn restarted_for<'a>(&self, seen: &'a Observation) -> Option<&'a String> {
         seen.restarted_for.as_ref().filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))
     }

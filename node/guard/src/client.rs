@@ -1,4 +1,4 @@
-//! A small synchronous client of the guard's socket, for tests and one-off questions.
+//! A small synchronous client for the guard's socket, for tests and one-off requests.
 //!
 //! The agent, which is asynchronous, uses [`crate::protocol::codec`] on its own socket instead.
 
@@ -18,19 +18,19 @@ use crate::protocol::{
 const EVENTS_MAX: usize = 1024;
 const READ_BYTES: usize = 4096;
 
-/// Why a request got no reply that it wanted.
+/// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The guard can't be reached, or the connection broke, or an answer took too long.
+    /// The guard is unreachable, the connection was lost, or the response timed out.
     #[error("I/O on the guard's socket failed")]
     Io(#[source] std::io::Error),
-    /// The guard sent nonsense.
+    /// A frame could not be encoded or decoded.
     #[error("cannot read the guard's response")]
     Frame(#[source] FrameError),
-    /// The guard refused.
+    /// The guard refused the request.
     #[error("the guard refused the request")]
     Refused(#[source] Refusal),
-    /// The guard answered with something else.
+    /// The response has the wrong type for the request.
     #[error("the guard's response does not match the request")]
     Unexpected,
 }
@@ -45,7 +45,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the guard's socket and says hello.
+    /// Connects to the guard's socket and performs the `Hello` handshake.
     ///
     /// # Errors
     /// [`ClientError`]; [`Refusal::Version`] when the versions do not overlap.
@@ -65,15 +65,15 @@ impl Client {
         }
     }
 
-    /// How long [`Self::call`] and [`Self::next_event`] wait for bytes; `None`: for ever.
+    /// Sets the read timeout of [`Self::call`] and [`Self::next_event`]. `None` disables it.
     ///
     /// # Errors
-    /// When the socket refuses it.
+    /// If the socket option cannot be set.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> Result<(), ClientError> {
         self.stream.set_read_timeout(timeout).map_err(ClientError::Io)
     }
 
-    /// Asks and waits for the answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -87,14 +87,14 @@ impl Client {
                         Outcome::Refused(refusal) => Err(ClientError::Refused(refusal)),
                     };
                 }
-                // The late answer to a call that gave up waiting.
+                // The response to an earlier request that timed out or was not awaited.
                 GuardFrame::Reply { .. } => {}
                 GuardFrame::Event(event) => self.keep(event),
             }
         }
     }
 
-    /// Asks without waiting; the answer is skipped when it comes.
+    /// Sends a request and returns its ID without waiting. The response is discarded when it arrives.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -105,7 +105,7 @@ impl Client {
         Ok(self.last_id)
     }
 
-    /// The next event, waiting for it.
+    /// Returns the next event, blocking until there is one.
     ///
     /// # Errors
     /// [`ClientError`].

@@ -1,11 +1,11 @@
-//! Reading the host's clocks, through libc so that a test may stand in for them.
+//! Reads the host's clocks. The calls go through libc, so that tests can intercept them.
 
 use std::time::Duration;
 
 use muster_core::time::HostInstant;
 use nix::time::{ClockId, clock_gettime};
 
-/// Both clocks, now.
+/// Reads the two clocks that measure a lease (R3).
 #[must_use]
 pub fn now() -> HostInstant {
     HostInstant {
@@ -14,19 +14,19 @@ pub fn now() -> HostInstant {
     }
 }
 
-/// `CLOCK_MONOTONIC` in microseconds, as systemd wants it with `RELOADING=1`.
+/// `CLOCK_MONOTONIC` in microseconds, which systemd requires with `RELOADING=1`.
 #[must_use]
 pub fn monotonic_us() -> u64 {
     read_ns(ClockId::CLOCK_MONOTONIC) / 1000
 }
 
-/// The wall clock in milliseconds since 1970, for people to read and for nothing else.
+/// The wall clock in milliseconds since the Unix epoch. For display only.
 #[must_use]
 pub fn wall_ms() -> u64 {
     read_ns(ClockId::CLOCK_REALTIME) / 1_000_000
 }
 
-/// `at` on `CLOCK_BOOTTIME` seen from `now`: what is left, zero when it has passed.
+/// Returns the time from `now` until `at_boottime_ns`, or zero if that has passed.
 #[must_use]
 pub fn until(now: HostInstant, at_boottime_ns: u64) -> Duration {
     Duration::from_nanos(at_boottime_ns.saturating_sub(now.boottime_ns))

@@ -1,11 +1,11 @@
-//! The guard's one thread: a loop that keeps the lease, hears its wires and tends its tasks.
+//! The guard's single-threaded event loop, which renews the lease, reads its sockets and supervises the tasks.
 //!
 //! ```text
 //!   voters ◀─UDP─▶ Network ─▶ Session (HostLease) ──re-arm──▶ shims ──▶ inits ──▶ tasks
 //!   agent  ◀─Unix─▶ Client ─▶ orders ──▶ Tasks ──spawn──────────┘        ▲
 //!                                        └──────────go, signal, check────┘
 //! ```
-//! The whole value is what travels in memory when the guard executes a new binary over itself (`handover`).
+//! An in-place upgrade serializes the whole [`Guard`] (`handover`), so the names of its fields are a compatibility interface.
 
 mod attempts;
 mod calls;
@@ -65,10 +65,10 @@ use tasks::Tasks;
 use watch::Watch;
 use watchdog::Watchdog;
 
-/// How soon the loop looks again while something is being killed.
+/// The polling interval while tasks are being killed or the guard is stopping.
 const KILLING_LOOK: Duration = Duration::from_millis(5);
 
-/// Everything that the guard knows.
+/// The complete state of the guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Guard {
     options: Options,
@@ -87,7 +87,7 @@ pub(crate) struct Guard {
     session: Option<Session>,
     shims: Shims,
     tasks: Tasks,
-    /// Nothing that hung on the lease runs any more, but it is not all cleaned up.
+    /// All processes that were bound to the lease have exited, but a clean-up command has not succeeded yet.
     #[serde(skip)]
     awaits_clean_up: bool,
     cgroups: Cgroups,
@@ -119,7 +119,7 @@ enum Source {
     TaskEnd(u64),
 }
 
-/// What a start finds and makes before the loop can begin.
+/// The settings and resources that start-up prepares for the event loop.
 pub(crate) struct Foundation {
     pub(crate) options: Options,
     pub(crate) boot: BootId,
@@ -131,7 +131,7 @@ pub(crate) struct Foundation {
 }
 
 impl Guard {
-    /// A new guard. Returns only after everything of its predecessor is gone.
+    /// Creates a guard. Blocks until the processes of the previous guard have exited.
     pub(crate) fn new(foundation: Foundation) -> Self {
         let Foundation { options, boot, isolation, ordinary, realtime, locks, listener } = foundation;
         let (crash_recovery, unclean, watchdog) = CrashRecovery::enter(&options.run_dir);
@@ -165,7 +165,7 @@ impl Guard {
         }
     }
 
-    /// Runs until the guard was told to stop and everything is done.
+    /// Runs the event loop until a requested shutdown has completed.
     pub(crate) fn run(&mut self) -> std::io::Result<()> {
         self.listen_to_signals()?;
         loop {
@@ -190,7 +190,7 @@ impl Guard {
             self.list_sources();
             let timeout = self.next_look(clock::now());
             self.watch.wait(timeout)?;
-            // Before anything else is heard: whatever arrives after the end changes nothing.
+            // Check the lease before reading any input: a message that arrives after the expiry must have no effect.
             self.keep_lease(clock::now());
             let mut heard = 0;
             while let Some(source) = self.watch.ready(heard) {
@@ -200,7 +200,7 @@ impl Guard {
         }
     }
 
-    /// The socket for clients.
+    /// The listening Unix socket.
     pub(crate) fn listener_fd(&self) -> &impl AsFd {
         &self.listener
     }
@@ -227,7 +227,7 @@ impl Guard {
         }
     }
 
-    /// Takes what the signals say.
+    /// Handles pending signals: SIGTERM and SIGINT stop the guard, SIGHUP upgrades it, and SIGCHLD reaps children.
     pub(super) fn hear_signals(&mut self) {
         while let Some(Ok(Some(signal))) = self.signals.as_ref().map(|signals| signals.read_signal()) {
             match i32::try_from(signal.ssi_signo).map(Signal::try_from) {
@@ -243,7 +243,8 @@ impl Guard {
         }
     }
 
-    /// Sends what is due, and acts on the lease's end. Cheap enough for every turn; allocates nothing.
+    /// Sends a heartbeat or `Fenced` if one is due, and kills the bound tasks from `deadline − K` on (R4). Runs in every iteration
+    /// of the loop, so it does not allocate while the phase stays valid.
     fn keep_lease(&mut self, now: HostInstant) {
         self.confirm_epoch(now);
         let agent_present = self.clients.iter().any(Client::is_agent);
@@ -312,7 +313,7 @@ impl Guard {
             return;
         };
         for shim in self.shims.bound().filter(|shim| !shim.dead) {
-            // A shim that is too stuck to read dies by the value it had.
+            // If the shim has stopped reading its socket, its timer fires at the previous value.
             if shim.arm(timer_ns, false).unwrap_or(false) {
                 self.tasks.wake_inits(shim.number);
             }
@@ -322,7 +323,7 @@ impl Guard {
     fn list_sources(&mut self) {
         let watch = &mut self.watch;
         watch.begin();
-        // Acks come twenty times a second.
+        // Acks arrive with every heartbeat, by default 20 times a second, so these sockets stay out of the epoll set.
         for socket in [&self.network.v4, &self.network.v6].into_iter().flatten() {
             watch.add_busy(socket.as_raw_fd(), Source::Network);
         }
@@ -344,7 +345,7 @@ impl Guard {
         watch.end();
     }
 
-    /// How long nothing needs to be done if nothing happens; `None`: for ever.
+    /// Returns the time until the next scheduled action, or `None` if there is none.
     fn next_look(&mut self, now: HostInstant) -> Option<Duration> {
         let mut next: Option<Duration> = None;
         let mut sooner = |at: Option<Duration>| next = next.into_iter().chain(at).min();
@@ -373,7 +374,7 @@ impl Guard {
         next
     }
 
-    /// When the end of a predecessor's session is told next: not before all that hung on it is cleaned up.
+    /// When to send the previous guard's `Fenced` next. `None` until all bound tasks have been cleaned up.
     fn inherited_end_due_ns(&self) -> Option<u64> {
         self.crash_recovery.due_at_ns().filter(|_| !self.tasks.hold_a_lease())
     }
@@ -394,15 +395,15 @@ impl Guard {
         self.clients.retain(|client| !client.gone);
         if agent_is_gone {
             report!("the agent disconnected; tasks keep running and the lease is still renewed");
-            // What was asked while an agent was here, perhaps long ago, says nothing about the absence that
-            // begins now: only a release that is still asked for may end what runs.
+            // A release that was requested while the agent was connected may be stale. Stop the tasks only if the controller
+            // requests it again during this absence.
             if let Some(session) = &mut self.session {
                 session.release = false;
             }
         }
     }
 
-    /// Sends an event to all who want them.
+    /// Sends an event to all subscribed clients.
     fn push(&mut self, event: &Event) {
         for client in self.clients.iter_mut().filter(|client| client.wants_events) {
             client.send(&GuardFrame::Event(event.clone()));

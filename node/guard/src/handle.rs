@@ -1,4 +1,4 @@
-//! A descriptor that goes along when the guard executes a new binary over itself: it is saved as its number.
+//! A file descriptor that survives an in-place upgrade. It is serialized as its number.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 

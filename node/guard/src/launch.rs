@@ -1,4 +1,4 @@
-//! What an init gets to know about the task that it shall start.
+//! The parameters that the guard passes to the init of a new task.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::TaskSpec;
 
-/// What separates a task from the host.
+/// How a task is isolated from the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Isolation {
-    /// PID and mount namespace, made with privileges.
+    /// PID and mount namespaces. Requires privileges.
     Namespaces,
-    /// The same inside a user namespace, made without privileges.
+    /// PID and mount namespaces inside a user namespace. Requires no privileges.
     UserNamespace,
-    /// Nothing: processes are found and killed one by one.
+    /// No namespaces. Processes must be found and killed individually (`stray.rs`).
     Nothing,
 }
 
 impl Isolation {
-    /// Its number on the wire to a shim.
+    /// The encoding in messages to a shim.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Namespaces => 1,
@@ -50,34 +50,34 @@ impl Isolation {
     }
 }
 
-/// How the guard found itself before it raised its own priority: tasks get this back.
+/// The guard's original process settings, from before it raised its priority. They are restored for tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ordinary {
     pub(crate) nice: i32,
     pub(crate) oom_score_adj: i32,
-    /// The largest core dump; not known of a guard that an older one became.
+    /// The core dump size limit. `None` in the handover state of an older guard.
     #[serde(default)]
     pub(crate) core_bytes: Option<u64>,
 }
 
-/// A task to be started, as it travels from the guard through the shim to the init.
+/// A task to start. The guard passes it through the shim to the init in a memfd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Launch {
     pub(crate) isolation: Isolation,
     pub(crate) spec: TaskSpec,
     pub(crate) ordinary: Ordinary,
-    /// The cgroup's directory that was made for the task.
+    /// The directory of the task's cgroup.
     pub(crate) cgroup: Option<String>,
-    /// Whose mount namespace the task begins with; a process as the guard sees it.
+    /// The process whose mount namespace the task starts from, as a PID in the guard's namespace.
     #[serde(default)]
     pub(crate) mounts_of: Option<i32>,
-    /// What the task is called in the list of processes: `orders-db/0 main`.
+    /// The task's name in the process list, such as `orders-db/0 main`.
     #[serde(default)]
     pub(crate) name: String,
 }
 
 impl Launch {
-    /// Writes it into an anonymous file.
+    /// Serializes the parameters into a memfd.
     pub(crate) fn to_file(&self) -> std::io::Result<OwnedFd> {
         let mut file = File::from(memfd_create(c"launch", MFdFlags::MFD_CLOEXEC)?);
         file.write_all(&serde_json::to_vec(self)?)?;
@@ -85,7 +85,7 @@ impl Launch {
         Ok(file.into())
     }
 
-    /// Reads it back.
+    /// Parses a file written by [`Self::to_file`].
     pub(crate) fn from_file(file: OwnedFd) -> std::io::Result<Self> {
         let mut bytes = Vec::new();
         File::from(file).read_to_end(&mut bytes)?;

@@ -1,7 +1,44 @@
-//! The guard: sends a host's heartbeats, holds its lease, is the parent of its tasks and ends them in time.
+//! The guard sends a host's heartbeats, holds its lease, runs its tasks, and kills the exclusive ones before the lease expires.
 //!
-//! For its users: [`protocol`] is what the agent says to it over the Unix socket, [`datagram`] what it and
-//! the voters say to each other over UDP. [`run`] is the process itself.
+//! [`run`] is the entry point. [`protocol`] defines the agent's requests on the Unix socket, and [`datagram`] the UDP messages
+//! between the guard and the voters. Rule numbers such as R4 refer to `docs/internals/LEASES.md`.
+//!
+//! # Processes
+//!
+//! ```text
+//! guard            renews the lease and serves the agent (guard.rs)
+//! └─ shim          owns the kernel's kill timer; all exclusive tasks share one (shim.rs)
+//!    └─ init       one per task; PID 1 of the task's PID namespace (init.rs)
+//!       ├─ the task's command
+//!       └─ the health check process (init/checks.rs)
+//! ```
+//!
+//! # Stopping tasks at lease expiry
+//!
+//! Exclusive tasks and the primaries of promotable slots are *bound* to the lease. When a majority of the voters acks a heartbeat,
+//! the lease's *deadline* moves to that heartbeat's send time plus the TTL (R3). Bound tasks must be dead by the deadline, because
+//! the cluster may then start them elsewhere. Killing therefore starts by `deadline − K`, where K is the kill budget (R4).
+//!
+//! The guard arms the shim's timer before a task is bound, and re-arms it at each renewal, or at each heartbeat if there was none.
+//! It publishes the timer's expiry time T to the inits in shared memory (`timer_page.rs`). To allow for clock slew, T precedes
+//! `deadline − K` by 22.6 % of the time that remains. A running guard keeps re-arming, so T converges on `deadline − K`; the tasks
+//! of a stalled guard are killed early. If renewals stop, these layers act in turn, and any one of them kills the task:
+//!
+//! | Time | Actor | Action | File |
+//! |---|---|---|---|
+//! | T − 5 ms | init | sends SIGKILL to all other processes in its PID namespace | `init.rs` |
+//! | T | kernel | sends SIGKILL to the shim; its inits die with it, and their namespaces with them | `shim.rs` |
+//! | T + 5 ms | health check process | kills the namespace, in case real-time processes are throttled | `init/backstop.rs` |
+//! | `deadline − K` | guard | tells the inits to kill, and 5 ms later kills them, their cgroups and the shim | `guard/ending.rs` |
+//!
+//! The last two can occur in either order, and the guard acts earlier if it learns that another layer has. If the guard itself dies,
+//! the shims and inits die with it (`PR_SET_PDEATHSIG`). Without PID namespaces (enforcement `user`), the init and the guard must find
+//! and kill processes individually (`stray.rs`).
+//!
+//! Killing is irrevocable: late acks are ignored. Once all bound tasks have exited and their clean-up commands have succeeded
+//! (`guard/clean_up.rs`), the guard sends `Fenced` (`guard/session.rs`), which lets the cluster reassign them without further
+//! waiting. After a crash, the next guard does this (`guard/crash_recovery.rs`). An optional hardware watchdog resets the host if a
+//! task that it covers cannot be killed or cleaned up (`guard/watchdog.rs`, R22).
 
 pub mod account;
 pub mod client;
@@ -45,23 +82,23 @@ use std::process::ExitCode;
 
 pub use guard::has_unclean_resources;
 
-/// The guard's process and its roles. `arguments` are those behind `guard`:
-/// `--run-dir DIR --data-dir DIR [--foreground]`, or `--upgrade --run-dir DIR`. Call it before the process starts any thread.
+/// Runs `muster guard`. `arguments` are those after `guard`: `--run-dir DIR --data-dir DIR [--foreground]`, or `--upgrade --run-dir
+/// DIR`. Must be called before the process starts any thread.
 pub fn run(arguments: &[String]) -> ExitCode {
     run::run(arguments)
 }
 
-/// Closes the files that this process makes from now on to other users. A guard that it starts has the umask of before, and so
-/// have the tasks: they may share files with others.
+/// Sets the umask so that other users cannot access the files that this process creates from now on. A guard started by
+/// [`spawn_detached`] gets the previous umask, and so do its tasks, which may share files with other users.
 pub fn keep_files_private() {
     run::keep_files_private();
 }
 
-/// Starts a detached guard (in a session of its own, its output in `data_dir/logs/guard.log`) from the binary
-/// `exe`. It is ready once its socket `run_dir/guard.sock` accepts connections.
+/// Starts a guard from the binary `exe` in a new process session (`setsid`), with its output in `data_dir/logs/guard.log`. The
+/// guard is ready once `run_dir/guard.sock` accepts connections.
 ///
 /// # Errors
-/// When the process can't be started.
+/// If the log cannot be opened or the process cannot be started.
 pub fn spawn_detached(exe: &Path, run_dir: &Path, data_dir: &Path) -> std::io::Result<()> {
     run::spawn_detached(exe, run_dir, data_dir)
 }

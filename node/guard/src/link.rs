@@ -1,8 +1,8 @@
-//! The wires inside the guard's family: between the guard and its shims, and between the guard and each init.
+//! The sockets (*wires*) between the guard and each shim, and between the guard and each init.
 //!
-//! They are sequenced-packet sockets, so a message is never split. What a shim hears is ten bytes, for which
-//! nothing is allocated: re-arming its timer is what matters in time. All others are JSON, because an init that an older
-//! guard started must be understood after an upgrade: fields and variants are only added.
+//! They are `SOCK_SEQPACKET` sockets, so a message is never split. Messages to a shim are ten bytes that are encoded without
+//! allocation, because re-arming the timer is time-critical. Messages to and from inits are JSON. Inits that an older guard started
+//! survive an upgrade, so fields and variants may only be added.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -28,10 +28,10 @@ const TO_SHIM_BYTES: usize = 10;
 /// From the guard to a shim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ToShim {
-    /// Arm the timer at this absolute `CLOCK_BOOTTIME` in nanoseconds (0: disarm); confirm by one byte if asked.
+    /// Arm the timer for this absolute time, in nanoseconds of `CLOCK_BOOTTIME` (0: disarm). If `confirm` is set, reply with one byte.
     Arm { boottime_ns: u64, confirm: bool },
-    /// Start an init, if `leased` only with an armed timer. Two descriptors come along: a file with the
-    /// [`crate::launch::Launch`], and the init's end of its wire to the guard.
+    /// Start an init; if `leased` is set, the timer must be armed. Carries two descriptors: a file with the
+    /// [`crate::launch::Launch`], and the init's end of its socket to the guard.
     Spawn { isolation: Isolation, leased: bool },
 }
 
@@ -67,30 +67,28 @@ impl ToShim {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ToInit {
-    /// The guard knows the init and has noted it for a successor: start the command.
+    /// Start the command. The guard has recorded the init in the crash recovery file.
     Go,
     /// Send this signal to the task's main process.
     Signal { signal: i32 },
-    /// Stop in order: send this signal, and end when the last process of the task has. Sent only to inits whose hello says
-    /// that they take it.
+    /// Stop gracefully: send this signal, and exit once the task's last process has exited. Requires `takes_stop` in the hello.
     Stop { signal: i32, whom: KillMode },
-    /// Send this signal to all processes of the task. This and all else that operators ask is sent only to inits whose hello
-    /// says that they take it.
+    /// Send this signal to all processes of the task. Requires `takes_calls` in the hello.
     SignalAll { signal: i32 },
-    /// Run a command beside the task: [`crate::protocol::Call::Run`].
+    /// Run a command in the task's namespaces ([`crate::protocol::Call::Run`]). Requires `takes_calls` in the hello.
     Run { socket: String },
-    /// Kill everything of the task, write out its log, and end.
+    /// Kill all processes of the task, flush its log, and exit.
     Kill,
-    /// Kill everything of the task at once, its log's process too. Sent only to inits whose hello says that they take it.
+    /// Kill all processes of the task immediately, including its log writer. Requires `takes_deadline` in the hello.
     KillNow,
-    /// A descriptor comes along: a [`crate::timer_page::TimerPage`]. Without one: what stands on that page came nearer.
-    /// As for whom: as above.
+    /// With a descriptor: map this [`crate::timer_page::TimerPage`]. Without one: read the page again, because its time has moved
+    /// earlier. Requires `takes_deadline` in the hello.
     Deadline,
     /// Run a health check.
     Check { id: u64, argv: Vec<String>, timeout_ms: u64 },
 }
 
-/// From an init to the guard. The kernel adds the sender's process id as the host sees it.
+/// From an init to the guard. The kernel attaches the sender's PID, translated to the guard's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum FromInit {
@@ -111,26 +109,26 @@ pub(crate) enum FromInit {
     Exec,
     /// The command was executed.
     Started,
-    /// It was not.
+    /// The command could not be started.
     Failed { step: String, errno: i32 },
-    /// The task says that it is ready.
+    /// The task has reported that it is ready.
     Ready,
-    /// The deadline came: everything of the task was killed, and can't be taken back.
+    /// The time on the timer page has passed, and the init has killed the task. This is irrevocable (R4).
     Lapsed,
-    /// The main process ended, everything else of the task was killed.
+    /// The main process has exited, and the task's other processes have been killed.
     Exited {
         how: ExitHow,
         log_dropped_bytes: u64,
-        /// What still ran when the time of an orderly stop was over, or the main process had ended by itself with status 0:
-        /// names of programs, or nothing where they can't be told.
+        /// The programs that were still running when the grace period expired, or when the main process exited by itself with
+        /// status 0. Empty if their names cannot be determined.
         #[serde(default)]
         killed: Option<String>,
     },
-    /// A health check ended; without `how` it ran out of time.
+    /// A health check has finished. `how` is `None` if it timed out.
     Checked { id: u64, how: Option<ExitHow> },
 }
 
-/// A message as it was received.
+/// A received message with its ancillary data.
 pub(crate) struct Received {
     pub(crate) bytes: Vec<u8>,
     pub(crate) fds: Vec<OwnedFd>,
@@ -139,23 +137,23 @@ pub(crate) struct Received {
 }
 
 impl Received {
-    /// Reads the JSON; `None` when this build doesn't know the message.
+    /// Parses the JSON. Returns `None` if this version does not know the message.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_slice(&self.bytes).ok()
     }
 }
 
-/// A new wire; both ends are closed by exec.
+/// Creates a socket pair. Both ends are close-on-exec.
 pub(crate) fn pair() -> nix::Result<(OwnedFd, OwnedFd)> {
     socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
 }
 
-/// Has the kernel tell this end who sent each message.
+/// Enables `SO_PASSCRED`, so that each message received on `end` carries its sender's PID.
 pub(crate) fn with_credentials(end: &OwnedFd) -> nix::Result<()> {
     setsockopt(end, sockopt::PassCred, &true)
 }
 
-/// Sends bytes without ever waiting: a receiver that does not read loses the message (`EAGAIN`).
+/// Sends bytes without blocking. Fails with `EAGAIN`, and drops the message, if the socket's buffer is full.
 pub(crate) fn send_bytes(end: BorrowedFd<'_>, bytes: &[u8]) -> nix::Result<()> {
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     send(end.as_raw_fd(), bytes, flags).map(drop)
@@ -178,10 +176,10 @@ pub(crate) fn send_fds(end: BorrowedFd<'_>, bytes: &[u8], fds: &[BorrowedFd<'_>]
 /// Receives one message; `None` when the other end is closed.
 ///
 /// # Errors
-/// `EAGAIN` when nothing is there and `wait` is false.
+/// `EAGAIN` if no message is queued and `wait` is false.
 pub(crate) fn receive(end: &impl AsFd, wait: bool) -> nix::Result<Option<Received>> {
     let wait_flag = if wait { MsgFlags::empty() } else { MsgFlags::MSG_DONTWAIT };
-    // Asked first, so that no page of a large buffer is touched for a small message.
+    // Peek at the length first, so that a small message does not touch the pages of a large buffer.
     let length =
         recv(end.as_fd().as_raw_fd(), &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC | wait_flag)?;
     let mut buffer = vec![0; length];
@@ -194,7 +192,7 @@ pub(crate) fn receive(end: &impl AsFd, wait: bool) -> nix::Result<Option<Receive
         for part in message.cmsgs()? {
             match part {
                 ControlMessageOwned::ScmRights(fds) => {
-                    // SAFETY: the kernel just made these descriptors for this process.
+                    // SAFETY: the kernel has just created these descriptors for this process, so nothing else owns them.
                     received.fds.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                 }
                 ControlMessageOwned::ScmCredentials(who) if who.pid() > 0 => {

@@ -1,43 +1,42 @@
-//! What the guard is started with.
+//! The guard's command line.
 
 use std::path::PathBuf;
 
 use muster_core::spec::HostPath;
 use serde::{Deserialize, Serialize};
 
-/// The arguments behind `muster guard`.
+/// The options of `muster guard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Options {
     pub(crate) run_dir: PathBuf,
     pub(crate) data_dir: PathBuf,
-    /// Standard error stays what it is; otherwise it becomes `data_dir/logs/guard.log`.
+    /// Keep logging to standard error, instead of redirecting it to `data_dir/logs/guard.log`.
     pub(crate) foreground: bool,
     /// The guard's own binary, for an upgrade by SIGHUP.
     pub(crate) exe: PathBuf,
-    /// The process that writes `guard.log`.
+    /// The PID of the process that writes `guard.log`.
     pub(crate) log_writer: Option<i32>,
 }
 
-/// Which of the guard's roles is wanted.
+/// The mode that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Be the guard.
+    /// Start a new guard.
     Guard(Options),
-    /// Go on as the guard from the state in this descriptor.
+    /// Continue after an in-place upgrade, from the handover state in this descriptor.
     Resume(i32),
-    /// Say whether this binary could go on from the state in this descriptor.
+    /// Check whether this binary can read the handover state in this descriptor.
     CheckHandover(i32),
-    /// Have the guard with this run directory go on as this binary.
+    /// Upgrade the guard that owns this run directory to this binary.
     Upgrade(PathBuf),
-    /// Look which of these paths are missing.
+    /// Report which of these paths are missing.
     Look(Vec<HostPath>),
 }
 
-/// How to call it.
 pub(crate) const USAGE: &str = "usage: muster guard --run-dir DIR --data-dir DIR [--foreground], or muster guard --upgrade --run-dir DIR";
 
 impl Role {
-    /// Reads the arguments; `None` when they are wrong.
+    /// Parses the arguments. Returns `None` if they are invalid.
     pub(crate) fn parse(arguments: &[String]) -> Option<Self> {
         let (mut run_dir, mut data_dir, mut foreground, mut upgrade) = (None, None, false, false);
         let mut rest = arguments.iter();

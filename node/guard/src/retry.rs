@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::report::report;
 
-/// Short against the start of a guard, long for a host that lacks descriptors or memory.
+/// Short enough not to delay start-up, and long enough not to load a host that is out of descriptors or memory.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
-/// Tries until it succeeds, and says once why it did not: an error is never an answer here. `what` is what can't be told
-/// meanwhile.
+/// Retries `attempt` until it succeeds, because an error must never be taken for a result. Logs the first error, with `what` as the
+/// description of the missing information.
 pub(crate) fn until_known<T>(what: &str, mut attempt: impl FnMut() -> io::Result<T>) -> T {
     let mut told = false;
     loop {

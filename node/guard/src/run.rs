@@ -1,4 +1,4 @@
-//! Starting the guard: what it locks, opens and raises before its loop begins.
+//! Start-up of the guard: takes the locks, opens the log and the socket, and raises the priority before the event loop runs.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,19 +25,19 @@ use crate::priority;
 use crate::protocol::{LogLines, LogSpec};
 use crate::report::{self, report};
 
-/// Wake up when asked, not up to 50 µs later.
+/// Replaces the kernel's default timer slack, which delays a wake-up by up to 50 µs.
 const TIMER_SLACK_NS: u64 = 1000;
-/// The out-of-memory killer takes everything else first.
+/// Exempts the guard from the OOM killer.
 const OOM_SCORE_ADJ: &str = "-1000";
 const OOM_SCORE_ADJ_PATH: &str = "/proc/self/oom_score_adj";
-/// Size of `guard.log` in bytes, and how many older ones are kept.
+/// The maximum size of `guard.log` in bytes. `LOGS_KEPT` rotated files are kept.
 const LOG_BYTES: u64 = 4 << 20;
 const LOGS_KEPT: u32 = 3;
 const BACKLOG: i32 = 16;
-/// How long a guard that could not begin waits until it ends.
+/// How long a guard that failed to start under systemd waits before it exits.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
 
-/// Why the guard can't begin or go on.
+/// A fatal error of the guard.
 #[derive(Debug, thiserror::Error)]
 enum RunError {
     #[error("another guard holds {path}")]
@@ -56,7 +56,7 @@ fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> RunErro
     move |source| RunError::Io { what, source: source.into() }
 }
 
-/// The guard's process and its roles; see [`crate::run`].
+/// See [`crate::run`].
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
     report::find_reader();
     let begun = match Role::parse(arguments) {
@@ -83,7 +83,8 @@ fn failed(error: &RunError) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// systemd starts a guard again at once, for the sake of one that has crashed. What can't begin now won't in a moment.
+/// Reports a failed start. systemd restarts the guard almost at once, to recover quickly from a crash. A failed start would fail
+/// again, so the exit is delayed to avoid a tight restart loop.
 fn not_begun(error: &RunError) -> ExitCode {
     let code = failed(error);
     if crate::notify::is_wanted() {
@@ -93,7 +94,7 @@ fn not_begun(error: &RunError) -> ExitCode {
 }
 
 fn begin(mut options: Options) -> Result<Guard, RunError> {
-    // Whatever loses its parent below the guard becomes the guard's child, to be killed and reaped.
+    // Orphaned descendants are reparented to the guard, so that it can kill and reap them.
     nix::sys::prctl::set_child_subreaper(true).map_err(io_error("becoming a subreaper"))?;
     make_directory(&options.run_dir, 0o755).map_err(io_error("creating the run directory"))?;
     make_directory(&options.data_dir, 0o700).map_err(io_error("creating the data directory"))?;
@@ -125,7 +126,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
         locks: [lock, run_lock],
         listener,
     });
-    // Only now may anyone connect: the predecessor's processes are gone.
+    // Accept connections only now that the previous guard's processes have exited.
     nix::sys::socket::listen(
         guard.listener_fd(),
         nix::sys::socket::Backlog::new(BACKLOG).expect("below the maximum"),
@@ -137,7 +138,7 @@ fn begin(mut options: Options) -> Result<Guard, RunError> {
 
 fn resume(fd: i32) -> Result<Guard, RunError> {
     let mut guard = handover::restore(kernel::inherited(fd)).map_err(RunError::Handover)?;
-    // All but these survived the exec.
+    // Reapply the process settings that may not have survived the exec.
     raise_priority();
     guard.ordinary.core_bytes = guard.ordinary.core_bytes.or_else(memory::core_bytes);
     memory::keep_out_of_core_dumps(guard.isolation);
@@ -145,11 +146,11 @@ fn resume(fd: i32) -> Result<Guard, RunError> {
     Ok(guard)
 }
 
-/// Reads the state as if to go on with it, and says so by the exit code.
+/// Implements `--check-handover`: the exit status reports whether this binary can parse the handover state.
 fn check_handover(fd: i32) -> ExitCode {
     match handover::restore(kernel::inherited(fd)) {
         Ok(guard) => {
-            // Its descriptors are numbers of another process here: they must not be closed.
+            // The descriptor numbers in the state belong to the running guard, so they must not be closed here.
             std::mem::forget(guard);
             ExitCode::SUCCESS
         }
@@ -164,8 +165,8 @@ fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
-/// The guard's own lock on the data directory (LEASES.md R11). It has one on the run directory too: a guard that
-/// shared only that with a living one would end that one's session in its name, by the note for successors.
+/// Takes an exclusive flock. The guard locks the data directory (LEASES.md R11) and also the run directory. Otherwise a second
+/// guard with the same run directory would read the running guard's crash recovery file and close its session.
 fn lock(path: &Path) -> Result<File, RunError> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);
     let file = file.map_err(io_error("opening the lock"))?;
@@ -190,15 +191,15 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(fd.into())
 }
 
-/// A process that writes `guard.log`, so that a slow disk never holds the guard up.
+/// Forks a process that writes `guard.log`, so that a slow disk never blocks the guard.
 fn start_log_writer(data_dir: &Path) -> io::Result<Option<i32>> {
     let path = data_dir.join("logs").join("guard.log");
     let spec = LogSpec { path: path.to_string_lossy().into_owned(), max_bytes: LOG_BYTES, keep: LOGS_KEPT };
     let (reading, writing) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
     match kernel::fork(0)? {
         Fork::Child => {
-            // It ends by itself when the guard and all who inherited its standard error are gone. Until then it
-            // must hold nothing else of the guard's, above all not its lock.
+            // The writer exits once the guard and all processes that inherited its standard error have exited. It can outlive the
+            // guard, so it must close all other descriptors, especially the locks.
             let begun = kernel::place_fd(reading.as_fd(), 0);
             std::mem::forget((reading, writing));
             kernel::close_from(1, false);
@@ -218,7 +219,7 @@ fn start_log_writer(data_dir: &Path) -> io::Result<Option<i32>> {
 }
 
 fn raise_priority() -> bool {
-    // Each of these is refused without privileges; the guard then works with what it has.
+    // Each of these can fail without privileges; the guard then runs without it.
     let _refused = fs::write(OOM_SCORE_ADJ_PATH, OOM_SCORE_ADJ);
     let _refused = nix::sys::prctl::set_timerslack(TIMER_SLACK_NS);
     memory::give_back_program();
@@ -237,7 +238,7 @@ fn random_boot() -> io::Result<BootId> {
     Ok(BootId(u64::from_be_bytes(bytes).max(1)))
 }
 
-/// The strongest isolation that this process may make, found out by making it.
+/// Returns the strongest isolation available, by trying to fork a child with each.
 fn find_isolation() -> nix::Result<Isolation> {
     for isolation in [Isolation::Namespaces, Isolation::UserNamespace] {
         let who = (nix::unistd::geteuid(), nix::unistd::getegid());
@@ -259,7 +260,7 @@ fn find_isolation() -> nix::Result<Isolation> {
     Ok(Isolation::Nothing)
 }
 
-/// The umask that [`keep_files_private`] found; above all that there are: none.
+/// The umask that [`keep_files_private`] replaced, or `u32::MAX` if it was not called.
 static USUAL_UMASK: AtomicU32 = AtomicU32::new(u32::MAX);
 
 /// See [`crate::keep_files_private`].
@@ -270,18 +271,18 @@ pub(crate) fn keep_files_private() {
 
 /// See [`crate::spawn_detached`].
 pub(crate) fn spawn_detached(exe: &Path, run_dir: &Path, data_dir: &Path) -> io::Result<()> {
-    // The guard works from the root directory.
+    // The guard's working directory is `/`, so the paths must be absolute.
     let (run_dir, data_dir) = (&std::path::absolute(run_dir)?, &std::path::absolute(data_dir)?);
     let logs = data_dir.join("logs");
     make_directory(&logs, 0o700)?;
-    // For what it says before its own log is open.
+    // Captures the guard's output until its log writer has started.
     let log = OpenOptions::new().append(true).create(true).mode(0o600).open(logs.join("guard.log"))?;
     #[expect(clippy::disallowed_methods, reason = "this is the one place where the guard itself is started")]
     let mut command = std::process::Command::new(exe);
     command.arg("guard").arg("--run-dir").arg(run_dir).arg("--data-dir").arg(data_dir);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).current_dir("/");
     let umask = Mode::from_bits(USUAL_UMASK.load(Ordering::Relaxed));
-    // SAFETY: between fork and exec only system calls are made, and nothing is allocated.
+    // SAFETY: the closure, which runs between fork and exec, only makes system calls and does not allocate.
     unsafe {
         command.pre_exec(move || {
             nix::unistd::setsid()?;
@@ -289,7 +290,7 @@ pub(crate) fn spawn_detached(exe: &Path, run_dir: &Path, data_dir: &Path) -> io:
             Ok(())
         });
     }
-    // It stays this process's child until one of the two ends; a guard that ends leaves a zombie until then.
+    // The guard remains a child of this process and is not reaped here. If it exits first, it is a zombie until this process exits.
     command.spawn().map(drop)
 }
 

@@ -1,8 +1,11 @@
-//! The shim: the process whose death, by the kernel's hand, ends all tasks under it (LEASES.md R4).
+//! The shim: the process that a kernel timer kills, along with all its tasks, if the lease is not renewed (LEASES.md R4).
 //!
-//! It is forked from the guard, holds a timer that kills it at the deadline − K, and is the parent of each
-//! task's init. Inits die with it (`PDEATHSIG`), and with each init its PID namespace. It does nothing else:
-//! whatever stops it or the guard also stops the timer from being moved on.
+//! The guard forks the shim, and the shim forks the init of each task. The shim owns a POSIX timer that sends it SIGKILL no later
+//! than `deadline − K`. Its inits then die by `PR_SET_PDEATHSIG`, and the kernel kills the PID namespace of each. The init cannot
+//! own this timer, because PID 1 ignores SIGKILL from inside its namespace.
+//!
+//! The shim only forks inits and re-arms the timer at the guard's request. If either process stalls, the timer is not re-armed and
+//! fires. The shim for tasks that do not depend on the lease has no timer.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -21,10 +24,10 @@ use crate::link::{self, FromInit, ToShim};
 use crate::memory;
 use crate::title;
 
-/// Where the shim keeps its wire to the guard.
+/// The descriptor number of the shim's socket to the guard.
 const CONTROL_FD: i32 = 3;
 
-/// A shim as its parent sees it.
+/// The PID of a new shim, and the guard's end of its socket.
 pub(crate) struct Forked {
     pub(crate) pid: Pid,
     pub(crate) wire: OwnedFd,
@@ -40,7 +43,7 @@ pub(crate) fn fork(with_timer: bool) -> nix::Result<Forked> {
             kernel::exit_now(if run(theirs, guard, with_timer).is_ok() { 0 } else { 1 });
         }
         Fork::Parent(pid) => {
-            // Both sides do it, so that the group exists whoever comes first; the second one changes nothing.
+            // Parent and child both call `setpgid`, so that the process group exists whichever runs first.
             let _unchanged = nix::unistd::setpgid(pid, pid);
             Ok(Forked { pid, wire: ours })
         }
@@ -55,12 +58,12 @@ fn run(wire: OwnedFd, guard: Pid, with_timer: bool) -> nix::Result<()> {
     nix::sys::prctl::set_name(c"muster-shim")?;
     title::show("shim");
     kernel::place_fd(wire.as_fd(), CONTROL_FD)?;
-    // The number is CONTROL_FD's or closed by the next call: either way nothing is left for drop to close.
+    // The descriptor is either `CONTROL_FD` or closed by the next call, so `drop` must not close it.
     std::mem::forget(wire);
     kernel::close_from(CONTROL_FD + 1, false);
     kernel::ignore_children();
     let wire = kernel::inherited(CONTROL_FD);
-    // Inits hold one end and see it hang up when the shim dies, even before they asked for PDEATHSIG.
+    // Each init holds one end. A hang-up on it reveals that the shim died before the init had set `PR_SET_PDEATHSIG`.
     let (life, life_of_inits) =
         socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;
     let timer = if with_timer { Some(kill_timer()?) } else { None };
@@ -86,7 +89,7 @@ fn run(wire: OwnedFd, guard: Pid, with_timer: bool) -> nix::Result<()> {
     Ok(())
 }
 
-/// A timer that sends SIGKILL to this process: not even a stopped process survives it.
+/// Creates a timer that sends SIGKILL to this process. It takes effect even if the process is stopped.
 fn kill_timer() -> nix::Result<Timer> {
     let kill = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
     Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(kill))
@@ -95,7 +98,7 @@ fn kill_timer() -> nix::Result<Timer> {
 struct Shim {
     timer: Option<Timer>,
     armed: bool,
-    /// Never read or written; it hangs up when this process ends.
+    /// Never read or written. Its peer, `life_of_inits`, reports a hang-up when this process exits.
     _life: OwnedFd,
     life_of_inits: OwnedFd,
 }
@@ -104,15 +107,15 @@ impl Shim {
     fn arm(&mut self, boottime_ns: u64) -> nix::Result<()> {
         let Some(timer) = &mut self.timer else { return Ok(()) };
         let at = Duration::from_nanos(boottime_ns).into();
-        // A relative timer would count from whenever this process got around to it.
+        // The time is absolute: a relative timer would extend the lease by any delay in handling the message.
         timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
         self.armed = boottime_ns != 0;
         Ok(())
     }
 
-    /// Starts an init. A failure is told to the guard on the init's own wire; on success only the init holds it.
+    /// Forks an init. A failure is reported to the guard on `end`, the init's socket. On success, only the init keeps that socket.
     fn spawn(&self, isolation: Isolation, leased: bool, file: &OwnedFd, end: &OwnedFd) {
-        // Asked here: inside a new user namespace nobody has a number yet.
+        // Read the IDs before the fork: they are unmapped in a new user namespace.
         let who = (nix::unistd::geteuid(), nix::unistd::getegid());
         let forked = if leased && !self.armed {
             Err(("check that the kernel timer is armed", Errno::ETIME))
@@ -124,7 +127,7 @@ impl Shim {
             Ok(Fork::Child) => init::run(file.as_fd(), end.as_fd(), who, self.life_of_inits.as_fd()),
             Err((step, errno)) => {
                 let failed = FromInit::Failed { step: step.to_owned(), errno: errno as i32 };
-                // When it can't be told, the guard sees the wire hang up.
+                // If the send fails, the guard still sees the socket close.
                 let _unread = link::send_json(end.as_fd(), &failed);
             }
         }

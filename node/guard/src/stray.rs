@@ -1,4 +1,4 @@
-//! Finding and killing processes where no PID namespace holds them (enforcement `user`).
+//! Finds and kills processes that no PID namespace contains (enforcement `user`).
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,16 @@ use nix::unistd::{Pid, getpid};
 
 use crate::process::Process;
 
-/// Rounds until a process that forks all the time is given up; the caller tries again later.
+/// The maximum number of scans, which bounds the time spent on processes that keep forking. The caller retries later.
 const ROUNDS_MAX: usize = 64;
-/// One look can miss a process that is born behind it from a parent that ends before it: so look twice.
+/// The number of consecutive empty scans required. One scan can miss a child whose parent forks and exits during that scan.
 pub(crate) const CLEAN_ROUNDS: usize = 2;
 
-/// Kills all descendants of this process, but not the children in `spared` nor anything below them.
-/// As a subreaper this process becomes the parent of what loses its own, so nothing hides for long: true when
-/// nothing was left to be killed. False also when that can't be told, for want of descriptors or memory, and as soon as
-/// all that is left was killed before: it has yet to end, and what waits for a disk may never do.
+/// Kills all descendants of this process, except the children in `spared` and their descendants. The caller must be a subreaper, so
+/// that orphans remain its descendants.
+///
+/// Returns true if none is left. Returns false if the scan fails for lack of descriptors or memory, or once all remaining processes
+/// have been sent SIGKILL. It does not wait for them, because a process that is blocked on disk I/O may never exit.
 pub(crate) fn kill_descendants(spared: &[Pid]) -> bool {
     kill_all_found(|| descendants(spared))
 }
@@ -28,7 +29,7 @@ fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bo
         let ended_before = ended.len();
         ended.extend(zombies.iter().map(Process::pid));
         if living.is_empty() {
-            // One that has just ended may have left a child for which nobody has looked yet.
+            // A new zombie may have left a child that no scan has seen yet.
             clean = if ended.len() > ended_before { 0 } else { clean + 1 };
             if clean == CLEAN_ROUNDS {
                 return true;
@@ -37,7 +38,7 @@ fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bo
         }
         let killed_before = killed.len();
         for process in living {
-            // It may end by itself between the look and the kill.
+            // The process may have exited since the scan.
             let _ended = kill(process.pid(), Signal::SIGKILL);
             killed.insert(process.pid());
         }
@@ -49,10 +50,10 @@ fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bo
     false
 }
 
-/// Sends a signal to the same processes, once.
+/// Sends a signal once to each process that [`kill_descendants`] would kill.
 pub(crate) fn signal_descendants(spared: &[Pid], signal: Signal) {
     for process in descendants(spared).unwrap_or_default() {
-        // It may end by itself between the look and the signal.
+        // The process may have exited since the scan.
         let _ended = kill(process.pid(), signal);
     }
 }
@@ -71,7 +72,7 @@ fn descendants(spared: &[Pid]) -> std::io::Result<Vec<Process>> {
     Ok(found)
 }
 
-/// Those of `all` whose ancestor is one of `parents`, but neither `spared` nor anything below these.
+/// Returns the descendants of `parents` in `all`, except `spared` and their descendants.
 pub(crate) fn below(all: &[Process], mut parents: Vec<Pid>, spared: &[Pid]) -> Vec<Process> {
     let mut found: Vec<Process> = Vec::new();
     while let Some(parent) = parents.pop() {
@@ -93,7 +94,7 @@ mod tests {
     use crate::fixture::{apart, idle};
     use crate::kernel::{self, Fork};
 
-    /// A process that waits to be killed, and what it does before. Returns when that is done.
+    /// Forks a process that runs `before` and then sleeps until it is killed. Returns once `before` has finished.
     fn waiting(before: impl FnOnce()) -> Pid {
         let (ready, done) = nix::unistd::pipe().unwrap();
         match kernel::fork(0).unwrap() {
@@ -134,7 +135,7 @@ mod tests {
         let living = Process::of_child(idle(0)).unwrap();
         let mut zombie = living;
         zombie.zombie = true;
-        // What is found by each look; the last one goes on for ever.
+        // The result of each scan; the last one repeats.
         for (found, is_clean, looks) in
             [(&[None][..], true, 2), (&[Some(living), Some(zombie)], true, 4), (&[Some(living)], false, 2)]
         {

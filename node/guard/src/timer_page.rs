@@ -1,9 +1,9 @@
-//! What inits know of their shim's timer, by which the kernel kills it: a page that they share with the guard (LEASES.md R4).
+//! The timer page: shared memory in which the guard publishes the expiry time of a shim's timer to its inits (LEASES.md R4).
 //!
-//! The kernel kills what hangs on a process only after that process has let go of its memory. For that it takes a lock
-//! of each file that the process maps, libc's among them, and whoever holds one of these for an exec or an
-//! exit of its own may wait long for a processor (`docs/decisions/0022`). So the death of a shim, which the kernel's timer
-//! brings, is the last resort: a little earlier each init kills its namespace itself, which takes no such lock.
+//! The kernel kills a dying process's dependants (by `PR_SET_PDEATHSIG`, or with its PID namespace) only after it has released the
+//! process's memory. That takes a lock on each mapped file, including libc. Another process may hold such a lock for its own exec
+//! or exit while it waits a long time for a CPU (`docs/decisions/0022`). The shim's timer is therefore only a fallback: shortly
+//! before it fires, each init kills its own namespace with `kill(-1, SIGKILL)`, which takes no such lock.
 
 use std::cell::OnceCell;
 use std::ffi::c_void;
@@ -21,15 +21,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::handle::Handle;
 
-/// How long an init has for killing what it holds before it is killed itself, in nanoseconds: enough for one with real-time
-/// priority to get its turn and to send the signals.
+/// The time that an init gets to kill its task before it is killed itself, in nanoseconds. This is enough for a real-time process
+/// to be scheduled and to send the signals.
 pub(crate) const INIT_KILLS_WITHIN_NS: u64 = 5_000_000;
-/// A value that has passed on every host.
+/// A time that is in the past on every host. 0 is reserved for a disarmed timer.
 const PASSED_NS: u64 = 1;
 const PAGE_BYTES: usize = 4096;
 const FILE_BYTES: i64 = 4096;
 
-/// The guard's side: it writes what the timer is set to.
+/// The guard's writable mapping of the page.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TimerPage {
     file: Handle,
@@ -38,27 +38,27 @@ pub(crate) struct TimerPage {
 }
 
 impl TimerPage {
-    /// Of a timer that is not set.
+    /// Creates a page for a disarmed timer.
     pub(crate) fn new() -> nix::Result<Self> {
         let file = memfd_create(c"deadline", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
         nix::unistd::ftruncate(&file, FILE_BYTES)?;
-        // Nobody can take the page away from those who map it.
+        // Seal the size, so that the file cannot be truncated while it is mapped.
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
         fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
         let page = OnceCell::from(Page::map(file.as_fd(), ProtFlags::PROT_WRITE)?);
         Ok(Self { file: file.into(), page })
     }
 
-    /// What an init maps.
+    /// The memfd that an init maps.
     pub(crate) fn file(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
 
-    /// Notes what the timer is set to, as `CLOCK_BOOTTIME` in nanoseconds (0: it is not set). True when that is earlier than
-    /// it was: then the inits have to be woken, because they sleep until the moment that they know.
+    /// Publishes the timer's expiry time, in nanoseconds of `CLOCK_BOOTTIME` (0: disarmed). Returns true if the time moved earlier.
+    /// The caller must then wake the inits, which sleep until the time that they last read.
     pub(crate) fn set(&self, boottime_ns: u64) -> bool {
         let Some(page) = self.page() else { return false };
-        // This guard alone writes it, so nothing changes between the two.
+        // The guard is the only writer, so the value cannot change between the load and the store.
         let before_ns = page.timer_ns().load(Ordering::Acquire);
         if before_ns == PASSED_NS {
             return false;
@@ -67,7 +67,7 @@ impl TimerPage {
         boottime_ns != 0 && (before_ns == 0 || boottime_ns < before_ns)
     }
 
-    /// Now, and for good: killing is irrevocable.
+    /// Marks the timer as expired. Later calls of [`Self::set`] have no effect, because killing is irrevocable (R4).
     pub(crate) fn pass(&self) {
         self.set(PASSED_NS);
     }
@@ -77,14 +77,14 @@ impl TimerPage {
     fn page(&self) -> Option<&Page> {
         if self.page.get().is_none() {
             let page = Page::map(self.file.as_fd(), ProtFlags::PROT_WRITE).ok()?;
-            // It was empty just now.
+            // Cannot fail: the cell is empty.
             let _set = self.page.set(page);
         }
         self.page.get()
     }
 }
 
-/// An init's side: it reads it.
+/// A read-only mapping of the page, in an init or its health check process.
 #[derive(Debug)]
 pub(crate) struct TimerView(Page);
 
@@ -93,7 +93,7 @@ impl TimerView {
         Page::map(file.as_fd(), ProtFlags::PROT_READ).map(Self)
     }
 
-    /// When the init kills what it holds, as `CLOCK_BOOTTIME` in nanoseconds; `None`: never, as long as it stays so.
+    /// When the init must kill its task, in nanoseconds of `CLOCK_BOOTTIME`. `None` while the timer is disarmed.
     pub(crate) fn init_kills_at_ns(&self) -> Option<u64> {
         match self.0.timer_ns().load(Ordering::Acquire) {
             0 => None,
@@ -109,23 +109,23 @@ impl Page {
     fn map(file: BorrowedFd<'_>, access: ProtFlags) -> nix::Result<Self> {
         let length = NonZeroUsize::new(PAGE_BYTES).ok_or(Errno::EINVAL)?;
         let access = access | ProtFlags::PROT_READ;
-        // SAFETY: a new mapping at a place of the kernel's choice; the file's size is sealed.
+        // SAFETY: this creates a new mapping at an address that the kernel chooses, and the file's size is sealed.
         let page = Self(unsafe { mmap(None, length, access, MapFlags::MAP_SHARED, file, 0)? });
-        // No process that is forked from here maps it, so none ever waits for another one at its file's lock.
-        // SAFETY: the mapping was made above and is this process's own.
+        // Forked children do not inherit the mapping, so they never contend for this file's lock.
+        // SAFETY: the mapping was created above and belongs to this value.
         unsafe { madvise(page.0, PAGE_BYTES, MmapAdvise::MADV_DONTFORK)? };
         Ok(page)
     }
 
     fn timer_ns(&self) -> &AtomicU64 {
-        // SAFETY: the page is mapped as long as this value lives, is aligned, and its processes use it as this only.
+        // SAFETY: the page is aligned and stays mapped while `self` lives. All processes access it only as an `AtomicU64`.
         unsafe { self.0.cast().as_ref() }
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
-        // SAFETY: mapped by `map`, and no reference to it can be left.
+        // SAFETY: `map` created the mapping, and no reference to it can outlive `self`.
         let unmapped = unsafe { munmap(self.0, PAGE_BYTES) };
         debug_assert_eq!(unmapped, Ok(()));
     }
@@ -178,7 +178,7 @@ mod tests {
         let restored: TimerPage = serde_json::from_str(&saved).expect("it can be restored");
         restored.set(7_000_000_000);
         assert_eq!(view.init_kills_at_ns(), Some(7_000_000_000 - INIT_KILLS_WITHIN_NS));
-        // Both own the descriptor of one number, which only a process that was replaced may do.
+        // Both values own the same descriptor, which is valid only across an exec. Avoid closing it twice.
         std::mem::forget(restored);
     }
 

@@ -1,4 +1,4 @@
-//! `muster guard --upgrade`: has the guard that runs go on as this program, and says what came of it.
+//! `muster guard --upgrade`: asks the running guard to re-execute itself as this binary, and reports the result.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,10 +11,10 @@ use crate::client::{Client, ClientError};
 use crate::protocol::{ClientRole, Refusal, Request};
 use crate::report::report;
 
-/// The guard gives the new program ten seconds to understand its state.
+/// Must exceed the ten seconds that the guard allows the new binary for `--check-handover`.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 
-/// Asks the guard with this run directory; 0 once it goes on as this program.
+/// Upgrades the guard that owns `run_dir`. Succeeds once it runs this binary or, if it is too old to reply, has been sent SIGHUP.
 pub(crate) fn run(run_dir: &Path) -> ExitCode {
     match ask(run_dir) {
         Ok(()) => ExitCode::SUCCESS,
@@ -28,7 +28,7 @@ pub(crate) fn run(run_dir: &Path) -> ExitCode {
 
 fn ask(run_dir: &Path) -> Result<(), ClientError> {
     let exe = std::env::current_exe().map_err(ClientError::Io)?.display().to_string();
-    // As an observer: the agent stays who it is.
+    // Connect as an observer, so that the agent's connection keeps its role.
     let (mut client, _) = Client::connect(&run_dir.join("guard.sock"), ClientRole::Observer)?;
     client.set_timeout(Some(ANSWER_TIME))?;
     match client.call(Request::Reload { exe }) {
@@ -37,7 +37,7 @@ fn ask(run_dir: &Path) -> Result<(), ClientError> {
     }
 }
 
-/// An older guard takes this order from its agent and by a signal only, and tells the outcome to its log.
+/// Sends SIGHUP. An older guard accepts an upgrade only from its agent or by this signal, and reports the result only in its log.
 fn signal(run_dir: &Path) -> std::io::Result<()> {
     let pid = std::fs::read_to_string(run_dir.join("guard.pid"))?;
     let pid = pid.trim().parse().map_err(|_| std::io::Error::from(std::io::ErrorKind::InvalidData))?;
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn an_older_guard_is_told_by_a_signal() {
-        // The child inherits this, so that the signal stays to be seen.
+        // The child inherits the mask, so the signal stays pending and can be observed.
         nix::sys::signal::SigSet::from(Signal::SIGHUP).thread_block().unwrap();
         let (run, guard) = (tempfile::tempdir().unwrap(), crate::fixture::idle(0));
         std::fs::write(run.path().join("guard.pid"), format!("{guard}\n")).unwrap();

@@ -31,7 +31,7 @@ impl Attempt {
         self.verdict.is_none() || !self.started.is_empty()
     }
 
-    /// Whether it is one of its tasks. The programs that write their files share the slot, but are not exclusive.
+    /// Whether the task belongs to this attempt. The helpers that write the tasks' files share the slot, but are not exclusive.
     fn has(&self, order: &StartTask) -> bool {
         order.binding == Binding::Exclusive && order.generation == self.generation && order.slot == self.slot
     }

@@ -1,4 +1,4 @@
-//! What operators ask of tasks that run.
+//! Operator requests for running tasks: signalling all their processes, and running a command inside them.
 
 use super::Guard;
 use super::spec::check_signal;
@@ -7,7 +7,7 @@ use crate::link::ToInit;
 use crate::protocol::{Call, Refusal, TaskCall};
 
 impl Guard {
-    /// Hands a call on to the task's init, which does it.
+    /// Forwards a call to the task's init, which executes it.
     pub(super) fn call(&mut self, call: TaskCall) -> Result<(), Refusal> {
         let TaskCall { slot, task, call } = call;
         let message = match call {

@@ -1,5 +1,5 @@
-//! A cgroup for each task where the unified hierarchy can be written: one more way to kill, on which nothing depends, and what
-//! holds all processes of a task to a limit.
+//! Creates a cgroup for each task, if the cgroup v2 hierarchy is writable. It enforces the task's resource limits and provides an
+//! additional way to kill it. The lease guarantee does not depend on cgroups.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -13,33 +13,33 @@ use super::leftovers;
 use crate::process::{errno_of, is_gone};
 use crate::protocol::Limits;
 
-/// The time over which processor time is counted, in microseconds: the kernel's own default.
+/// The period for `cpu.max`, in microseconds. This is the kernel's default.
 const CPU_PERIOD_US: u64 = 100_000;
 
-/// Where the guard makes its tasks' cgroups.
+/// The parent directory of the tasks' cgroups.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Cgroups {
     base: Option<PathBuf>,
     made: u64,
 }
 
-/// One task's.
+/// The cgroup of one task.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Cgroup {
     pub(crate) path: PathBuf,
 }
 
 impl Cgroups {
-    /// Finds the guard's own cgroup. If systemd delegated it, the guard moves into a leaf of it, because a
-    /// cgroup that has members can't give resources to its children; otherwise a directory of its own is made for them.
-    /// It is named after the data directory, so that a guard finds what its predecessor left.
+    /// Finds the guard's own cgroup. If systemd has delegated it, the guard moves into a leaf, because a cgroup with processes
+    /// cannot enable controllers for its children. Otherwise the tasks get a subdirectory that is named after the data directory,
+    /// so that the next guard finds any leftovers.
     pub(crate) fn find(data_dir: &Path, delegated: bool) -> Self {
         own_cgroup().map_or(Self { base: None, made: 0 }, |own| Self::below(own, data_dir, delegated))
     }
 
     pub(super) fn below(own: PathBuf, data_dir: &Path, delegated: bool) -> Self {
         let base = if delegated {
-            // Nothing runs in the cgroups of tasks yet.
+            // The tasks' cgroups are still empty, as `offer_controllers` requires.
             move_into_leaf(&own).map(|()| {
                 offer_controllers(&own);
                 own
@@ -50,10 +50,10 @@ impl Cgroups {
         Self { base, made: 0 }
     }
 
-    /// Who is in the cgroups of tasks, those of an earlier guard among them.
+    /// Returns the processes in all task cgroups, including those of an earlier guard.
     ///
     /// # Errors
-    /// When that can't be told, for want of descriptors or memory.
+    /// If the cgroups cannot be read, for example for lack of descriptors or memory.
     pub(crate) fn members(&self) -> io::Result<Vec<Pid>> {
         let mut members = Vec::new();
         for task in self.of_tasks()? {
@@ -61,7 +61,7 @@ impl Cgroups {
                 Ok(pids) => {
                     members.extend(pids.lines().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw));
                 }
-                // It was removed just now, or holds threads only, and the processes are in its parent.
+                // The cgroup has just been removed, or it is threaded and its parent lists the processes.
                 Err(error)
                     if matches!(errno_of(&error), Errno::ENOENT | Errno::ENODEV | Errno::EOPNOTSUPP) => {}
                 Err(error) => return Err(error),
@@ -80,22 +80,22 @@ impl Cgroups {
         entries.filter(|entry| entry.as_ref().map_or(true, is_task)).map(|entry| Ok(entry?.path())).collect()
     }
 
-    /// Makes the cgroup of a new task, with its name in that of the directory.
+    /// Creates the cgroup of a new task. The directory's name includes `name`.
     pub(crate) fn make(&mut self, name: &str) -> Option<Cgroup> {
         let base = self.base.as_deref()?;
-        // Made by the first task, and removed with the guard: most users of a guard never look for it.
+        // The parent is created for the first task and removed when the guard stops, so a guard without tasks creates nothing.
         if fs::create_dir(base).is_ok() {
             offer_controllers(base);
         }
         make(base)?;
         self.made += 1;
-        // The number tells it from one that the task before left.
+        // The number distinguishes it from a cgroup left by an earlier task with the same name.
         let path = base.join(format!("task-{name}.{}", self.made));
         make(&path)?;
         Some(Cgroup { path })
     }
 
-    /// Removes all directories of tasks that have ended, and their own. One that is not empty stays.
+    /// Removes all task cgroups and their parent. A cgroup that is not empty remains.
     pub(crate) fn remove(&self) {
         let Some(base) = &self.base else { return };
         for task in self.of_tasks().unwrap_or_default() {
@@ -106,13 +106,13 @@ impl Cgroups {
 }
 
 impl Cgroup {
-    /// Kills all members. Kernels before 5.14 can't; the namespace does it there.
+    /// Kills all members through `cgroup.kill`. Kernels before 5.14 lack that file, and rely on the PID namespace.
     pub(crate) fn kill(&self) {
         let file = OpenOptions::new().write(true).open(self.path.join("cgroup.kill"));
         let _unsupported = file.and_then(|mut file| file.write_all(b"1"));
     }
 
-    /// Holds its members to what the task may use together. The result says what is not enforced here.
+    /// Applies the task's memory and CPU limits. Returns a warning that lists those that could not be set.
     pub(crate) fn limit(&self, limits: &Limits) -> Option<String> {
         let cpu = limits.cpu_max_percent.map(|percent| {
             format!("{} {CPU_PERIOD_US}", u64::from(percent).saturating_mul(CPU_PERIOD_US / 100))
@@ -129,34 +129,34 @@ impl Cgroup {
     }
 
     fn set(&self, file: &str, value: &str) -> io::Result<()> {
-        // Opened without making it: where the controller is missing there is no such file.
+        // Do not create the file: its absence means that the controller is unavailable.
         OpenOptions::new().write(true).open(self.path.join(file))?.write_all(value.as_bytes())
     }
 
-    /// How many of its processes the kernel has killed for want of memory; 0 where that can't be told.
+    /// The number of its processes that the OOM killer has killed, or 0 if that is unknown.
     pub(crate) fn killed_for_memory(&self) -> u64 {
         let events = fs::read_to_string(self.path.join("memory.events")).unwrap_or_default();
         let count = events.lines().find_map(|line| line.strip_prefix("oom_kill "));
         count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// Removes it once it is empty.
+    /// Removes the cgroup if it is empty.
     pub(crate) fn remove(&self) {
         let _stays = fs::remove_dir(&self.path);
     }
 }
 
-/// A cgroup that has members itself can't give resources to its children.
+/// Moves the guard into a leaf, because a cgroup with processes cannot enable controllers for its children.
 fn move_into_leaf(own: &Path) -> Option<()> {
     let leaf = own.join("guard");
     make(&leaf)?;
     fs::write(leaf.join("cgroup.procs"), "0").ok()
 }
 
-/// Lets limits be set in the cgroups of tasks, as far as this host has the means. Only while nothing runs in them: the
-/// kernel moves all members for it, and the guard waits for that.
+/// Enables the memory and CPU controllers for the task cgroups, where available. Call it only while those are empty: the kernel
+/// migrates all their members, which would block the guard.
 fn offer_controllers(base: &Path) {
-    // One by one: where one is missing the other may be there.
+    // Enable them separately, because only one of them may be available.
     for controller in ["+memory", "+cpu"] {
         let _not_here = fs::write(base.join("cgroup.subtree_control"), controller);
     }
@@ -185,18 +185,18 @@ fn own_cgroup() -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    /// In a directory that stands for the cgroup that systemd has made for the guard.
+    /// A temporary directory stands in for the cgroup that systemd delegates to the guard.
     #[test]
     fn under_systemd_tasks_can_be_limited() {
         let own = tempfile::tempdir().unwrap();
         let cgroups = Cgroups::below(own.path().to_owned(), Path::new("/data"), true);
         assert_eq!(cgroups.base.as_deref(), Some(own.path()));
         assert_eq!(fs::read_to_string(own.path().join("guard/cgroup.procs")).unwrap(), "0");
-        // A file keeps what was written last.
+        // A regular file keeps only the last write.
         assert_eq!(fs::read_to_string(own.path().join("cgroup.subtree_control")).unwrap(), "+cpu");
     }
 
-    /// In a directory that stands for the kernel's.
+    /// A temporary directory stands in for the cgroup file system.
     #[test]
     fn what_a_host_can_not_enforce_is_told() {
         let base = tempfile::tempdir().unwrap();
@@ -242,7 +242,7 @@ mod tests {
         fs::remove_file(switch).unwrap();
         first.remove();
         assert!(!first.path.exists());
-        // The kernel's own files hold up no removal.
+        // In a real cgroup, the control files do not prevent `rmdir`.
         fs::remove_file(first.path.with_file_name("cgroup.subtree_control")).unwrap();
         cgroups.remove();
         assert_eq!(fs::read_dir(&own).unwrap().count(), 0);

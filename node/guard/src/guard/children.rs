@@ -17,11 +17,11 @@ use crate::protocol::{Event, ExitHow, LeasePhase, Refusal, Reply, TaskState};
 use crate::report::report;
 use crate::stray;
 
-/// How long an init may take to kill the rest of its task and to write out its log, in nanoseconds.
+/// How long an init may take to kill its task and flush the log after the grace period, in nanoseconds.
 const INIT_GRACE_NS: u64 = 2_000_000_000;
 
 impl Guard {
-    /// Reads what an init says.
+    /// Handles all queued messages from an init.
     pub(super) fn hear_init(&mut self, number: u64) {
         loop {
             let Some(task) = self.tasks.numbered(number) else { return };
@@ -33,15 +33,15 @@ impl Guard {
                     }
                 }
                 Err(Errno::EAGAIN) => return,
-                // An init that ended without having read everything: its own last words are still there.
+                // `ECONNRESET` means that the init exited with unread messages. The messages that it sent can still be read.
                 Err(Errno::EINTR | Errno::ECONNRESET) => {}
                 heard => {
                     if heard.is_err() && matches!(task.traces, Traces::Possible) {
-                        // Whether it was executed is lost.
+                        // An `Exec` message may have been lost, so assume that the command ran.
                         task.traces = Traces::Left;
                     }
                     task.wire = None;
-                    // Without a hello nothing of the user's ever ran; otherwise the pidfd tells the end.
+                    // Without a hello, no user code has run. After one, the pidfd reports the exit.
                     if task.pidfd.is_none() {
                         self.task_ended(number);
                     }
@@ -71,7 +71,7 @@ impl Guard {
                 if let Some(task) = self.tasks.numbered(number) {
                     task.pid = pid.map_or(0, nix::unistd::Pid::as_raw);
                     if task.order.spec.release_signal.is_some() {
-                        // One that can't be opened has ended just now.
+                        // If the pidfd cannot be opened, the command is taken to have exited.
                         task.holder = pid.and_then(|pid| kernel::pidfd_open(pid).ok()).map(Into::into);
                     }
                     if matches!(task.traces, Traces::Possible) {
@@ -97,7 +97,7 @@ impl Guard {
     }
 
     fn task_has_started(&mut self, number: u64) {
-        // Nobody asked for a cleaner.
+        // The start of a cleaner is not reported to clients.
         let Some(task) = self.tasks.numbered(number).filter(|task| task.cleans.is_none()) else { return };
         let pid = task.pid;
         if task.state == TaskState::Starting {
@@ -119,8 +119,8 @@ impl Guard {
         }
     }
 
-    /// An init killed its task at the deadline, just before the kernel's timer: that is irrevocable (R4), whatever was
-    /// heard from the voters meanwhile.
+    /// Handles an init that has killed its task at the deadline, just before the shim's timer. If the task was bound, the lease
+    /// ends even if acks have arrived since, because killing is irrevocable (R4).
     fn init_has_killed(&mut self, number: u64) {
         let bound = self.tasks.all.iter().any(|task| task.number == number && task.is_bound());
         if bound && let Some(session) = &mut self.session {
@@ -130,9 +130,9 @@ impl Guard {
         }
     }
 
-    /// Its init has ended, and with it the PID namespace.
+    /// Handles the exit of a task's init, and with it of the PID namespace. Starts the clean-up if one is needed.
     pub(super) fn task_ended(&mut self, number: u64) {
-        // Its last words first; this may find the wire closed, which changes nothing any more.
+        // Read the init's remaining messages first. Finding the socket closed is harmless here.
         if self.tasks.numbered(number).is_some_and(|task| task.wire.is_some()) {
             self.hear_init(number);
         }
@@ -142,10 +142,10 @@ impl Guard {
         if task.lets_go(now_ns) {
             return;
         }
-        // No namespace holds a cleaner: an init that was killed did not end the rest of it.
+        // A cleaner has no PID namespace, so its processes survive if its init was killed.
         let was_cut_off = task.cleans.is_some() && task.how.is_none() && task.refusal.is_none();
         if (self.isolation == Isolation::Nothing || was_cut_off) && !self.kill_strays() {
-            // Looked at again in a moment, not at once: its init has ended and would be heard without a pause.
+            // Poll the task instead (`Task::is_lost`). The descriptors of an exited init are always ready, so the loop would spin.
             if let Some(task) = self.tasks.numbered(number) {
                 (task.wire, task.pidfd) = (None, None);
             }
@@ -177,7 +177,7 @@ impl Guard {
         }
     }
 
-    /// Nothing of it runs any more, and what it left is taken away.
+    /// Marks a task as exited and notifies clients, once its processes have exited and any clean-up has succeeded.
     pub(super) fn task_is_over(&mut self, number: u64) {
         let Some(index) = self.tasks.all.iter().position(|task| task.number == number) else { return };
         let task = &mut self.tasks.all[index];
@@ -187,7 +187,7 @@ impl Guard {
         task.traces = Traces::None;
         let asked = task.started_for.take();
         let refusal = task.refusal.take();
-        // One that a guard before this one started is reported as little as all others of that guard.
+        // A task inherited from the previous guard is not listed after its clean-up, like that guard's other tasks.
         let is_inherited = task.order.spec.argv.is_empty();
         let (slot, generation) = (task.order.slot.clone(), task.order.generation);
         let (name, killed) = (task.order.task.clone(), task.killed.clone());
@@ -196,7 +196,7 @@ impl Guard {
         }
         let event = Event::TaskExited { slot, generation, task: name, how, at_boottime_ns, killed };
         if asked.is_some() || is_inherited {
-            // Otherwise it never ran, so there is nothing to report about it later.
+            // A start request that is still pending means that the command never ran, so there is no exit to report later.
             self.tasks.all.remove(index);
         }
         if asked.is_some() {
@@ -208,7 +208,7 @@ impl Guard {
         self.answer_revokes();
     }
 
-    /// Kills orders that are due, and answers those who wait.
+    /// Enforces the tasks' timeouts and removes dead shims. Then advances job attempts, clean-ups, a release and an upgrade.
     pub(super) fn tend_tasks(&mut self, now: HostInstant) {
         let (mut late, mut hanging) = (Vec::new(), Vec::new());
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
@@ -219,7 +219,7 @@ impl Guard {
                 } else {
                     task.kill_init_at_ns = Some(now.boottime_ns + INIT_GRACE_NS);
                 }
-                // The init writes out the log before it ends; if it can't be told, it is killed below.
+                // The init flushes the log before it exits. If the send fails, `kill_init_at_ns` still applies.
                 let _told_later = task.tell(&ToInit::Kill);
             }
             if task.kill_init_at_ns.is_some_and(|at| at <= now.boottime_ns) {
@@ -231,8 +231,8 @@ impl Guard {
                 }
             }
         }
-        // A file system that does not answer holds looks and clean-ups against any kill. Their inits wait for their ends, not
-        // the guard.
+        // Path probes and cleaners that are blocked on an unresponsive file system survive SIGKILL. Their inits wait for them to
+        // exit; the guard does not.
         for number in hanging {
             self.cleaner_hangs(number);
         }
@@ -274,13 +274,13 @@ impl Guard {
 
     pub(super) fn answer(&mut self, asked: Option<Asked>, outcome: Result<Reply, Refusal>) {
         let Some(asked) = asked else { return };
-        // A client that went away gets its answer by asking anew.
+        // A client that has disconnected must repeat its request.
         if let Some(client) = self.clients.iter_mut().find(|client| client.number == asked.client) {
             client.answer(asked.request, outcome);
         }
     }
 
-    /// Reaps. Inits are the shims' children; they come here only when their shim died before them.
+    /// Reaps exited children. An init is a child of its shim, and is reaped here only if the shim died first.
     pub(super) fn reap(&mut self) {
         while let Ok(Some((pid, how))) = kernel::ended_child() {
             self.reaped(pid, how == ExitHow::Code(0));
@@ -298,7 +298,7 @@ impl Guard {
         }
     }
 
-    /// A shim confirms that its timer is armed, or is gone.
+    /// Handles a shim's confirmation that its timer is set, or the closing of its socket.
     pub(super) fn hear_shim(&mut self, number: u64) {
         let Some(shim) = self.shims.all.iter_mut().find(|shim| shim.number == number) else { return };
         match link::receive(&shim.wire, false) {
@@ -309,7 +309,7 @@ impl Guard {
             Err(Errno::EAGAIN | Errno::EINTR) => {}
             Ok(None) | Err(_) => {
                 let asked = shim.confirm_to.take().map(|(client, request)| Asked { client, request });
-                // Its wire hung up, so it is as good as dead: make it so, and reap it.
+                // A shim without its socket is unusable, so kill and reap it.
                 shim.kill();
                 let pidfd = kernel::pidfd_open(shim.pid());
                 if let Ok(pidfd) = pidfd {
@@ -321,7 +321,7 @@ impl Guard {
         }
     }
 
-    /// Without namespaces: kills what lost its parent and so became the guard's child. True when none is left.
+    /// Kills orphans that were reparented to the guard, which happens without a PID namespace. Returns true if none is left.
     pub(super) fn kill_strays(&mut self) -> bool {
         let mut known: Vec<nix::unistd::Pid> =
             self.shims.all.iter().filter(|shim| !shim.dead).map(super::shims::Shim::pid).collect();

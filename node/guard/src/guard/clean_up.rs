@@ -1,13 +1,14 @@
-//! What a killed task has set in the kernel stays: an address, a mount, the role of a disk. Its service can name a command
-//! that takes this away; until it has, the task counts as alive.
+//! Runs clean-up commands. Kernel state that a task has set up, such as an address, a mount or a disk's role, survives the task's
+//! processes. A service can declare a command that removes it. The task counts as alive until that command succeeds, which delays
+//! `Fenced` (R4) and keeps its slot busy (R10). [`Traces`] tracks the progress:
 //!
 //! ```text
 //!   told to start ─▶ Possible ─exec─▶ Left ─all its processes gone─▶ Removing ─exit 0─▶ None
 //!                                                                    ▲      │
 //!                                                                    └ 1…30 s ┘
 //! ```
-//! The command runs under a shim and an init of its own, like a task: a guard that forked it could be kept from its
-//! heartbeats meanwhile (`docs/decisions/0022`). Such a task for a task is called a cleaner here.
+//! The command runs under a shim and its own init, like a task, because a fork in the guard could block it and delay heartbeats
+//! (`docs/decisions/0022`). This internal task is called a *cleaner*.
 
 use std::path::{Path, PathBuf};
 
@@ -23,54 +24,54 @@ use crate::launch::Isolation;
 use crate::protocol::{Binding, CleanUp, ExitHow, LogSpec, Refusal, StartTask, TaskSpec, TaskState};
 use crate::report::report;
 
-/// The pause after a first failure, in milliseconds; each further one doubles it.
+/// The retry delay after the first failure, in milliseconds. It doubles with each further failure.
 const PAUSE_MS_MIN: u64 = 1000;
-/// Whoever mended the cause waits no longer than this.
+/// The maximum retry delay, which bounds the wait after an operator has fixed the cause.
 const PAUSE_MS_MAX: u64 = 30_000;
-/// How much output of a cleaner is kept, in bytes: its last line is looked for in there.
+/// The amount of a cleaner's output that is kept, in bytes. Its last line is quoted in the failure message.
 const OUTPUT_BYTES: u64 = 64 * 1024;
-/// How much of a command or of a line of its output is shown, in characters.
+/// The maximum length of a command or output line in a message, in characters.
 const SHOWN_CHARS: usize = 200;
 
-/// What a task may have left in the kernel.
+/// Whether a task may have left kernel state that needs a clean-up.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Traces {
-    /// Nothing: its command was not executed, names nothing to clean up, or all is taken away.
+    /// No clean-up is needed: the command was not executed, there is no clean-up command, or it has succeeded.
     #[default]
     None,
-    /// It was told to start. Whether it did only this guard will know, so a successor has to clean up.
+    /// The init was told to start the command. After a crash, the next guard cannot know whether it did, and must clean up.
     Possible,
     /// Its command was executed.
     Left,
-    /// All its processes are gone.
+    /// All its processes have exited, and the clean-up is pending or running.
     Removing(Removal),
 }
 
-/// How far the clean-up got.
+/// The progress of a clean-up.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Removal {
-    /// The number of the cleaner that runs.
+    /// The task number of the running cleaner.
     cleaner: Option<u64>,
     failures: u32,
-    /// When it is tried again, by `CLOCK_BOOTTIME`.
+    /// The time of the next attempt, on `CLOCK_BOOTTIME`.
     again_at_ns: u64,
-    /// Why it failed last, in words.
+    /// The message of the latest failure.
     failure: Option<String>,
-    /// The guard was told to end, so this attempt is the last one.
+    /// The guard is stopping, so this attempt is the last one.
     is_last: bool,
-    /// The guard may end without it: the last attempt failed, or can't be ended.
+    /// The guard may exit without this clean-up: the last attempt failed, or its cleaner cannot be killed.
     given_up: bool,
 }
 
 impl Removal {
-    /// When its cleaner is due, by `CLOCK_BOOTTIME`; `None` while one runs, and after the last.
+    /// When the next attempt is due, on `CLOCK_BOOTTIME`. `None` while one is running, and after the guard has given up.
     fn due_ns(&self, guard_stops: bool) -> Option<u64> {
         let is_hurried = guard_stops && !self.is_last;
         let is_over = self.cleaner.is_some() || self.given_up;
         (!is_over).then_some(if is_hurried { 0 } else { self.again_at_ns })
     }
 
-    /// An attempt has failed: another one comes after a pause.
+    /// Records a failed attempt, and schedules the next one with exponential backoff.
     fn pause(&mut self, now_ns: u64) {
         self.cleaner = None;
         self.given_up = self.is_last;
@@ -80,16 +81,16 @@ impl Removal {
     }
 }
 
-/// A task whose traces a successor has to take away.
+/// An entry of the crash recovery file: a task that the next guard must clean up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unclean {
-    /// Of its command only the clean-up is left.
+    /// The start request, with its spec reduced to the clean-up command and the watchdog flag.
     order: StartTask,
     primary: bool,
 }
 
 impl Unclean {
-    /// What to write down about a task; `None` when it can leave nothing.
+    /// Returns the entry for a task, or `None` if it needs no clean-up.
     pub(crate) fn of(task: &Task) -> Option<Self> {
         if !task.is_alive() || matches!(task.traces, Traces::None) || !task.may_leave_traces() {
             return None;
@@ -100,7 +101,7 @@ impl Unclean {
         Some(Self { order, primary: task.primary })
     }
 
-    /// The task as the successor has it: nothing of it runs any more.
+    /// Converts the entry into a task of the next guard, with no processes and a pending clean-up.
     pub(crate) fn into_task(self, number: u64) -> Task {
         let mut task = Task::new(number, self.order, 0, None);
         task.state = TaskState::Stopping { pid: 0 };
@@ -111,28 +112,28 @@ impl Unclean {
 }
 
 impl Task {
-    /// Whether all its processes are gone, but not what they left.
+    /// Whether all its processes have exited but its clean-up has not succeeded yet.
     pub(crate) fn is_unclean(&self) -> bool {
         matches!(self.traces, Traces::Removing(_))
     }
 
-    /// Whether there can be anything to take away: one that was to hold something and never said that it does has tried in vain.
+    /// Whether it may have set up kernel state. A holder that never reported readiness did not acquire its resource.
     fn may_leave_traces(&self) -> bool {
         self.order.spec.release_signal.is_none() || self.is_ready || self.is_unclean()
     }
 
-    /// Whether the guard ends without having cleaned up after it.
+    /// Whether the guard may exit without completing this task's clean-up.
     pub(crate) fn is_given_up(&self) -> bool {
         matches!(&self.traces, Traces::Removing(removal) if removal.given_up)
     }
 
-    /// Why its clean-up failed last.
+    /// The latest failure of its clean-up command.
     pub(crate) fn clean_up_failure(&self) -> Option<&String> {
         if let Traces::Removing(removal) = &self.traces { removal.failure.as_ref() } else { None }
     }
 
-    /// Of a slot the task that was started last is cleaned up first, as it is stopped first: it may use what the others
-    /// have set up.
+    /// Whether the clean-up of `other` must wait for this task. A slot's tasks are stopped and cleaned up in reverse start order,
+    /// because a later task may use resources that an earlier one set up.
     fn goes_before(&self, other: &Self) -> bool {
         let is_later = self.order.slot == other.order.slot && self.number > other.number;
         let is_ending = matches!(self.state, TaskState::Stopping { .. });
@@ -141,7 +142,7 @@ impl Task {
 }
 
 impl Guard {
-    /// All processes of a task are gone. False when it left nothing that has to be taken away.
+    /// Starts the clean-up of a task whose processes have all exited. Returns false if none is needed.
     pub(super) fn begin_removal(&mut self, number: u64) -> bool {
         match self.tasks.numbered(number) {
             Some(task) if matches!(task.traces, Traces::Left) && task.may_leave_traces() => {
@@ -163,7 +164,7 @@ impl Guard {
         }
     }
 
-    /// When the next cleaner is due, by `CLOCK_BOOTTIME`, and the task that it is for.
+    /// Returns the time of the next clean-up attempt, on `CLOCK_BOOTTIME`, and the number of its task.
     pub(super) fn next_removal(&self) -> Option<(u64, u64)> {
         let due = |task: &Task| {
             let Traces::Removing(removal) = &task.traces else { return None };
@@ -184,7 +185,7 @@ impl Guard {
         let spec = TaskSpec { argv, env, log: Some(log), ..TaskSpec::default() };
         let order =
             StartTask { binding: Binding::Free, stop_on_quorum_loss: false, spec, ..task.order.clone() };
-        // What the attempt before has said, or one of another guard's.
+        // Remove any output of the previous attempt or of an earlier guard.
         let _absent = std::fs::remove_file(&output);
         match self.spawn(order, Isolation::Nothing) {
             Ok(mut cleaner) => {
@@ -202,16 +203,16 @@ impl Guard {
         }
     }
 
-    /// In the run directory, which is in memory: the guard waits for no disk to read it.
+    /// The path of a cleaner's output. It is in the run directory, a tmpfs, so reading it never blocks the guard on a disk.
     fn output_of_cleaner(&self, number: u64) -> PathBuf {
         self.options.run_dir.join(format!("clean-up-{number}.log"))
     }
 
-    /// A cleaner was killed and is still there. There is no other attempt before its end, which nobody can bring about.
+    /// Handles a cleaner that has not exited after SIGKILL. Its exit cannot be forced, and no new attempt starts before it.
     pub(super) fn cleaner_hangs(&mut self, number: u64) {
         let Some(cleaner) = self.tasks.numbered(number) else { return };
         if let Some(cgroup) = &cleaner.cgroup {
-            // In the case that its init was stopped.
+            // The init may be stopped, and so unable to kill the command.
             cgroup.kill();
         }
         let Some(number) = cleaner.cleans else { return };
@@ -221,7 +222,7 @@ impl Guard {
         }
     }
 
-    /// All processes of a cleaner are gone.
+    /// Handles the result of a cleaner or path probe whose processes have all exited.
     pub(super) fn cleaner_ended(&mut self, number: u64) {
         let Some(index) = self.tasks.cleaners.iter().position(|cleaner| cleaner.number == number) else {
             return;
@@ -241,7 +242,7 @@ impl Guard {
         let clean_up = self.tasks.numbered(number).and_then(|task| task.order.spec.clean_up.as_ref());
         let timeout_ms = clean_up.map_or(0, |clean_up| clean_up.timeout_ms);
         if clean_up.is_some_and(|clean_up| clean_up.argv != cleaner.order.spec.argv) {
-            // Another command took its place meanwhile: whatever it came to, that one has to succeed.
+            // The command was replaced during this attempt. Ignore the result, because the new command must succeed.
             return self.try_removal_now(number);
         }
         let Some(reason) = failure_of(&cleaner, timeout_ms) else { return self.removal_succeeded(number) };
@@ -249,7 +250,8 @@ impl Guard {
         self.removal_failed(number, &format!("{reason}{}", said.unwrap_or_default()));
     }
 
-    /// A command that can't succeed would hold the slot for ever; see [`Request::MendCleanUp`](crate::protocol::Request).
+    /// Replaces a failing clean-up command, which could otherwise block the slot forever. See
+    /// [`Request::MendCleanUp`](crate::protocol::Request).
     pub(super) fn mend_clean_up(
         &mut self,
         slot: &SlotId,
@@ -318,7 +320,7 @@ impl Guard {
     }
 }
 
-/// Who keeps a file system mounted that a command names: `umount` itself only says that it is busy.
+/// Describes a running task that keeps a path named in `command` mounted. `umount` itself reports only that the target is busy.
 fn user_of_mount(tasks: &[Task], command: &str) -> Option<String> {
     let ends_word = |c: char| c.is_whitespace() || "'\";&|()".contains(c);
     let words: Vec<&str> = command.split(ends_word).map(|word| word.trim_end_matches('/')).collect();
@@ -330,12 +332,12 @@ fn user_of_mount(tasks: &[Task], command: &str) -> Option<String> {
     })
 }
 
-/// Why a cleaner that has ended has not cleaned up; `None` when it has.
+/// Returns the reason why an exited cleaner failed, or `None` if it succeeded.
 fn failure_of(cleaner: &Task, timeout_ms: u64) -> Option<String> {
     match (&cleaner.refusal, cleaner.how) {
         (Some(refusal), _) => Some(refusal.to_string()),
         (None, Some(ExitHow::Code(0))) => None,
-        // The moment to kill it is forgotten once it has come.
+        // `kill_at_ns` is cleared when the timeout expires.
         (None, _) if cleaner.kill_at_ns.is_none() => {
             Some(format!("it did not exit within {timeout_ms} ms and was killed"))
         }
@@ -351,7 +353,7 @@ fn last_line(path: &Path) -> Option<String> {
     output.lines().map(str::trim).rfind(|line| !line.is_empty()).map(shown)
 }
 
-/// As much of a text as goes into a message, without what would break its line.
+/// Truncates a text for use in a message, and replaces control characters with spaces.
 fn shown(text: &str) -> String {
     let mut shown: String =
         text.chars().take(SHOWN_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();

@@ -1,4 +1,4 @@
-//! Connections of the agent and of those who only look.
+//! The guard's side of the connections from the agent and from observers.
 
 use std::os::unix::net::UnixStream;
 
@@ -9,11 +9,11 @@ use crate::handle::Handle;
 use crate::protocol::codec::{FrameDecoder, encode_frame};
 use crate::protocol::{ClientRole, GuardFrame, Outcome, Refusal, Reply, RequestFrame};
 
-/// The most connections at once.
+/// The maximum number of concurrent connections.
 pub(crate) const CLIENTS_MAX: usize = 32;
-/// A client that lets more than this wait for it is dropped: it may come back and ask anew.
+/// A client with more unsent output than this is disconnected. It can reconnect and repeat its requests.
 const UNSENT_BYTES_MAX: usize = 4 << 20;
-/// How much is read from one client in one turn.
+/// The maximum number of bytes read from one client in one iteration of the loop.
 const READ_BYTES: usize = 64 * 1024;
 
 /// One connection.
@@ -21,7 +21,7 @@ const READ_BYTES: usize = 64 * 1024;
 pub(crate) struct Client {
     pub(crate) number: u64,
     pub(crate) stream: Handle,
-    /// `None` until it said hello.
+    /// `None` until the client has sent `Hello`.
     pub(crate) role: Option<ClientRole>,
     pub(crate) wants_events: bool,
     decoder: FrameDecoder,
@@ -29,7 +29,7 @@ pub(crate) struct Client {
     pub(crate) gone: bool,
 }
 
-/// A request as it came: one that can't be read keeps its number, so that it can be refused.
+/// A received request. One that cannot be parsed keeps its ID, so that it can be refused.
 pub(crate) struct Incoming {
     pub(crate) id: u64,
     pub(crate) request: Result<crate::protocol::Request, Refusal>,
@@ -57,17 +57,17 @@ impl Client {
         self.came_as_agent() && !self.gone
     }
 
-    /// Whether it is the agent, or was until just now.
+    /// Whether it has the agent role, even if it has just disconnected.
     pub(crate) fn came_as_agent(&self) -> bool {
         self.role == Some(ClientRole::Agent)
     }
 
-    /// Whether it waits until it can be written to.
+    /// Whether output is waiting for the socket to become writable.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Reads what is there and returns whole requests.
+    /// Reads the available input and returns the complete requests.
     pub(crate) fn read(&mut self) -> Vec<Incoming> {
         let mut bytes = [0; 4096];
         for _ in 0..READ_BYTES / bytes.len() {
@@ -119,7 +119,7 @@ impl Client {
         self.send(&GuardFrame::Reply { id, outcome });
     }
 
-    /// Sends a frame, or what fits of it now.
+    /// Queues a frame and writes as much as possible without blocking.
     pub(crate) fn send(&mut self, frame: &GuardFrame) {
         match encode_frame(frame) {
             Ok(bytes) if self.unsent.len() + bytes.len() <= UNSENT_BYTES_MAX => {
@@ -130,7 +130,7 @@ impl Client {
         }
     }
 
-    /// Writes what is waiting.
+    /// Writes queued output until the socket would block.
     pub(crate) fn flush(&mut self) {
         while !self.unsent.is_empty() && !self.gone {
             match nix::unistd::write(&self.stream, &self.unsent) {

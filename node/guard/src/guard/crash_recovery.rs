@@ -31,19 +31,20 @@ use crate::retry::until_known;
 const FILE: &str = "guard.succession";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The note.
+/// The contents of the crash recovery file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Note {
-    /// The kernel's boot id: after a reboot the note means nothing.
+    /// The kernel's boot ID. The file is ignored after a reboot.
     pub(crate) kernel_boot: String,
     /// Shims and inits.
     pub(crate) processes: Vec<Process>,
-    /// The session's end, and the one that this guard itself took over from its predecessor.
+    /// The `Fenced` messages of this guard's session, and of any sessions inherited from previous guards.
     pub(crate) fenced: Vec<SealedFenced>,
-    /// What the tasks may have left in the kernel.
+    /// The tasks that may have left kernel state and need a clean-up.
     #[serde(default)]
     pub(crate) unclean: Vec<Unclean>,
-    /// The same as `fenced` while something is unclean. An older guard, which would not clean up, does not find it here.
+    /// Replaces `fenced` while `unclean` is not empty. An older guard, which would skip the clean-up, ignores this field and so
+    /// does not send the messages.
     #[serde(default)]
     pub(crate) fenced_once_clean: Vec<SealedFenced>,
     /// The watchdog whose timer may be running.
@@ -51,7 +52,7 @@ pub(crate) struct Note {
     pub(crate) watchdog: Option<WatchdogConfig>,
 }
 
-/// As much of a note as says whether the rest means anything.
+/// The part of the file that is parsed first, to decide whether the rest applies.
 #[derive(Deserialize)]
 struct Boot {
     kernel_boot: String,
@@ -66,7 +67,7 @@ pub(crate) struct SealedFenced {
     pub(crate) voters: Vec<SocketAddr>,
 }
 
-/// The end of the predecessor's session, and where the note is.
+/// Writes the crash recovery file, and sends the `Fenced` messages of previous guards.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CrashRecovery {
     path: PathBuf,
@@ -77,11 +78,11 @@ pub(crate) struct CrashRecovery {
 }
 
 impl CrashRecovery {
-    /// Reads the predecessor's note and waits until all of its processes are gone, killing those that are not. Also returns
-    /// the kernel resources that they may have left, and the predecessor's watchdog.
+    /// Reads the previous guard's file, kills the processes that it lists, and waits until they have exited. Also returns the tasks
+    /// that need a clean-up, and the previous guard's watchdog.
     pub(crate) fn enter(run_dir: &Path) -> (Self, Vec<Unclean>, Option<WatchdogConfig>) {
         let path = run_dir.join(FILE);
-        // Whoever knows that nothing is left may remove a note that can't be understood.
+        // The message includes the path, so that an operator who has verified that nothing is left can remove an unreadable file.
         let what = format!("the previous guard's processes from {}", path.display());
         let note = until_known(&what, || read(&path));
         for process in &note.processes {
@@ -103,8 +104,7 @@ impl CrashRecovery {
     /// Writes the note if it changed.
     ///
     /// # Errors
-    /// The old note stands. It names everything that was started until then, so it is still true if nothing else is
-    /// started.
+    /// If the file cannot be written. The previous file lists everything started so far, so it stays valid if nothing else is started.
     pub(crate) fn write(
         &mut self,
         processes: Vec<Process>,
@@ -124,7 +124,7 @@ impl CrashRecovery {
         Ok(())
     }
 
-    /// The agent opened a new session: the old one is closed.
+    /// Stops sending the inherited `Fenced` messages. A new session implies that the previous one is closed (R11).
     pub(crate) fn settle(&mut self) {
         self.inherited.clear();
     }
@@ -147,7 +147,7 @@ impl CrashRecovery {
         self.next_send_ns = now.boottime_ns + u64::from(period_ms) * 1_000_000;
     }
 
-    /// Takes a datagram that may be a voter's answer.
+    /// Stops sending an inherited `Fenced` if the datagram is a voter's `Closed` response for that session.
     pub(crate) fn receive(&mut self, bytes: &[u8]) {
         if let Some(closed) = datagram::read_closed_unverified(bytes) {
             self.inherited.retain(|fenced| fenced.tenure != closed);
@@ -156,17 +156,17 @@ impl CrashRecovery {
 }
 
 impl Guard {
-    /// Writes down what a successor must know if this guard crashes from now on.
+    /// Updates the crash recovery file from the current state.
     ///
     /// # Errors
-    /// The old note stands: nothing that it does not name may be started.
+    /// If the file cannot be written. The previous file remains, and nothing that it does not list may be started.
     pub(super) fn note_for_successor(&mut self) -> io::Result<()> {
         let now = clock::now();
         let shims = self.shims.all.iter().filter_map(|shim| shim.process);
         let inits = self.tasks.with_cleaners().filter(|task| task.is_alive()).filter_map(|task| task.init);
         let processes = shims.chain(inits).collect();
         let unclean = self.tasks.all.iter().filter_map(Unclean::of).collect();
-        // Without namespaces a successor can't prove that nothing is left.
+        // Without namespaces, the next guard cannot prove that all processes have exited, so it must not send `Fenced`.
         let provable = self.isolation != Isolation::Nothing;
         let session = self.session.as_mut().filter(|_| provable).and_then(|session| {
             (session.phase(now) != LeasePhase::Ended).then(|| SealedFenced {
@@ -179,7 +179,7 @@ impl Guard {
         self.crash_recovery.write(processes, unclean, session, self.watchdog.config().cloned())
     }
 
-    /// The same while nothing is being started: then the old note will do.
+    /// Like [`Self::note_for_successor`], but only logs a failure. For callers that start nothing, so the previous file stays valid.
     pub(super) fn renew_note(&mut self) {
         if let Err(error) = self.note_for_successor() {
             report!("cannot write the crash recovery file; no task can start until it is written: {error}");
@@ -200,13 +200,13 @@ fn kernel_boot() -> io::Result<String> {
     fs::read_to_string(BOOT_ID).map(|id| id.trim().to_owned())
 }
 
-/// What the note says that matters now: nothing after a reboot, or where there is none.
+/// Reads the file. Returns an empty note if the file is missing or dates from an earlier kernel boot.
 fn read(path: &Path) -> io::Result<Note> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Note::default()),
         bytes => bytes?,
     };
-    // So a power cut leaves a file that was new, where the run directory is on a disk.
+    // If the run directory is on a disk, a power cut can leave a new file empty or filled with zeros.
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(Note::default());
     }
@@ -219,7 +219,7 @@ fn write_whole(path: &Path, note: &Note) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
     let written = file.write_all(&serde_json::to_vec(note)?).and_then(|()| fs::rename(&new, path));
     if written.is_err() {
-        // It takes room where there is none.
+        // Remove the partial file, because the file system may be full.
         let _stays = fs::remove_file(&new);
     }
     written

@@ -1,4 +1,4 @@
-//! Ends: of the lease, of a session that is released, and of the guard itself.
+//! Stops tasks when the lease expires, when the controller requests a release, and when the guard shuts down.
 
 use muster_core::id::SlotId;
 use muster_core::time::HostInstant;
@@ -12,20 +12,21 @@ use crate::notify::WatchdogPing;
 use crate::protocol::{LeasePhase, Refusal, Reply};
 use crate::report::report;
 
-/// How long a guard that ends goes on to tell the voters, in nanoseconds; its note stays for a successor.
+/// How long a stopping guard keeps sending `Fenced`, in nanoseconds. If no voter responds, the message stays in the crash recovery
+/// file for the next guard.
 const FENCED_FOR_NS: u64 = 3_000_000_000;
 
-/// The guard's own orderly end.
+/// The state of a graceful shutdown of the guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Stopping {
-    /// Replaces the tasks' own grace.
+    /// Overrides the tasks' own grace periods.
     grace_ms: Option<u64>,
     asked: Option<Asked>,
-    /// Set once nothing runs any more.
+    /// When to stop waiting for a response to `Fenced`. Set once all tasks have stopped.
     give_up_at_ns: Option<u64>,
 }
 
-/// Without namespaces a process can outlive its init and its shim; `kill_strays` says whether none has.
+/// Without namespaces, a process can outlive its init and its shim. `kill_strays` kills such processes and returns whether none is left.
 fn nothing_runs(
     shims_are_gone: bool,
     tasks_are_gone: bool,
@@ -36,7 +37,8 @@ fn nothing_runs(
 }
 
 impl Guard {
-    /// The lease has ended: kill everything that hangs on it, and tell the lease once nothing is left (R4).
+    /// Kills all tasks that depend on the lease, and the bound shims (R4). Runs in every iteration of the loop during the killing
+    /// phase. Once everything bound has exited and been cleaned up, it advances the lease to the phase that sends `Fenced`.
     pub(super) fn kill_bound(&mut self, now: HostInstant) {
         for task in self.tasks.all.iter_mut().filter(|task| task.is_alive() && task.ends_with_lease()) {
             task.kill(now.boottime_ns);
@@ -56,8 +58,7 @@ impl Guard {
         }
     }
 
-    /// Whether nothing that was bound to the lease runs, every shim and init being gone, each with its namespace, and
-    /// all of it is cleaned up.
+    /// Whether all bound shims and inits have exited, each with its PID namespace, and all bound tasks have been cleaned up.
     fn nothing_bound_is_left(&mut self) -> bool {
         let shims_are_gone = self.shims.bound_are_gone();
         let runs = |task: &Task| task.is_alive() && task.is_bound() && !task.is_unclean();
@@ -71,7 +72,7 @@ impl Guard {
         nothing_runs && !self.awaits_clean_up
     }
 
-    /// Ends the session: everything exclusive is killed.
+    /// Gives up the lease, which kills all tasks that depend on it.
     pub(super) fn end_session(&mut self) {
         let now = clock::now();
         if let Some(session) = &mut self.session {
@@ -80,9 +81,10 @@ impl Guard {
         self.keep_lease(now);
     }
 
-    /// The controller asked for a release: while no agent is there to do it, the guard stops what is exclusive.
+    /// Handles a release that the controller has requested. If no agent is connected to do so, the guard stops the bound tasks
+    /// gracefully and ends the session.
     pub(super) fn tend_release(&mut self, now: HostInstant) {
-        // One that went just now counts until it is forgotten, and with it what was asked while it was here.
+        // An agent that has just disconnected counts as present until `forget_gone_clients` has cleared any stale release request.
         let agent_present = self.clients.iter().any(super::Client::came_as_agent);
         let releasing = self
             .session
@@ -91,13 +93,13 @@ impl Guard {
         if agent_present || !releasing {
             return;
         }
-        // What can't be cleaned up must not hold up all others: the session then ends without Fenced.
+        // A failing clean-up must not block the release of the other slots. The session then ends without `Fenced`.
         if self.stop_in_order(now, None, |task| task.is_bound() && task.clean_up_failure().is_none()) {
             self.end_session();
         }
     }
 
-    /// Tells the guard to end.
+    /// Starts a graceful shutdown of the guard.
     pub(super) fn begin_to_stop(&mut self, grace_ms: Option<u64>, asked: Option<Asked>) {
         if self.stopping.is_none() {
             report!("stopping all tasks, then this guard");
@@ -107,7 +109,7 @@ impl Guard {
         }
     }
 
-    /// True when the guard has nothing more to do.
+    /// Advances a shutdown. Returns true when the guard may exit.
     pub(super) fn tend_stopping(&mut self, now: HostInstant) -> bool {
         let Some(grace_ms) = self.stopping.as_ref().map(|stopping| stopping.grace_ms) else { return false };
         if !self.stop_in_order(now, grace_ms, |_| true) {
@@ -115,7 +117,7 @@ impl Guard {
             return false;
         }
         self.end_session();
-        // Those that are left were given up. Their clean-up stands in the note for a successor, with the session's end.
+        // The clean-up of any remaining task was given up. The crash recovery file passes it to the next guard, with the `Fenced` message.
         let unclean = self.tasks.all.iter().find(|task| task.is_alive() && task.is_bound());
         let unclean = unclean.map(|task| task.order.generation);
         let is_told = self.session.as_mut().is_none_or(|session| session.phase(now) == LeasePhase::Ended);
@@ -140,8 +142,8 @@ impl Guard {
         true
     }
 
-    /// Stops the tasks that `which` names, of each slot the last started first. True when none is left but those that
-    /// can't be cleaned up.
+    /// Gracefully stops the tasks that `which` selects, in reverse start order within each slot. Returns true when none is left,
+    /// except those whose clean-up was given up.
     fn stop_in_order(&mut self, now: HostInstant, grace_ms: Option<u64>, which: fn(&Task) -> bool) -> bool {
         let alive = |task: &&Task| task.is_alive() && !task.is_given_up() && which(task);
         let slots: Vec<(SlotId, u64)> =

@@ -1,5 +1,5 @@
-//! Upgrading the guard in place: it executes a new binary over itself. The process, its children, sockets and
-//! the shims' timers stay; everything that it knows travels in an anonymous file in memory.
+//! In-place upgrade: the guard replaces its binary with `execve`. Its PID, children and sockets, and the shims' timers, are
+//! preserved. Its state is passed to the new binary as JSON in a memfd.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -25,25 +25,27 @@ use crate::process::Process;
 use crate::protocol::{Refusal, Reply};
 use crate::report::report;
 
-/// The forms of the saved state that this binary knows; one that doesn't know the form fails `--check-handover`, and
-/// nothing happens. Form 2: inits look at pages with deadlines, which a guard of form 1 would leave as they are, so
-/// that they killed under a valid lease. Form 3: tasks have to be cleaned up after, which a guard of form 2 would not do.
-/// Form 4: the session has an epoch (R15), whose limit a guard of form 3 would not enforce, or a watchdog is armed (R22).
-/// Form 5: there is a record of a job's attempt, without which its tasks could run twice (R23).
+/// The versions (*forms*) of the handover state that this binary supports. A binary that does not support the current form fails
+/// `--check-handover`, and the upgrade is refused.
+///
+/// - Form 2: inits read timer pages. A form 1 guard would not update them, so the inits would kill under a valid lease.
+/// - Form 3: tasks have clean-up commands, which a form 2 guard would not run.
+/// - Form 4: the session has an epoch (R15), whose limit a form 3 guard would not enforce, or a watchdog is armed (R22).
+/// - Form 5: there is a record of a job's attempt, without which its tasks could run twice (R23).
 const FORMS: std::ops::RangeInclusive<u32> = 1..=5;
-/// How long the new binary may take to say that it understands the state, in nanoseconds.
+/// The timeout for the new binary's `--check-handover`, in nanoseconds.
 const TRY_NS: u64 = 10_000_000_000;
-/// Where a tried binary finds the state.
+/// The descriptor in which `--check-handover` receives the state.
 const TRIED_FD: i32 = 3;
 
-/// An upgrade under way: the new binary is being tried.
+/// An upgrade in progress, during which the new binary runs `--check-handover`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Reload {
     exe: PathBuf,
     asked: Option<Asked>,
     pid: i32,
     pub(crate) give_up_at_ns: u64,
-    /// The form of the state with which the binary is tried.
+    /// The form of the state that is being checked.
     #[serde(default)]
     form: u32,
 }
@@ -70,7 +72,7 @@ struct Restored {
     guard: Guard,
 }
 
-/// Why a saved state is of no use.
+/// The reason why a handover state cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandoverError {
     #[error("cannot read the state")]
@@ -81,7 +83,7 @@ pub(crate) enum HandoverError {
     Form(u32),
 }
 
-/// Reads the state of a guard of another binary. The descriptors in it are taken over by their numbers.
+/// Parses the handover state of another binary, and takes ownership of the descriptors whose numbers it contains.
 pub(crate) fn restore(state: OwnedFd) -> Result<Guard, HandoverError> {
     let mut bytes = Vec::new();
     File::from(state).read_to_end(&mut bytes).map_err(HandoverError::Io)?;
@@ -94,7 +96,7 @@ pub(crate) fn restore(state: OwnedFd) -> Result<Guard, HandoverError> {
 }
 
 impl Guard {
-    /// Tries the new binary in a process of its own; the upgrade follows when that went well.
+    /// Runs the new binary with `--check-handover` in a child process. [`Self::handover_tried`] upgrades the guard if that succeeds.
     pub(super) fn begin_reload(&mut self, exe: PathBuf, asked: Option<Asked>) -> Result<(), Refusal> {
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
@@ -137,14 +139,15 @@ impl Guard {
         }
     }
 
-    /// A child was reaped: perhaps the tried binary.
+    /// Called for each reaped child. If it was the `--check-handover` process, performs or refuses the upgrade.
     pub(super) fn handover_tried(&mut self, pid: Pid, well: bool) {
         let Some(reload) = self.reload.take_if(|reload| reload.pid() == pid) else { return };
         if !well {
             return self.no_upgrade(reload, "it cannot read this guard's state");
         }
         if self.form() > reload.form {
-            // The state has changed during the trial. A binary that failed to read it after the exec would end all tasks.
+            // The state now needs a newer form, so check again. A binary that failed to read it after the exec would exit and kill
+            // all tasks.
             if let Err(refusal) = self.begin_reload(reload.exe, reload.asked) {
                 self.answer(reload.asked, Err(refusal));
             }
@@ -168,10 +171,10 @@ impl Guard {
         self.answer(reload.asked, Err(cannot(&reload.exe, reason)));
     }
 
-    /// Returns only when it failed; the guard then goes on as before.
+    /// Executes the new binary. Returns only on failure, after which the guard continues unchanged.
     fn execute_over_itself(&mut self, exe: &Path) -> std::io::Error {
         self.signals = None;
-        // What the kernel keeps of it knows the old file of signals, and must not go along.
+        // The epoll set refers to the old signalfd, and must not be inherited by the new binary.
         self.watch = Watch::default();
         let executed = (|| {
             let state = self.save()?;
@@ -212,7 +215,7 @@ impl Guard {
         Ok(file.into())
     }
 
-    /// The first thing that the new guard does.
+    /// Completes the upgrade in the new binary, before the event loop starts.
     pub(crate) fn resumed(&mut self) {
         kernel::close_from(3, true);
         for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead && shim.process.is_none()) {
@@ -238,14 +241,14 @@ fn arguments(exe: &Path, role: &str, state: i32) -> std::io::Result<Vec<CString>
     Ok(vec![exe, c"guard".to_owned(), CString::new(role)?, CString::new(state.to_string())?])
 }
 
-/// Everything that is open goes along.
+/// Clears close-on-exec on all open descriptors, so that the new binary inherits them.
 fn keep_all_open() -> std::io::Result<()> {
     let numbers: Vec<i32> = std::fs::read_dir("/proc/self/fd")?
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .filter(|number| *number > 2)
         .collect();
     for number in numbers {
-        // The directory itself was among them and is closed by now.
+        // The list includes the descriptor of the directory itself, which is closed by now.
         kernel::keep_open_at_exec(number);
     }
     Ok(())
@@ -265,7 +268,7 @@ mod tests {
         serde_json::from_reader::<_, Form>(saved).unwrap().form
     }
 
-    /// So long an older binary can still take over.
+    /// This lets an older binary take over whenever it can.
     #[test]
     fn a_state_has_the_oldest_form_that_says_all() {
         let (_directory, mut guard) = tests::guard();

@@ -1,7 +1,7 @@
-//! What a killed guard left running where no PID namespace ended it (enforcement `user`, and commands that clean up).
+//! Kills the processes that survived a previous guard because they had no PID namespace (enforcement `user`, and clean-up commands).
 //!
-//! A process that went to the background lost the guard as its ancestor when that was killed. It is found by its cgroup,
-//! and by a mark that everything started by a guard has in its environment.
+//! Such a process is not a descendant of the new guard. It is found by its cgroup, or by a marker variable that the guard adds to
+//! the environment of everything that it starts.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -17,21 +17,21 @@ use crate::report::report;
 use crate::retry::until_known;
 use crate::stray::{self, CLEAN_ROUNDS};
 
-/// The variable that is the mark. Its value is [`name_of`] the guard's data directory.
+/// The marker variable. Its value is [`name_of`] the guard's data directory.
 pub(crate) const MARK: &str = "MUSTER_GUARD";
 
-/// The same for a look at the host's paths ([`super::look`]), which is of no task: one that waits for a file system that does
-/// not answer can't be killed, and a guard does not wait for it.
+/// The marker variable of path probes ([`super::probe_paths`]). A probe that is blocked on an unresponsive file system cannot be
+/// killed, and belongs to no task, so the next guard does not wait for it.
 pub(crate) const LOOK_MARK: &str = "MUSTER_GUARD_LOOK";
 
-/// What tells apart the guards of a host: two never share a data directory.
+/// Returns an ID that distinguishes the guards of one host, which never share a data directory.
 pub(crate) fn name_of(data_dir: &Path) -> String {
-    // Without a working directory it is absolute already, or could not be used either.
+    // This fails only for a relative path without a working directory, which would be unusable anyway.
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     blake3::hash(data_dir.as_os_str().as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// Ends all that is left of the guards before this one, and returns when it has ended, however long that takes.
+/// Kills all processes left by previous guards, and waits without a time limit until they have exited.
 pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
     let mark = format!("{MARK}={}", name_of(data_dir));
     let mut clean = 0;
@@ -39,7 +39,7 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
         let what = "whether processes of the previous guard are still running";
         let left = until_known(what, || find(mark.as_bytes(), cgroups));
         clean = if left.is_empty() { clean + 1 } else { 0 };
-        // All at once first: while one is waited for, another could go on.
+        // Signal all of them first, so that none keeps running while the guard waits for another.
         for process in &left {
             let _ended = kill(process.pid(), Signal::SIGKILL);
         }
@@ -51,10 +51,10 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
     kill_path_probes(data_dir);
 }
 
-/// Whatever bears the mark of a task as well, or is in the cgroup of one, has ended by now.
+/// Kills leftover path probes without waiting. Any process that also had a task's marker or cgroup has already exited.
 fn kill_path_probes(data_dir: &Path) {
     let mark = format!("{LOOK_MARK}={}", name_of(data_dir));
-    // One that can't be seen now ends by itself as soon as its file system answers.
+    // A probe that is missed here exits by itself once its file system responds.
     for process in Process::all().unwrap_or_default() {
         if has_variable(&process, mark.as_bytes()).unwrap_or(false) {
             let _ended = kill(process.pid(), Signal::SIGKILL);
@@ -67,14 +67,14 @@ fn find(mark: &[u8], cgroups: &Cgroups) -> io::Result<Vec<Process>> {
     let all = Process::all()?;
     let members = cgroups.members()?;
     let mut found = Vec::new();
-    // This guard may itself have been started by a task of the one before.
+    // This guard may itself have been started by a task of the previous guard.
     let others = all.iter().filter(|process| process.pid() != me && process.parent != me.as_raw());
     for process in others {
         if members.contains(&process.pid()) || has_variable(process, mark)? {
             found.push(*process);
         }
     }
-    // Some write over their environment to show a title, PostgreSQL's workers for example.
+    // Include descendants: some processes, such as PostgreSQL's workers, overwrite their environment to set a process title.
     let roots = found.iter().map(Process::pid).collect();
     for process in stray::below(&all, roots, &[me]) {
         if !found.contains(&process) {
@@ -85,10 +85,11 @@ fn find(mark: &[u8], cgroups: &Cgroups) -> io::Result<Vec<Process>> {
     Ok(found)
 }
 
-/// Root in a container may become any user and so start tasks as one, but may not read what is another user's.
+/// Reads a file with the file system IDs of the process's owner. Root in a container may be able to start tasks as any user, but
+/// not to read another user's files in `/proc`.
 fn read_as_owner(process: &Process, path: &str) -> io::Result<Vec<u8>> {
     let owner = std::fs::metadata(format!("/proc/{}", process.pid()))?;
-    // They concern this thread alone, which is the only one, and tell the one before.
+    // These calls affect only this thread, which is the guard's only one, and return the previous IDs.
     let gid = setfsgid(Gid::from_raw(owner.gid()));
     let uid = setfsuid(Uid::from_raw(owner.uid()));
     let read = std::fs::read(path);
@@ -109,7 +110,7 @@ fn has_variable(process: &Process, variable: &[u8]) -> io::Result<bool> {
 fn is_in(environ: io::Result<Vec<u8>>, variable: &[u8]) -> io::Result<bool> {
     match environ {
         Ok(environ) => Ok(environ.split(|byte| *byte == 0).any(|entry| entry == variable)),
-        // One with more privileges than this guard: it can't have started it.
+        // The process has exited, or it has more privileges than this guard and so was not started by it.
         Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
         Err(error) => Err(error),
     }
@@ -119,7 +120,7 @@ fn is_in(environ: io::Result<Vec<u8>>, variable: &[u8]) -> io::Result<bool> {
 mod tests {
     use super::*;
 
-    /// It may have been started by a task of the guard before it, and then has that one's mark.
+    /// A guard that was started by a task of the previous guard inherits that guard's marker.
     #[test]
     fn a_guard_does_not_take_itself_for_a_leftover() {
         let environ = std::fs::read("/proc/self/environ").unwrap();
@@ -144,7 +145,7 @@ mod tests {
             .env(LOOK_MARK, name_of(data_dir.path()))
             .spawn()
             .unwrap();
-        // Its environment can be seen only a moment after the exec.
+        // The environment becomes visible only shortly after the exec.
         while look.try_wait().unwrap().is_none() {
             kill_path_probes(data_dir.path());
         }

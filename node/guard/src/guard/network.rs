@@ -1,4 +1,4 @@
-//! The guard's UDP sockets: one a family, never waiting.
+//! The guard's non-blocking UDP sockets, one for each address family.
 
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::datagram::Buffer;
 use crate::handle::Handle;
 
-/// Wished size of the receive buffers: the acks of seven voters at four addresses for several seconds.
+/// The requested size of each receive buffer. It holds several seconds of acks from seven voters with four addresses each.
 const RECEIVE_BYTES: usize = 1 << 20;
-/// Read at most this many datagrams in one go, so that a flood can't keep the guard from its timers.
+/// The maximum number of datagrams per socket and iteration, so that a flood cannot delay the guard's timers.
 const DATAGRAMS_A_TURN: usize = 256;
 
 /// Both sockets; a host may lack one of the families.
@@ -35,7 +35,7 @@ impl Network {
         Self { v4, v6, overflowed: 0 }
     }
 
-    /// Sends one datagram. What is lost here is lost like on the way; there is another one in a moment.
+    /// Sends one datagram. An error is treated like packet loss, because the next heartbeat follows shortly.
     pub(crate) fn send(&self, datagram: &[u8], to: SocketAddr) {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let _sent = match (to, &self.v4, &self.v6) {
@@ -70,7 +70,7 @@ impl Network {
                         }
                         (message.bytes, message.address.as_ref().and_then(socket_address))
                     }
-                    // An ICMP answer to an earlier datagram is reported as an error of the socket: go on.
+                    // An ICMP error for an earlier datagram is reported on the socket; keep reading.
                     Err(nix::errno::Errno::ECONNREFUSED) => continue,
                     Err(_) => break,
                 };
@@ -78,7 +78,7 @@ impl Network {
             }
             overflowed += dropped;
         }
-        // The kernel counts since the socket was opened; without news it says nothing.
+        // The kernel's counter is cumulative, and is reported only along with a received datagram.
         self.overflowed = self.overflowed.max(overflowed);
     }
 }
@@ -155,7 +155,7 @@ mod tests {
             voter.send_to(&[0; 1000], to).unwrap();
         }
         while !received(&mut network).is_empty() {}
-        // The kernel tells it with what comes next.
+        // The kernel reports the drop count with the next datagram.
         voter.send_to(b"next", to).unwrap();
         assert_eq!(received(&mut network).len(), 1);
         assert!((1..SENT).contains(&network.overflowed), "{}", network.overflowed);

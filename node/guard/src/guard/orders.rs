@@ -1,4 +1,4 @@
-//! What clients ask, and what the guard answers.
+//! Handles requests from clients.
 
 use muster_core::id::{SessionId, SlotId, TaskName};
 
@@ -15,10 +15,10 @@ use crate::protocol::{
 };
 use crate::report::report;
 
-/// A reply now, or `None` when it comes later.
+/// The result of a request. `Ok(None)` means that the reply is sent later.
 type Answer = Result<Option<Reply>, Refusal>;
 
-/// Health checks of one task that may be under way.
+/// The maximum number of concurrent health checks of one task.
 const CHECKS_MAX: usize = 8;
 
 impl Guard {
@@ -61,7 +61,7 @@ impl Guard {
             Request::Call(call) => self.call(call).map(done),
             Request::Revoke { slot, generation } => {
                 self.tasks.revoke(clock::now().boottime_ns, &slot, generation)?;
-                // An agent that asks again has given up waiting for the answer before.
+                // A repeated request replaces the earlier one, for which the agent no longer waits.
                 self.tasks.revoking.retain(|(other, before)| *other != slot || before.client != asked.client);
                 self.tasks.revoking.push((slot, asked));
                 self.answer_revokes();
@@ -102,7 +102,7 @@ impl Guard {
         match (request, client.and_then(|client| client.role)) {
             (Request::Hello(_), _) => Ok(()),
             (_, None) => Err(Refusal::NoHello),
-            // Whoever may open the socket may start the program, too.
+            // `Reload` grants an observer nothing new: a user who can open the socket can also execute the binary.
             (Request::LeaseStatus | Request::ListTasks | Request::Reload { .. }, Some(_))
             | (_, Some(ClientRole::Agent)) => Ok(()),
             (_, Some(ClientRole::Observer)) => Err(Refusal::NotAgent),
@@ -135,7 +135,7 @@ impl Guard {
     }
 
     fn prepare(&mut self) -> Result<Reply, Refusal> {
-        // The cluster would open a session that nobody can hold any more.
+        // The cluster would open a session that this guard will not hold.
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
         }
@@ -180,7 +180,8 @@ impl Guard {
             if wanted < id {
                 return bad("it is older than the guard's session");
             }
-            // The cluster has closed the one before. What that left to be cleaned up keeps its slots busy, not all others.
+            // The cluster has closed the previous session. Its processes must have exited first, but a pending clean-up blocks only
+            // its own slot and not the new session.
             if phase < LeasePhase::Lapsed && !self.awaits_clean_up {
                 self.end_session();
                 return Err(Refusal::SessionEnding { session: id });
@@ -221,7 +222,7 @@ impl Guard {
         self.launch(order, asked)
     }
 
-    /// R10: under the guard's own session, with a valid lease.
+    /// Checks that the lease is valid and that `session` is the guard's own (R10).
     fn check_lease(&mut self, session: SessionId) -> Result<(), Refusal> {
         let held = self.session.as_ref().map(Session::id);
         if !self.may_start_bound(clock::now()) {
@@ -267,7 +268,7 @@ impl Guard {
         Ok(())
     }
 
-    /// R13: binds a promotable slot to the lease, or frees it. The shim's confirmation answers the request.
+    /// Binds a promotable slot to the lease, or unbinds it (R13). The request is answered when the shim confirms its timer.
     fn set_primary(
         &mut self,
         slot: &SlotId,
@@ -278,7 +279,7 @@ impl Guard {
         if primary {
             self.check_lease(session)?;
         }
-        // What waits to be cleaned up keeps the role in which it ended.
+        // A task that awaits its clean-up keeps the role that it had when it exited.
         let is_of_slot = |task: &Task| task.order.slot == *slot && task.is_alive() && !task.is_unclean();
         let tasks = self.tasks.all.iter().filter(|task| is_of_slot(task));
         if tasks.clone().any(|task| task.order.binding != Binding::Promotable) {
@@ -290,7 +291,7 @@ impl Guard {
         let now = clock::now();
         let killing = self.session.as_mut().is_some_and(|session| session.phase(now) == LeasePhase::Killing);
         if killing && self.shims.of_slot(slot).is_some_and(|shim| shim.is_bound()) {
-            // What has begun is irrevocable (R4).
+            // Killing has begun and is irrevocable (R4).
             return Err(Refusal::NoValidLease);
         }
         let timer_ns = self.session.as_mut().and_then(|session| session.timer_boottime_ns(now));

@@ -11,13 +11,13 @@ use crate::clock;
 use crate::launch::Isolation;
 use crate::protocol::{Binding, ExitHow, LOOK_PATHS_MAX, Refusal, Reply, StartTask, TaskSpec};
 
-/// Looks that may be under way, the hanging ones included.
+/// The maximum number of concurrent probes, including hung ones.
 const LOOKS_MAX: usize = 64;
-/// A cleaner that cleans up after no task: those are numbered from 1 on.
+/// The value of `Task::cleans` that marks a path probe. Task numbers start at 1.
 pub(super) const NO_TASK: u64 = 0;
 
 impl Guard {
-    /// Begins a look; its end answers the request.
+    /// Starts a probe. The request is answered when the probe exits or times out.
     pub(super) fn probe_paths(
         &mut self,
         paths: &[HostPath],
@@ -52,11 +52,11 @@ impl Guard {
         };
         let hangs = |other: &Task| other.is_path_probe() && other.started_for.is_none();
         if self.tasks.cleaners.iter().any(|other| hangs(other) && other.order.spec.argv == order.spec.argv) {
-            // Another one would hang as well.
+            // An identical probe is hung, so a new one would hang too.
             self.answer(Some(asked), Ok(Reply::Checked { how: None }));
             return Ok(());
         }
-        // In no task's cgroup: by that the next guard knows what it has to wait for.
+        // A probe gets no cgroup, because the next guard waits for all members of task cgroups to exit.
         let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::LOOK_MARK)?;
         (probe.cleans, probe.started_for) = (Some(NO_TASK), Some(asked));
         let time_ns = timeout_ms.saturating_mul(1_000_000);
@@ -65,7 +65,7 @@ impl Guard {
         Ok(())
     }
 
-    /// A look is over: it has a result, or took too long.
+    /// Answers the request of a probe that has exited.
     pub(super) fn finish_path_probe(&mut self, probe: &Task, asked: Asked) {
         let how = probe.how.filter(|how| matches!(how, ExitHow::Code(_)));
         self.answer(Some(asked), probe.refusal.clone().map_or(Ok(Reply::Checked { how }), Err));

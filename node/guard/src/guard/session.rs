@@ -16,18 +16,18 @@ use crate::key::SessionKey;
 use crate::protocol::{LeasePhase, SessionGrant};
 use crate::report::report;
 
-/// A session, from its grant until the next one.
+/// A session. It is kept after it has ended, until the next one is opened.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Session {
     #[serde(with = "saved_lease")]
     pub(crate) lease: HostLease,
     #[serde(with = "crate::key::as_hex")]
     key: SessionKey,
-    /// The phase that the clients know.
+    /// The phase that was last reported to clients.
     pub(crate) told: LeasePhase,
     /// The heartbeat period in effect. Older guards require the field.
     pub(crate) heartbeat_ms: u32,
-    /// The controller asks for an orderly stop.
+    /// The controller has requested a graceful stop of the bound tasks.
     pub(crate) release: bool,
     pub(crate) sent: u64,
     pub(crate) acked: u64,
@@ -35,12 +35,12 @@ pub(crate) struct Session {
     pub(crate) rejections: Rejections,
     #[serde(default)]
     pub(crate) links: Links,
-    /// Smallest time until the kill that was seen just before a renewal, in the current epoch.
+    /// The shortest time until `deadline − K` that was observed just before a renewal, in the current epoch.
     pub(crate) headroom_ms: u64,
     /// The value of `CLOCK_BOOTTIME` that the shims' timers were last armed for.
     #[serde(default)]
     timer_boottime_ns: Option<u64>,
-    /// Since the last heartbeat the lease was renewed, and with it the shims' timers.
+    /// Whether the lease was renewed, and the shims' timers re-armed, since the last heartbeat.
     #[serde(default)]
     renewed: bool,
     /// The deadline dates from the previous epoch, so the next renewal does not count for the headroom.
@@ -88,7 +88,7 @@ impl Session {
         }
     }
 
-    /// For the log: what each voter last acked.
+    /// Formats, for the log, the age of the newest heartbeat that each voter has acked.
     pub(crate) fn last_acks(&self, now: HostInstant) -> String {
         let told = |(voter, ago): (NodeId, Option<Duration>)| match ago {
             Some(ago) => format!("voter {voter} {} ms ago", ago.as_millis()),
@@ -97,24 +97,26 @@ impl Session {
         self.lease.acked_ago(now).into_iter().map(told).collect::<Vec<_>>().join(", ")
     }
 
-    /// What to arm the shims' timers for at `now`; see [`HostLease::timer_boottime_ns`].
+    /// Computes the value for the shims' timers, and records it for [`Self::end_if_timer_fired`]. See [`HostLease::timer_boottime_ns`].
     pub(crate) fn timer_boottime_ns(&mut self, now: HostInstant) -> Option<u64> {
         self.timer_boottime_ns = self.lease.timer_boottime_ns(now);
         self.timer_boottime_ns
     }
 
-    /// A shim died. When its timer's moment has come it was the kernel, before the guard's own moment by as much as
-    /// the clocks are assumed to diverge: killing has begun with it, and is irrevocable (R4). Were the lease taken for
-    /// valid still, the tasks would be started again just to be killed.
+    /// Called when a bound shim has exited. Ends the lease if the shim's timer was due.
+    ///
+    /// The timer fires before the guard's own `deadline − K`, by the allowance for clock slew. Killing has then begun and is
+    /// irrevocable (R4). If the lease still counted as valid, the tasks would be restarted only to be killed again.
     pub(crate) fn end_if_timer_fired(&mut self, now: HostInstant) {
         if self.timer_boottime_ns.is_some_and(|timer_ns| now.boottime_ns >= timer_ns) {
             self.lease.end(now);
         }
     }
 
-    /// Sends the heartbeat or the `Fenced` that is due at `now`, a reading of the clocks made before this call. True when
-    /// the shims' timers have to be armed anew: they fire early, by what a clock may be slewed in the time that was left
-    /// when they were armed, and no renewal has armed them since the last heartbeat.
+    /// Sends the heartbeat or `Fenced` that is due at `now`. The caller must read `now` before this call (R1).
+    ///
+    /// Returns true if the shims' timers must be re-armed because no renewal has done so since the last heartbeat. A timer fires
+    /// early by a fraction of the time that remained when it was armed, to allow for clock slew; re-arming reduces that loss.
     pub(crate) fn send_due(&mut self, now: HostInstant, agent_present: bool, network: &Network) -> bool {
         if !self.lease.send_due_in(now).is_some_and(|left| left.is_zero()) {
             return false;
@@ -137,7 +139,7 @@ impl Session {
         !std::mem::take(&mut self.renewed) && self.phase(now) == LeasePhase::Valid
     }
 
-    /// Takes one received datagram.
+    /// Handles one received datagram.
     pub(crate) fn receive(&mut self, bytes: &[u8], from: Option<SocketAddr>) -> HostEffect {
         match self.open(bytes) {
             Ok(answer) => {
@@ -154,7 +156,7 @@ impl Session {
         }
     }
 
-    /// What costs nothing is looked at first: no MAC is computed for what can't be an answer to this session.
+    /// Authenticates and decodes a voter's response. The cheap header checks come first, so no MAC is computed for unrelated datagrams.
     fn open(&self, bytes: &[u8]) -> Result<Answer, Rejection> {
         let header = Header::read(bytes)?;
         let tenure = self.lease.tenure();
@@ -192,7 +194,7 @@ impl Session {
         effect
     }
 
-    /// The `Fenced` of this session as it will be sent, for a successor of a crashed guard, which has no key.
+    /// Encodes this session's `Fenced` for the crash recovery file. The next guard has no key, so it cannot compute the MAC itself.
     pub(crate) fn fenced_in_advance(&self) -> Vec<u8> {
         let mut buffer: Buffer = [0; DATAGRAM_BYTES_MAX];
         let fenced = muster_core::lease::Fenced { tenure: self.lease.tenure() };
@@ -271,7 +273,7 @@ pub(super) mod tests {
         let fenced = FromGuard::Fenced(muster_core::lease::Fenced { tenure });
         let length = datagram::encode_from_guard(&fenced, &SessionKey([7; 32]), &mut own);
         let mut turned = own[..length].to_vec();
-        // Called an answer, it is still MACed as a question.
+        // Relabelled as a response, it still has the MAC for the guard-to-voter direction.
         turned[3] = datagram::Kind::Closed as u8;
         let mut old = sealed(&closed(tenure), [7; 32]);
         old[2] = 99;

@@ -17,12 +17,12 @@ use crate::protocol::{Binding, PROTOCOL_HIGHEST};
 use crate::shim;
 use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerPage};
 
-/// Whose tasks a shim holds.
+/// The class of tasks that run under a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ShimKind {
     /// Exclusive tasks; its timer follows the lease.
     Leased,
-    /// Tasks that know no lease; it has no timer.
+    /// Tasks that are not bound to the lease; it has no timer.
     Free,
     /// One promotable slot; its timer follows the lease while the slot is primary.
     Promotable { slot: SlotId, primary: bool },
@@ -37,7 +37,7 @@ impl ShimKind {
         }
     }
 
-    /// Whether both kinds mean the same shim.
+    /// Whether both values identify the same shim, regardless of `primary`.
     fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Promotable { slot: a, .. }, Self::Promotable { slot: b, .. }) => a == b,
@@ -52,20 +52,20 @@ pub(crate) struct Shim {
     pub(crate) number: u64,
     pub(crate) kind: ShimKind,
     pid: i32,
-    /// Its name for a successor; missing only where an older guard could not read it.
+    /// Its identity in the crash recovery file. `None` only if an older guard failed to read it.
     pub(crate) process: Option<Process>,
     pub(crate) wire: Handle,
-    /// It was reaped. Its inits may still be dying.
+    /// The shim has been reaped or retired. Its inits may still be exiting.
     pub(crate) dead: bool,
-    /// Whom to tell that the timer is armed: client and request.
+    /// The client and request to answer when the shim confirms its timer.
     pub(crate) confirm_to: Option<(u64, u64)>,
-    /// What its inits know of its timer. `None` without a timer, and where an older guard forked it.
+    /// Publishes the timer's value to the inits. `None` if the shim has no timer, or if an older guard forked it.
     #[serde(default, rename = "deadline")]
     pub(crate) timer_page: Option<TimerPage>,
-    /// When it is killed, because its inits had their time to kill what they hold.
+    /// When to kill the shim, after its inits have had time to kill their tasks. On `CLOCK_BOOTTIME`.
     #[serde(default, rename = "kill_at_ns")]
     kill_shim_at_ns: Option<u64>,
-    /// The protocol version of the guard that forked it: its inits know no more than that.
+    /// The protocol version of the guard that forked it. Its inits support nothing newer.
     #[serde(default)]
     version: u32,
     /// The epoch for which it was asked to re-arm and has not replied yet. That reply precedes the one for `confirm_to`.
@@ -81,7 +81,7 @@ impl Shim {
         Pid::from_raw(self.pid)
     }
 
-    /// Whether the end of the lease ends it.
+    /// Whether the shim is killed when the lease expires.
     pub(crate) fn is_bound(&self) -> bool {
         match &self.kind {
             ShimKind::Leased => true,
@@ -90,25 +90,27 @@ impl Shim {
         }
     }
 
-    /// Whether an older guard forked it. It then starts inits of that guard's program: it keeps what it has, and gets no more.
+    /// Whether this is a shared shim that an older guard forked. Its inits would run the old binary's code, so it keeps its tasks
+    /// but gets no new ones.
     fn is_old(&self) -> bool {
         let is_shared = !matches!(self.kind, ShimKind::Promotable { .. });
         let has_no_page = self.kind == ShimKind::Leased && self.timer_page.is_none();
         is_shared && (self.version < PROTOCOL_HIGHEST || has_no_page)
     }
 
-    /// Notes whether its slot is primary; the timer is moved by [`Self::arm`].
+    /// Records whether its slot is primary. The caller sets the timer with [`Self::arm`].
     pub(crate) fn set_primary(&mut self, now: bool) {
         if let ShimKind::Promotable { primary, .. } = &mut self.kind {
             *primary = now;
         }
     }
 
-    /// Moves the timer; 0 disarms it. A shim that doesn't read any more dies by the value it had. True when the inits
-    /// have to be woken ([`super::tasks::Tasks::wake_inits`]).
+    /// Sets the timer and the timer page; 0 disarms them. If the shim has stopped reading its socket, the timer fires at its
+    /// previous value. Returns true if the inits must be woken ([`super::tasks::Tasks::wake_inits`]).
     pub(crate) fn arm(&self, boottime_ns: u64, confirm: bool) -> nix::Result<bool> {
         let set = || self.timer_page.as_ref().is_some_and(|page| page.set(boottime_ns));
-        // The later moment must not hold alone: a guard may be stopped between the two.
+        // The guard may stall between the two updates. When disarming, clear the page first, so that the inits do not kill at a
+        // time that no longer applies. Otherwise update the page only after the message to the shim has been sent.
         if boottime_ns == 0 {
             set();
         }
@@ -140,7 +142,8 @@ impl Shim {
         None
     }
 
-    /// Ends it with everything under it: its inits kill what they hold, and have a moment for that.
+    /// Marks the timer page as expired, and kills the shim once its inits have had [`INIT_KILLS_WITHIN_NS`] to kill their tasks.
+    /// Called repeatedly while the lease is in its killing phase.
     pub(crate) fn end(&mut self, now_ns: u64, has_inits_that_kill: bool) {
         if let Some(page) = &self.timer_page {
             page.pass();
@@ -159,18 +162,18 @@ impl Shim {
         let _ended = kill(Pid::from_raw(-self.pid), Signal::SIGKILL);
     }
 
-    /// Whether the shim and every init that was ever under it are gone, each with its PID namespace. As the
-    /// subreaper the guard becomes the parent of a dead shim's inits: no child in the group, nobody left.
+    /// Whether the shim and all its inits have exited, each with its PID namespace. The guard is a subreaper and adopts the inits
+    /// of a dead shim, so none is left once the guard has no child in the shim's process group.
     pub(crate) fn is_gone(&mut self) -> bool {
         loop {
             match waitpid(Pid::from_raw(-self.pid), Some(WaitPidFlag::WNOHANG)) {
                 Err(Errno::ECHILD) => {
-                    // The shim itself leads the group, so it was reaped too, perhaps just now.
+                    // The shim leads the group, so it has been reaped too, possibly by this loop.
                     self.dead = true;
                     return true;
                 }
                 Ok(WaitStatus::StillAlive) => return false,
-                // One was reaped just now: look again.
+                // A child was reaped; check for more.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -185,7 +188,7 @@ pub(crate) struct Shims {
 }
 
 impl Shims {
-    /// The living shim of that kind, forked if there is none. A new one's timer is not armed.
+    /// Returns the running shim of that kind, and forks one if there is none. A new shim's timer is not armed.
     pub(crate) fn get_or_fork(&mut self, kind: &ShimKind) -> nix::Result<&Shim> {
         let known = self.all.iter().position(|shim| shim.kind.is(kind) && !shim.dead && !shim.is_old());
         let index = match known {
@@ -194,7 +197,7 @@ impl Shims {
                 let with_timer = *kind != ShimKind::Free;
                 let timer_page = if with_timer { Some(TimerPage::new()?) } else { None };
                 let forked = shim::fork(with_timer)?;
-                // Without its name for a successor it may hold nothing.
+                // A shim that cannot be recorded for crash recovery must not run tasks.
                 let process = Process::of_child(forked.pid).inspect_err(|_| {
                     // It is reaped like any other child.
                     let _ended = kill(forked.pid, Signal::SIGKILL);
@@ -220,7 +223,7 @@ impl Shims {
         Ok(&self.all[index])
     }
 
-    /// Ends the shim of a promotable slot that has no tasks left.
+    /// Kills the shim of a promotable slot that has no tasks left.
     pub(crate) fn retire(&mut self, slot: &SlotId) {
         if let Some(shim) = self.of_slot(slot).filter(|shim| shim.confirm_to.is_none()) {
             shim.set_primary(false);
@@ -229,7 +232,7 @@ impl Shims {
         }
     }
 
-    /// Gives the task's init the page on which its shim's timer stands, if there is one.
+    /// Sends the shim's timer page, if it has one, to the task's init.
     pub(crate) fn show_timer(&self, task: &Task) -> nix::Result<()> {
         let shim = self.all.iter().find(|shim| shim.number == task.shim);
         match shim.and_then(|shim| shim.timer_page.as_ref()) {
@@ -244,7 +247,7 @@ impl Shims {
         })
     }
 
-    /// Whether there are inits that go by a page of this guard's.
+    /// Whether any shim has a timer page that the guard must keep updating.
     pub(crate) fn have_timer_pages(&self) -> bool {
         self.all.iter().any(|shim| shim.timer_page.is_some())
     }
@@ -261,7 +264,7 @@ impl Shims {
         self.all.iter().any(|shim| !shim.dead && shim.requested_epoch.is_some())
     }
 
-    /// Whether all bound shims are gone, with everything that was ever under them.
+    /// Whether all bound shims have exited, along with all their inits.
     pub(crate) fn bound_are_gone(&mut self) -> bool {
         self.all.iter_mut().filter(|shim| shim.is_bound()).all(Shim::is_gone)
     }
@@ -270,7 +273,7 @@ impl Shims {
         self.all.iter().filter(|shim| shim.is_bound())
     }
 
-    /// Notes that a child was reaped. When it was a shim: whether the end of the lease ends that one.
+    /// Records that a child was reaped. If it was a shim, returns whether that shim was bound to the lease.
     pub(crate) fn note_reaped(&mut self, pid: Pid) -> Option<bool> {
         let shim = self.all.iter_mut().find(|shim| shim.pid() == pid)?;
         shim.dead = true;

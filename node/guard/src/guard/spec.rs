@@ -1,11 +1,10 @@
-//! Whether what a client wants to have started can be started at all.
+//! Validates the task specs that clients submit.
 
 use std::collections::BTreeMap;
 
 use crate::protocol::{CleanUp, EnvText, Refusal, StartTask};
 
-/// How long the command and environment of a clean-up may be, in bytes: those of all tasks stand in each note for a
-/// successor.
+/// The maximum size of a clean-up command and its environment, in bytes. Each write of the crash recovery file includes those of all tasks.
 const CLEAN_UP_BYTES_MAX: usize = 16 * 1024;
 
 pub(super) fn bad_spec(field: &str, reason: &str) -> Refusal {
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
     use crate::protocol::{LogSpec, TaskSpec};
 
-    /// The field that a refusal names; none when it can be started.
+    /// Returns the field that the refusal names, or `None` if the spec is valid.
     fn fault_of(change: impl FnOnce(&mut TaskSpec)) -> Option<String> {
         let mut order = task("db", 1).order;
         change(&mut order.spec);

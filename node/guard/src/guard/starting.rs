@@ -1,4 +1,4 @@
-//! Starting tasks: from an order that was found to be allowed to the moment when its init may execute the command.
+//! Starts tasks: the steps from a validated request until the init is allowed to execute the command.
 
 use std::os::fd::AsFd;
 
@@ -21,27 +21,28 @@ use crate::protocol::{Binding, Refusal, StartTask, TaskSpec};
 use crate::report::report;
 
 impl Guard {
-    /// Begins to start a task whose start was found to be allowed. Its end, or its exec, answers the request.
+    /// Starts a task whose request has been validated. The request is answered when the command is executed or the start fails.
     pub(super) fn launch(&mut self, order: StartTask, asked: Asked) -> Result<(), Refusal> {
         if order.spec.clean_up.is_some() {
-            // Forked now, and not when a task has ended: a fork may keep the guard from the heartbeats of all others.
+            // Fork the cleaners' shim now, rather than when the task exits: a fork can block the guard and delay the heartbeats on
+            // which the other tasks depend.
             self.shims.get_or_fork(&ShimKind::Free).map_err(failed("fork the shim"))?;
         }
-        // A PID namespace would end at once what has to let go first.
+        // A holder gets no PID namespace, which would kill it before it could release its resource.
         let isolation = if order.spec.release_signal.is_some() { Isolation::Nothing } else { self.isolation };
         let mut task = self.spawn(order, isolation)?;
         task.started_for = Some(asked);
         self.tasks.spend(&task.order);
-        // What an earlier task of this name left is its report, which this one replaces.
+        // Replace the entry of an earlier task with this name, which was kept only to report its exit.
         self.tasks.all.retain(|known| !known.is(&task.order.slot, &task.order.task));
         self.tasks.all.push(task);
         Ok(())
     }
 
-    /// Has a shim start an init, which waits for [`ToInit::Go`].
+    /// Creates the task's cgroup and asks a shim to fork its init, which waits for [`ToInit::Go`].
     pub(super) fn spawn(&mut self, order: StartTask, isolation: Isolation) -> Result<Task, Refusal> {
         let name = format!("{}-{}", order.slot, order.task).replace('/', "-");
-        // So would a cgroup.
+        // A holder gets no cgroup, because `cgroup.kill` would kill it before it could release its resource.
         let cgroup = order.spec.release_signal.is_none().then(|| self.cgroups.make(&name)).flatten();
         match self.spawn_in(cgroup.as_ref(), order, isolation, leftovers::MARK) {
             Ok(task) => {
@@ -51,18 +52,18 @@ impl Guard {
                     || "memory_max and cpu_max are not enforced: this guard has no cgroups".to_owned();
                 let note =
                     cgroup.as_ref().map_or_else(|| has_limits.then(without), |made| made.limit(limits));
-                // Nothing of the task runs before its init was heard.
+                // The limits take effect in time: the command starts only after the guard has handled the init's hello.
                 Ok(Task { cgroup, notes: note.into_iter().collect(), ..task })
             }
             Err(refusal) => {
-                // A start may be tried again and again.
+                // Remove the cgroup, or repeated failures would leak one each.
                 cgroup.iter().for_each(Cgroup::remove);
                 Err(refusal)
             }
         }
     }
 
-    /// The same in a given cgroup; by the variable `mark` the next guard finds what is left of it.
+    /// Like [`Self::spawn`], in the given cgroup. `mark` names the environment variable by which the next guard finds leftover processes.
     pub(super) fn spawn_in(
         &mut self,
         cgroup: Option<&Cgroup>,
@@ -72,11 +73,12 @@ impl Guard {
     ) -> Result<Task, Refusal> {
         let now = clock::now();
         let leased = order.binding == Binding::Exclusive;
-        // Asked only for what is armed with it: the session remembers it.
+        // Compute the value only if a timer will be armed with it, because the session records it.
         let session = self.session.as_mut().filter(|_| leased);
         let timer_ns = session.and_then(|session| session.timer_boottime_ns(now));
         let mut spec = TaskSpec { clean_up: None, ..order.spec.clone() };
-        // What hangs on the lease must not be forked for once it runs (decision 22): operators may ask for commands too.
+        // The init of a task that can be bound to the lease must not fork once the task runs (decision 22). Always start the health
+        // check process in advance, because it also runs operators' commands.
         spec.checks |= order.binding != Binding::Free;
         spec.env.insert(mark.to_owned(), leftovers::name_of(&self.options.data_dir).into());
         let mounts_of = if spec.among_held {
@@ -99,7 +101,7 @@ impl Guard {
         let kind = ShimKind::of(order.binding, &order.slot);
         let shim = self.shims.get_or_fork(&kind).map_err(failed("fork the shim"))?;
         if leased {
-            // Armed before the task starts: messages on the wire keep their order.
+            // The timer is armed before the task starts (R4), because the shim handles its messages in order.
             let timer_ns = timer_ns.ok_or(Refusal::NoValidLease)?;
             if shim.arm(timer_ns, false).map_err(failed("arm the kernel timer"))? {
                 self.tasks.wake_inits(shim.number);
@@ -107,13 +109,13 @@ impl Guard {
         }
         link::send_fds(shim.wire.as_fd(), &spawn.encode(), &[file.as_fd(), theirs.as_fd()])
             .map_err(failed("reach the shim"))?;
-        // Its init has the environment now: what may be secret is not kept here, nor handed to a next binary.
+        // The environment has been passed on and may contain secrets, so keep it out of the task table and the handover state.
         order.spec.env.clear();
         self.tasks.made += 1;
         Ok(Task::new(self.tasks.made, order, shim.number, Some(ours.into())))
     }
 
-    /// The init stands: note it for a successor, look at the rules once more, then let it start the command.
+    /// Handles an init's hello: checks the lease again, records the init for crash recovery, and tells it to start the command.
     pub(super) fn init_is_ready(
         &mut self,
         number: u64,
@@ -127,7 +129,7 @@ impl Guard {
         task.notes.extend(notes);
         task.takes_deadline = takes_deadline;
         if let Err(errno) = pid.ok_or(Errno::ESRCH).and_then(|pid| task.note_init(pid)) {
-            // It can't be watched, or is gone already. Without `Go` it never starts anything, and it ends with its wire.
+            // The init cannot be monitored, or has already exited. It starts nothing without `Go`, and exits when its socket closes.
             task.refusal = Some(failed("get a handle on the task's init")(errno));
             task.wire = None;
             return self.task_ended(number);
@@ -155,17 +157,18 @@ impl Guard {
         let noted = self.note_for_successor();
         let Some(task) = self.tasks.numbered(number) else { return };
         if let Err(error) = noted {
-            // What is not in the note would be nobody's if this guard crashed. All else runs on: the old note names it.
+            // After a crash, the next guard would not know about this task, so it must not start. Other tasks keep running, because
+            // the previous file lists them.
             report!("cannot write the crash recovery file: {error}");
             task.refusal = Some(failed("write the crash recovery file")(errno_of(&error)));
             task.traces = Traces::None;
             return task.kill(now.boottime_ns);
         }
-        // A wire that hung up means that it is dying: its pidfd tells the end.
+        // If the socket is closed, the init is exiting, and its pidfd will report that.
         let _dying = task.tell(&ToInit::Go);
     }
 
-    /// Whether a task that ends with the lease may be started at `now` (R10).
+    /// Whether the lease allows a task that depends on it to start at `now` (R10).
     pub(super) fn may_start_bound(&mut self, now: HostInstant) -> bool {
         self.session.as_mut().is_some_and(|session| session.lease.may_start(now))
     }

@@ -1,4 +1,4 @@
-//! The guard's tasks, and which generations were revoked.
+//! The guard's task table and the revoked generations (R10), with the operations that stop and kill a task.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
@@ -17,33 +17,34 @@ use crate::process::Process;
 use crate::protocol::{Binding, ExitHow, InventoryEntry, Refusal, StartTask, TaskState};
 use crate::timer_page::INIT_KILLS_WITHIN_NS;
 
-/// The most tasks, running or ended, that the guard keeps.
+/// The maximum number of tasks in the table, including those that have exited.
 pub(crate) const TASKS_MAX: usize = 1024;
-/// The most slots whose revoked generations are kept.
+/// The maximum number of slots with a recorded revocation.
 pub(crate) const SLOTS_MAX: usize = 16_384;
 
-/// How long a command may let go of what it holds once its init is gone, in nanoseconds. Then it is killed.
+/// How long a holder may take to release its resource after its init has exited, in nanoseconds. It is then killed.
 const LET_GO_NS: u64 = 1_000_000_000;
-/// How long a guard that ends waits for a disk to write what there is, in nanoseconds.
+/// How long a stopping guard waits for a holder to flush its data to disk, in nanoseconds.
 const WRITTEN_WITHIN_NS: u64 = 300_000_000_000;
 
-/// What a client waits for.
+/// Identifies a request whose reply is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Asked {
     pub(crate) client: u64,
     pub(crate) request: u64,
 }
 
-/// One task.
+/// One task. A task with a `release_signal` is a *holder*: it holds a resource, such as a mounted file system, for the other tasks
+/// of its slot. A holder has no PID namespace and no cgroup, so that it can release the resource after its init has died.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Task {
     pub(crate) number: u64,
     pub(crate) order: StartTask,
     pub(crate) shim: u64,
-    /// Wire to its init; `None` once it hung up.
+    /// The socket to its init; `None` after a hang-up.
     pub(crate) wire: Option<Handle>,
-    /// Readable once the init has ended, and with it the whole PID namespace. `None` until the init's hello:
-    /// before that nothing of the user's runs.
+    /// Becomes readable once the init has exited, and with it the whole PID namespace. `None` until the init's hello, before which
+    /// no user code runs.
     pub(crate) pidfd: Option<Handle>,
     pub(crate) init: Option<Process>,
     pub(crate) cgroup: Option<Cgroup>,
@@ -53,42 +54,41 @@ pub(crate) struct Task {
     pub(crate) notes: Vec<String>,
     /// Process id of the command, known just before its exec.
     pub(crate) pid: i32,
-    /// Readable once the command has ended, of one that may outlive its init
-    /// ([`crate::protocol::TaskSpec::release_signal`]).
+    /// For a holder, the pidfd of its command, which may outlive the init ([`crate::protocol::TaskSpec::release_signal`]).
     #[serde(default)]
     pub(crate) holder: Option<Handle>,
-    /// What the init said before it ended.
+    /// The command's exit status, as reported by the init.
     pub(crate) how: Option<ExitHow>,
     pub(crate) log_dropped_bytes: u64,
     /// Why it could not be started.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) started_for: Option<Asked>,
-    /// Health checks under way: number and who asked.
+    /// Health checks in progress: the ID of each, and the request to answer.
     pub(crate) checks: Vec<(u64, Asked)>,
-    /// When an orderly stop turns into SIGKILL, by `CLOCK_BOOTTIME`.
+    /// When a graceful stop escalates to SIGKILL, on `CLOCK_BOOTTIME`.
     pub(crate) kill_at_ns: Option<u64>,
-    /// When the init itself is killed, because it did not manage to kill the rest.
+    /// When to kill the init itself, if it has not killed the task and exited by then.
     pub(crate) kill_init_at_ns: Option<u64>,
-    /// It is to be killed; one without a hello yet is killed instead of started.
+    /// The task must be killed. If its init has not sent its hello yet, the command is never started.
     pub(crate) doomed: bool,
-    /// Its init knows the deadline, and what [`ToInit::KillNow`] means.
+    /// Its init supports the timer page and [`ToInit::KillNow`].
     #[serde(default)]
     pub(crate) takes_deadline: bool,
-    /// Its init knows what [`ToInit::Stop`] means.
+    /// Its init supports [`ToInit::Stop`].
     #[serde(default)]
     pub(crate) takes_stop: bool,
-    /// It has said that it is ready.
+    /// The task has reported that it is ready.
     #[serde(default)]
     pub(crate) is_ready: bool,
-    /// What of it an orderly stop did not end in time.
+    /// The programs that were still running and had to be killed; see [`link::FromInit::Exited`].
     #[serde(default)]
     pub(crate) killed: Option<String>,
-    /// Its init knows what operators may ask.
+    /// Its init supports [`ToInit::SignalAll`] and [`ToInit::Run`].
     #[serde(default)]
     pub(crate) takes_calls: bool,
     #[serde(default)]
     pub(crate) traces: Traces,
-    /// The number of the task whose traces this one takes away.
+    /// For a cleaner, the number of the task that it cleans up. For a path probe, `NO_TASK`.
     #[serde(default)]
     pub(crate) cleans: Option<u64>,
 }
@@ -130,22 +130,22 @@ impl Task {
         self.order.slot == *slot && self.order.task == *task
     }
 
-    /// Whether something of it may still run, or what it left is not taken away.
+    /// Whether any of its processes may still be running, or its clean-up has not succeeded yet.
     pub(crate) fn is_alive(&self) -> bool {
         !matches!(self.state, TaskState::Exited { .. })
     }
 
-    /// Whether it looks at paths of the host, and cleans up after nobody.
+    /// Whether this entry is a path probe. Probes are stored among the cleaners.
     pub(crate) fn is_path_probe(&self) -> bool {
         self.cleans == Some(super::probe_paths::NO_TASK)
     }
 
-    /// Whether nothing will tell its end any more: it has neither a wire nor an init that can be watched.
+    /// Whether no event will report its exit, because it has neither a socket nor a pidfd. The loop must poll it.
     pub(crate) fn is_lost(&self) -> bool {
         self.is_alive() && !self.is_unclean() && self.wire.is_none() && self.pidfd.is_none()
     }
 
-    /// Whether it is within the time of an orderly stop.
+    /// Whether it is within the grace period of a graceful stop.
     pub(crate) fn has_time_to_stop(&self) -> bool {
         self.is_alive() && self.kill_at_ns.is_some()
     }
@@ -154,36 +154,36 @@ impl Task {
         matches!(self.state, TaskState::Running { .. })
     }
 
-    /// Whether the end of the lease must end it before Fenced may be sent (R4, R13).
+    /// Whether it is bound to the lease: it must have exited and been cleaned up before `Fenced` is sent (R4, R13).
     pub(crate) fn is_bound(&self) -> bool {
         self.order.binding == Binding::Exclusive || self.primary
     }
 
-    /// Whether the end of the lease ends it, bound or not.
+    /// Whether it is killed when the lease expires. This includes unbound tasks with `stop_on_quorum_loss`.
     pub(crate) fn ends_with_lease(&self) -> bool {
         self.is_bound() || self.order.stop_on_quorum_loss
     }
 
-    /// Tells its init something; false when that is gone.
+    /// Sends a message to its init without blocking. Fails if the socket is closed or full.
     pub(crate) fn tell(&self, message: &ToInit) -> nix::Result<()> {
         let wire = self.wire.as_ref().ok_or(nix::errno::Errno::ENOTCONN)?;
         link::send_json(wire.as_fd(), message)
     }
 
-    /// The same with a descriptor.
+    /// Like [`Self::tell`], with a descriptor attached.
     pub(crate) fn tell_with(&self, message: &ToInit, fd: BorrowedFd<'_>) -> nix::Result<()> {
         let wire = self.wire.as_ref().ok_or(nix::errno::Errno::ENOTCONN)?;
         let bytes = serde_json::to_vec(message).map_err(|_| nix::errno::Errno::EINVAL)?;
         link::send_fds(wire.as_fd(), &bytes, &[fd])
     }
 
-    /// Whether others may have written to what it holds: a kill would throw that away.
+    /// Whether it is a holder whose resource may have unflushed writes, which a kill would discard.
     pub(crate) fn holds_data(&self) -> bool {
         self.is_ready && self.order.spec.release_signal.is_some()
     }
 
-    /// Whether its init has ended before its command, which lets go of what it holds and then ends as well.
-    /// From now on that end is waited for.
+    /// Called when the init has exited. Returns true if a holder's command is still releasing its resource. The guard then watches
+    /// the command instead of the init, and kills it after [`LET_GO_NS`].
     pub(crate) fn lets_go(&mut self, now_ns: u64) -> bool {
         let Some(holder) = self.holder.take() else { return false };
         if matches!(kernel::wait_readable(holder.as_fd(), 0), Ok(true)) {
@@ -194,16 +194,17 @@ impl Task {
         true
     }
 
-    /// Kills all of it at once: by its init's hand, and a moment later by the init's death.
+    /// Kills the task immediately. The init is asked to kill its namespace, and is killed itself after [`INIT_KILLS_WITHIN_NS`], or
+    /// at once if it cannot be asked.
     pub(crate) fn kill(&mut self, now_ns: u64) {
         self.doomed = true;
-        // The orderly stop is over, and with it the longer time that it would give the init.
+        // Cancel any graceful stop, whose expiry would give the init more time.
         self.kill_at_ns = None;
         if self.is_running() {
             self.state = TaskState::Stopping { pid: self.pid };
         }
         if self.order.spec.release_signal.is_some() && self.wire.is_none() && self.pidfd.is_some() {
-            // The kernel has told it when its init ended.
+            // The kernel sent the holder its release signal when its init exited.
             self.kill_init_at_ns.get_or_insert(now_ns.saturating_add(LET_GO_NS));
             return;
         }
@@ -218,7 +219,8 @@ impl Task {
         }
     }
 
-    /// Kills its init, with which the kernel kills the rest. That may wait for locks of others (`timer_page.rs`).
+    /// Sends SIGKILL to the init, so that the kernel kills its PID namespace, and writes `cgroup.kill`. The init's exit can block
+    /// on locks that other processes hold (`timer_page.rs`).
     pub(crate) fn kill_init(&mut self) {
         self.doomed = true;
         self.kill_init_at_ns = None;
@@ -230,8 +232,8 @@ impl Task {
         }
     }
 
-    /// Begins an orderly stop that is given `grace_ms`. One that goes on already may get less time, not more.
-    /// Who holds data gets all the time that the disk takes to write it.
+    /// Starts a graceful stop with a grace period of `grace_ms`. A later call can shorten the period but not extend it. A holder
+    /// with data to flush has no time limit.
     pub(crate) fn stop(&mut self, now_ns: u64, grace_ms: u64) {
         let holds_data = self.holds_data();
         if holds_data && matches!(self.state, TaskState::Stopping { .. }) {
@@ -243,7 +245,7 @@ impl Task {
             return;
         }
         if self.kill_init_at_ns.is_some() {
-            // It is being killed, and its last output written.
+            // The task is already being killed, and its remaining output flushed.
             return;
         }
         let signal = self.order.spec.stop_signal.unwrap_or(Signal::SIGTERM as i32);
@@ -259,7 +261,8 @@ impl Task {
         self.kill_at_ns = (!holds_data).then_some(kill_at_ns);
     }
 
-    /// The guard is to end, and with it this host may: nobody waits for ever for a disk that does not answer.
+    /// Limits the time that a holder may take to flush. Used when the guard stops: the host may be shutting down, and must not wait
+    /// indefinitely for an unresponsive disk.
     pub(crate) fn limit_writing(&mut self, now_ns: u64) {
         let is_limited = self.doomed || self.kill_at_ns.is_some() || self.kill_init_at_ns.is_some();
         if self.holds_data() && matches!(self.state, TaskState::Stopping { .. }) && !is_limited {
@@ -267,7 +270,7 @@ impl Task {
         }
     }
 
-    /// Takes hold of its init, which runs nothing of the user's before it is told to.
+    /// Opens a pidfd for the init and records its identity. The init runs no user code before it receives [`ToInit::Go`].
     pub(crate) fn note_init(&mut self, pid: Pid) -> nix::Result<()> {
         let pidfd = kernel::pidfd_open(pid)?;
         self.init = Some(Process::of_child(pid)?);
@@ -284,7 +287,7 @@ impl Task {
     }
 }
 
-/// What may not be started any more.
+/// The highest revoked generation of a slot. No task may start with this or a lower generation (R10).
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Revoked {
     pub(crate) slot: SlotId,
@@ -297,9 +300,9 @@ pub(crate) struct Tasks {
     pub(crate) all: Vec<Task>,
     pub(crate) revoked: Vec<Revoked>,
     pub(crate) made: u64,
-    /// Clients that wait until nothing of a slot runs.
+    /// `Revoke` requests that are answered once all tasks of the slot have exited and been cleaned up.
     pub(crate) revoking: Vec<(SlotId, Asked)>,
-    /// Tasks of the guard's own, which take away what others left ([`super::clean_up`]).
+    /// The guard's internal tasks: clean-up commands ([`super::clean_up`]) and path probes.
     #[serde(default)]
     pub(crate) cleaners: Vec<Task>,
     /// The latest attempt of each job, until the cluster has its result (R23).
@@ -308,14 +311,14 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// What a predecessor left to be cleaned up.
+    /// Creates the table from the tasks that the previous guard did not clean up.
     pub(crate) fn inherited(unclean: Vec<Unclean>) -> Self {
         let made = unclean.len() as u64;
         let all = (1..).zip(unclean).map(|(number, unclean)| unclean.into_task(number)).collect();
         Self { all, made, ..Self::default() }
     }
 
-    /// All that have an init or may have one.
+    /// Iterates over all tasks, including cleaners and path probes.
     pub(crate) fn with_cleaners(&self) -> impl Iterator<Item = &Task> {
         self.all.iter().chain(&self.cleaners)
     }
@@ -324,7 +327,7 @@ impl Tasks {
         self.all.iter_mut().chain(&mut self.cleaners)
     }
 
-    /// Whether something bound to a lease runs or is not cleaned up.
+    /// Whether any task that is bound to a lease is still running or awaits its clean-up.
     pub(crate) fn hold_a_lease(&self) -> bool {
         self.all.iter().any(|task| task.is_alive() && task.is_bound())
     }
@@ -334,12 +337,12 @@ impl Tasks {
         found.ok_or(Refusal::NoSuchTask)
     }
 
-    /// The task that has this number of the guard's own; none when it was forgotten.
+    /// Finds a task or cleaner by its internal number. Returns `None` if it has been removed.
     pub(crate) fn numbered(&mut self, number: u64) -> Option<&mut Task> {
         self.with_cleaners_mut().find(|task| task.number == number)
     }
 
-    /// The command of the newest task of the slot that holds something for others.
+    /// Returns the PID of the command of the slot's newest running holder.
     pub(crate) fn holder_in(&self, slot: &SlotId) -> Option<i32> {
         let holds = |task: &&Task| {
             task.order.slot == *slot && task.is_running() && task.order.spec.release_signal.is_some()
@@ -347,8 +350,8 @@ impl Tasks {
         self.all.iter().filter(holds).max_by_key(|task| task.number).map(|task| task.pid)
     }
 
-    /// A task that held something for others has ended: those that use it can't go on. What they hold
-    /// themselves is let go in order.
+    /// If the task that has exited was a holder, kills the tasks that use its resource. Those that hold data themselves are stopped
+    /// gracefully.
     pub(crate) fn end_users_of(&mut self, holder: u64, now_ns: u64) {
         let Some(task) = self.all.iter().find(|task| task.number == holder) else { return };
         if task.order.spec.release_signal.is_none() {
@@ -367,7 +370,7 @@ impl Tasks {
         self.all.iter().any(|task| task.order.slot == *slot && task.is_alive())
     }
 
-    /// R10: the rules that need no lease.
+    /// Checks the start conditions of R10 that do not involve the lease.
     pub(crate) fn may_start(&self, order: &StartTask) -> Result<(), Refusal> {
         let revoked = self.revoked.iter().find(|entry| entry.slot == order.slot);
         if let Some(entry) = revoked.filter(|entry| order.generation <= entry.generation) {
@@ -405,15 +408,15 @@ impl Tasks {
         Ok(())
     }
 
-    /// Whether an init under that shim kills its namespace by itself when the deadline has passed.
+    /// Whether any init under the shim reads the timer page, and so kills its own namespace at the deadline.
     pub(crate) fn have_an_init_that_kills(&self, shim: u64) -> bool {
         self.all.iter().any(|task| task.is_alive() && task.shim == shim && task.takes_deadline)
     }
 
-    /// The deadline of a shim came nearer: its inits sleep until the one that they know.
+    /// Wakes a shim's inits after the time on its timer page has moved earlier. They would otherwise sleep until the old time.
     pub(crate) fn wake_inits(&self, shim: u64) {
         for task in self.all.iter().filter(|task| task.shim == shim && task.takes_deadline) {
-            // One that can't be told has ended, or has so much to hear that it is awake.
+            // The send fails only if the init has exited, or has unread messages that wake it anyway.
             let _awake = task.tell(&ToInit::Deadline);
         }
     }

@@ -1,4 +1,4 @@
-//! A guard whose loop does not run, for tests of what it does with orders and moments.
+//! Tests request handling and timing on a guard whose event loop is not running.
 
 mod children;
 
@@ -13,7 +13,7 @@ use super::*;
 use crate::datagram;
 use crate::protocol::{ClientRole, TaskState};
 
-/// The number of its agent's connection.
+/// The client number of the agent's connection.
 pub(super) const AGENT: u64 = 1;
 
 pub(super) fn guard() -> (tempfile::TempDir, Guard) {
@@ -35,7 +35,7 @@ pub(super) fn guard() -> (tempfile::TempDir, Guard) {
         realtime: false,
         locks: [lock(), lock()],
     });
-    // What is sent to it goes nowhere.
+    // The peer is unused, so replies are discarded.
     let (stream, _gone) = UnixStream::pair().unwrap();
     let mut agent = Client::new(AGENT, stream);
     agent.role = Some(ClientRole::Agent);
@@ -107,7 +107,7 @@ fn what_endangers_the_lease_is_told_with_it() {
     assert_eq!((status.overflowed, status.realtime), (7, true));
 }
 
-/// One of two voters tells of it, so that the list is not adopted yet.
+/// Only one of two voters reports the new address, so the list is not adopted yet.
 #[test]
 fn a_successor_knows_the_new_address_of_a_voter() {
     let ((directory, mut guard), key, mut grant) = (guard(), SessionKey([7; 32]), orders::tests::grant(10));

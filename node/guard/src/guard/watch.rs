@@ -1,9 +1,9 @@
-//! What the guard's loop waits for.
+//! Waits for the file descriptors of the guard's event loop.
 //!
-//! The loop names all its files anew in every turn, so that nothing can be forgotten. As long as they are the same, the
-//! kernel keeps the list (`epoll`): waiting then costs the same with one task as with a hundred. It is never changed there,
-//! but made anew from nothing: a closed file that a child still holds would stay in it for ever. Files that are heard with
-//! nearly every turn stay out of it.
+//! The loop lists all its descriptors in every iteration, so no registration can be forgotten. While the list is unchanged, it is
+//! kept in an epoll set, and waiting costs the same for one task as for a hundred. The set is rebuilt rather than modified, because
+//! a closed descriptor that a child still holds would stay in it forever. Descriptors that are ready in nearly every iteration are
+//! polled directly.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -13,21 +13,21 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::kernel;
 
-/// Events that are taken from the kernel's list in one turn; the others are there in the next one.
+/// The maximum number of epoll events per iteration. The rest are returned in the next one.
 const EVENTS_A_TURN: usize = 64;
 
-/// Files, each with what it means to the loop. `S` must tell apart whatever may ever have the same number; who replaces a
-/// file under the same `S` begins with another `Watch`.
+/// A set of descriptors, each tagged with a source `S`. Files that may reuse a descriptor number must have different tags. To
+/// replace a file under the same tag, create a new `Watch`.
 #[derive(Debug)]
 pub(super) struct Watch<S> {
-    /// What this turn waits for beside the list.
+    /// The descriptors that are polled directly in this iteration.
     busy: Vec<Entry<S>>,
-    /// The list of this turn, in the order in which it is heard.
+    /// The other descriptors of this iteration, in the order in which they are handled.
     listed: Vec<Entry<S>>,
-    /// The list of the turn before.
+    /// The `listed` of the previous iteration.
     former: Vec<Entry<S>>,
     kept: Kept,
-    /// The argument of `poll`, kept so that it is not allocated anew each time.
+    /// The argument of `ppoll`, reused to avoid an allocation in each iteration.
     polled: Vec<libc::pollfd>,
     ready: Vec<S>,
 }
@@ -39,14 +39,14 @@ struct Entry<S> {
     source: S,
 }
 
-/// Who keeps the list.
+/// Whether the list is in an epoll set.
 #[derive(Debug)]
 enum Kept {
-    /// Nobody: it has just changed.
+    /// The list has just changed, and is polled directly.
     No,
-    /// The kernel.
+    /// The list is in this epoll set.
     ByKernel(Epoll),
-    /// Nobody: the kernel did not take it, for lack of descriptors or memory, or because of a kind of file.
+    /// The list is polled directly because epoll failed, for lack of descriptors or memory, or on an unsupported file type.
     Refused,
 }
 
@@ -58,19 +58,19 @@ impl<S> Default for Watch<S> {
 }
 
 impl<S: Copy + PartialEq> Watch<S> {
-    /// Begins another turn.
+    /// Starts the list for a new iteration.
     pub(super) fn begin(&mut self) {
         std::mem::swap(&mut self.listed, &mut self.former);
         self.listed.clear();
         self.busy.clear();
     }
 
-    /// Waits, in this turn, until that file can be read.
+    /// Adds a descriptor that is often readable. It is polled directly, outside the epoll set.
     pub(super) fn add_busy(&mut self, fd: RawFd, source: S) {
         self.busy.push(Entry { fd, events: libc::POLLIN, source });
     }
 
-    /// Waits until that file can be read, or written as well. A negative number is no file.
+    /// Adds a descriptor to watch for reading and, if `write` is set, for writing. A negative descriptor is ignored.
     pub(super) fn add(&mut self, fd: RawFd, write: bool, source: S) {
         if fd >= 0 {
             let events = libc::POLLIN | if write { libc::POLLOUT } else { 0 };
@@ -78,7 +78,7 @@ impl<S: Copy + PartialEq> Watch<S> {
         }
     }
 
-    /// Ends the list of this turn. With many files that takes time, so what is waited for is reckoned afterwards.
+    /// Completes the list. This takes time with many descriptors, so compute the timeout afterwards.
     pub(super) fn end(&mut self) {
         self.kept = match std::mem::replace(&mut self.kept, Kept::No) {
             _ if self.listed != self.former => Kept::No,
@@ -87,12 +87,12 @@ impl<S: Copy + PartialEq> Watch<S> {
         };
     }
 
-    /// Waits until something is ready or the time is over; `None`: for ever.
+    /// Blocks until a descriptor is ready or the timeout expires. `None` means no timeout.
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let pollfd = |fd, events| libc::pollfd { fd, events, revents: 0 };
         self.polled.clear();
         self.polled.extend(self.busy.iter().map(|entry| pollfd(entry.fd, entry.events)));
-        // Of the list as one file, since ppoll knows nanoseconds and epoll_wait does not; or of each.
+        // Poll the epoll descriptor itself, because `ppoll` has nanosecond resolution and `epoll_wait` does not.
         match &self.kept {
             Kept::ByKernel(epoll) => self.polled.push(pollfd(epoll.0.as_raw_fd(), libc::POLLIN)),
             Kept::No | Kept::Refused => {
@@ -103,7 +103,7 @@ impl<S: Copy + PartialEq> Watch<S> {
         self.find_ready()
     }
 
-    /// What was found ready, in the order of hearing.
+    /// Returns the `nth` ready source. Busy descriptors come first, then the others in the order in which they were added.
     pub(super) fn ready(&self, nth: usize) -> Option<S> {
         self.ready.get(nth).copied()
     }
@@ -185,7 +185,7 @@ mod tests {
             assert_eq!(turn(&mut watch, &both), [1, 2]);
             a.read_exact(&mut [0]).unwrap();
             assert_eq!(turn(&mut watch, &both), [2]);
-            // A far end that is gone is told as well.
+            // A closed peer is reported too.
             drop(a_far);
             assert_eq!(turn(&mut watch, &both), [1, 2]);
             assert_eq!(turn(&mut watch, &both[..1]), [1]);
@@ -221,7 +221,7 @@ mod tests {
         let mut watch = Watch::default();
         turn(&mut watch, &[(number, 1)]);
         turn(&mut watch, &[(number, 1)]);
-        // As if a child had it: the kernel's list does not let go of it.
+        // Simulates a child that holds the file, which keeps it in the epoll set.
         let held = a.try_clone().unwrap();
         kernel::place_fd(b.as_fd(), number).unwrap();
         drop(a_far);
@@ -242,7 +242,7 @@ mod tests {
         for _ in 0..3 {
             watch.begin();
             watch.add(a.as_raw_fd(), false, 1);
-            // A regular file is always ready, and nothing for epoll.
+            // A regular file is always ready, and epoll rejects it.
             watch.add(file.as_raw_fd(), false, 2);
             watch.end();
             watch.wait(SOON).unwrap();

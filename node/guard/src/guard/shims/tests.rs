@@ -54,7 +54,7 @@ fn shims_of_older_guards_get_no_more_tasks() {
         (ShimKind::Leased, PROTOCOL_HIGHEST - 1, true, true),
         (ShimKind::Free, PROTOCOL_HIGHEST, false, false),
         (ShimKind::Free, PROTOCOL_HIGHEST - 1, false, true),
-        // Its slot's tasks stay together.
+        // The tasks of a promotable slot must share one shim.
         (promotable, PROTOCOL_HIGHEST - 1, false, false),
     ] {
         let mut shim = Shim { version, ..shim(kind, 0) };

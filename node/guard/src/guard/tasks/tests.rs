@@ -24,13 +24,13 @@ pub(in crate::guard) fn task(service: &str, number: u64) -> Task {
     Task::new(number, order(service, "main", 5), number, None)
 }
 
-/// The same with a wire, and its init's end of that.
+/// Like `task`, with a socket. Also returns the init's end of it.
 pub(in crate::guard) fn wired(service: &str, number: u64) -> (Task, std::os::fd::OwnedFd) {
     let (ours, init) = link::pair().unwrap();
     (Task { wire: Some(ours.into()), ..task(service, number) }, init)
 }
 
-/// Stands for a descriptor that is not used.
+/// A placeholder descriptor.
 pub(in crate::guard) fn some_handle() -> Option<Handle> {
     Some(link::pair().unwrap().0.into())
 }
@@ -58,7 +58,7 @@ fn who_is_stopped_before_the_start_never_runs() {
     assert!(task.doomed && task.kill_at_ns.is_none());
 }
 
-/// One that is ready, and has a wire to be told something.
+/// A holder that is ready and has a socket to its init.
 fn holder(service: &str, number: u64) -> (Task, impl Sized) {
     let (mut task, init) = wired(service, number);
     task.order.spec.release_signal = Some(Signal::SIGPWR as i32);
@@ -140,7 +140,7 @@ fn in_a_slot_run_different_tasks_of_one_generation() {
     assert_eq!(tasks.may_start(&order("web", "main", 6)), revoked);
 }
 
-/// By this the cluster knows what a host that was away still runs.
+/// The inventory tells the cluster what a reconnecting host is still running.
 #[test]
 fn the_inventory_names_each_slot_once() {
     let (mut free, mut ended) = (task("web", 3), task("job", 4));

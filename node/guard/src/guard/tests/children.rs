@@ -67,7 +67,7 @@ fn strays_are_killed_after_a_task_that_no_namespace_and_no_init_has_ended() {
     }
 }
 
-/// Not only when the last of the tasks has ended, which may take long.
+/// Strays are killed at once, without waiting for the last task to exit, which may take long.
 #[test]
 fn without_namespaces_strays_die_with_the_lease() {
     with_guard(|guard| {
@@ -106,7 +106,7 @@ fn a_dead_shim_is_forgotten_when_its_tasks_and_inits_are_gone() {
     });
 }
 
-/// The number of a dead one may be that of any process by now, which a successor would kill.
+/// A dead shim's PID may have been reused by an unrelated process, which the next guard would kill.
 #[test]
 fn after_an_upgrade_only_living_shims_are_noted() {
     with_guard(|guard| {

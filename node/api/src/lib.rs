@@ -8,6 +8,13 @@
 //! ```
 //!
 //! **Architecture invariant:** this crate reaches the controller and the agent only through their handles.
+//!
+//! # Where to make a change
+//!
+//! - Status messages: `ops/view/` builds them from the state.
+//! - Backups: `ops/backup/`.
+//! - Hooks: retries and the cursor in `ops/hooks/progress.rs`, requests and commands in `ops/hooks/sender.rs`.
+//! - The separation of HTTP from gRPC on one port: `grpc/shared_port.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -9,6 +9,11 @@
 //!
 //! **Architecture invariant:** every call passes through [`authorizer`] before any handler; a method that is not in the
 //! table of [`access`] is refused.
+//!
+//! # Where to make a change
+//!
+//! - Authentication of HTTP requests: `authorizer/http.rs`.
+//! - Audit records of calls that are not logged commands: `recorder/`.
 
 #![forbid(unsafe_code)]
 

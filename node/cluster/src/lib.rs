@@ -1,4 +1,9 @@
 //! Replicates the cluster state: Raft, the state machine, proposals, peer connections, the lease voter and secrets.
+//!
+//! # Where to make a change
+//!
+//! - Write batching, linearizable reads and election ties: `group_commit.rs`, `read_quorum.rs` and `prevote_tiebreak.rs` in `raft/`.
+//! - The wait for other nodes before connections are drained: `routers.rs`.
 
 #![forbid(unsafe_code)]
 

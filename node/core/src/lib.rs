@@ -1,4 +1,16 @@
 //! The pure core of Muster: it makes the decisions, and its callers perform the I/O.
+//!
+//! # Where to make a change
+//!
+//! - Restarts and the order of tasks: `lifecycle.rs` and `lifecycle/order.rs`.
+//! - Validation of a plan that was computed from an older state: `state/apply/placements/late.rs`.
+//! - The choice of voters: `control_plane/choice.rs`; the safety of a step is in `control_plane.rs`.
+//! - Readiness of an instance: `state/endpoint.rs`, which the API, DNS, the load balancer, templates and the autoscaler all use.
+//! - Health of a promotable service: `problem/replication.rs`.
+//! - Refusal of a drill: `state/failover/drill.rs`.
+//! - A job's queue, attempts and history: `state/apply/jobs.rs`.
+//! - Autoscaling: `autoscale.rs`.
+//! - Audit records of logged commands: `audit/describe.rs`.
 
 #![forbid(unsafe_code)]
 #![warn(clippy::iter_over_hash_type, clippy::float_arithmetic, clippy::wildcard_enum_match_arm)]

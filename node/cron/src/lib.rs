@@ -1,6 +1,10 @@
 //! The schedules of jobs: cron expressions, time zones, and the decision which ticks to fire (LEASES.md R24).
 //!
 //! Nothing here reads a clock. The only input besides the arguments is the time zone database.
+//!
+//! # Where to make a change
+//!
+//! - The firing of ticks: first the simulation in `tests/firing/`, then `firing.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -7,6 +7,10 @@
 //! ```
 //!
 //! [`respond`] is a pure function. Only [`server`] performs I/O.
+//!
+//! # Where to make a change
+//!
+//! - Names and records: `lookup.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,13 @@
 //! The programs that the guard runs for a task: virtual IP, container, mount, systemd unit, OCF resource agent and database;
 //! and the writer of its files.
+//!
+//! # Where to make a change
+//!
+//! - Databases: `replica/`, where `postgres/` and `role/` implement `backend.rs`.
+//! - A sandbox setting: `sandbox/`. It also needs a key in `muster-core`, its name in units in `muster-unit-ocf`, and a case in
+//!   `tests/blackbox/unit_cases.py`.
+//! - Containers: networks in `container/group/`, `service exec` in `container/session.rs`, and credentials in `registry/`.
+//! - Validation and writing of a task's files: `files/`.
 
 #![forbid(unsafe_code)]
 

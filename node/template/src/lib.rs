@@ -3,6 +3,10 @@
 //! Rendering is a pure function of the template, the [`Inputs`] and the secrets. The engine limits instructions and most
 //! allocations, but not the conversion of a huge or cyclic value to text. [`render`] therefore belongs in a process of its
 //! own, with resource limits.
+//!
+//! # Where to make a change
+//!
+//! - Values of a template: `inputs.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -88,9 +88,10 @@ impl Checks {
         let _awake = link::send_fds(process.wire.as_fd(), &message, &[page.as_fd()]);
     }
 
-    /// Whether the task needs the process even without checks: to receive its readiness notification, or to keep its mounts busy.
+    /// Whether the task needs the process even without checks: to receive its readiness notification, to keep its mounts busy,
+    /// or as the backstop of its deadline.
     pub(super) fn are_needed_by(&self, launch: &Launch) -> bool {
-        (launch.spec.notify && !self.is_ready) || !launch.spec.mounts.is_empty()
+        (launch.spec.notify && !self.is_ready) || !launch.spec.mounts.is_empty() || self.timer_page.is_some()
     }
 
     /// Asks the process to run a check. Returns false if too many are in progress or the request cannot be sent.
@@ -393,6 +394,16 @@ mod tests {
             assert_eq!((checks.due_ns(), checks.wire_fd()), (None, -1));
             checks.tend(&launch(TaskSpec { notify: true, ..Default::default() }), false);
             assert!(checks.pid().is_none() && checks.due_ns() >= Some(now_ns + AGAIN_AFTER_NS));
+        });
+    }
+
+    #[test]
+    fn the_process_of_a_task_with_a_deadline_is_replaced() {
+        apart(|| {
+            let (mut checks, page) = (Checks::default(), TimerPage::new().unwrap());
+            checks.note_deadline(Some(&page.file().try_clone_to_owned().unwrap()));
+            checks.tend(&launch(TaskSpec::default()), false);
+            assert!(checks.due_ns().is_some());
         });
     }
 

@@ -1,4 +1,4 @@
-//! Every value in `docs/reference/limits.md` equals the constant that its row names.
+//! Every value in `docs/reference/limits.md` equals the constant that its row names in an HTML comment.
 
 use std::fs;
 use std::time::Duration;
@@ -74,7 +74,9 @@ fn every_limit_has_the_value_that_the_page_names() {
     let page = fs::read_to_string(root.join("docs/reference/limits.md")).expect("the page");
     let mut checked = 0;
     for row in rows(&page) {
-        let [limit, value, _, constant] = row[..] else { panic!("a row without four columns: {row:?}") };
+        let [limit, value, effect] = row[..] else { panic!("a row without three columns: {row:?}") };
+        let comment = effect.strip_suffix(" -->").and_then(|text| text.split_once("<!-- "));
+        let (_, constant) = comment.unwrap_or_else(|| panic!("{limit}: no comment names the constant"));
         let ["", name, " in ", file, ""] = constant.split('`').collect::<Vec<_>>()[..] else {
             panic!("{limit}: expected `NAME` in `FILE`, found {constant}")
         };

@@ -48,7 +48,7 @@ use wait::WaitArgs;
 #[derive(Debug, Parser)]
 #[command(
     name = "musterctl",
-    version = crate::VERSION,
+    version,
     about = "Manage a Muster cluster",
     subcommand_required = true,
     arg_required_else_help = true,

@@ -2,10 +2,8 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::rc::Rc;
 
-use clap::CommandFactory;
 use muster_tls::ReloadableCredentials;
 
 use crate::cli::{Cli, Verb};
@@ -31,7 +29,6 @@ mod history;
 mod hook;
 pub(crate) mod job;
 pub(crate) mod logs;
-mod man;
 mod node;
 mod pause;
 mod placement;
@@ -46,72 +43,24 @@ mod status;
 mod template;
 mod token;
 mod top;
-mod ui;
 mod user;
 mod voting;
 mod wait;
 
-/// Runs the command; Ctrl-C ends it at any point.
-pub async fn run(cli: Cli) -> Exit {
-    let out = Printer::new(cli.global.output, cli.global.quiet, cli.global.no_color);
-    let writes = Rc::new(Cell::new(WriteState::None));
-    let mut work = pin!(dispatch(cli, out, Rc::clone(&writes)));
-    let result = loop {
-        // The work comes first: until it waits for the cluster (it may be reading stdin, or asking), nobody
-        // could react to a Ctrl-C, so it keeps its usual effect.
-        tokio::select! {
-            biased;
-            result = &mut work => break result,
-            Ok(()) = tokio::signal::ctrl_c() => {
-                if writes.get() != WriteState::Editing {
-                    break Err(Failure::Interrupted(interrupted(writes.get())));
-                }
-            }
-        }
-    };
-    result.unwrap_or_else(|failure| {
-        out.error(&failure);
-        failure.exit()
-    })
-}
-
-/// What a Ctrl-C means at this point.
-fn interrupted(writes: WriteState) -> &'static str {
-    match writes {
-        WriteState::None | WriteState::Editing => "nothing was changed",
-        WriteState::Sent => {
-            "the request was sent but no response has arrived, so it may have been applied; check with 'musterctl status'"
-        }
-        WriteState::Exec => "the remote command was terminated",
-        WriteState::Acknowledged => {
-            "the operation continues in the cluster; check its progress with 'musterctl status'"
-        }
-    }
-}
-
-async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Result<Exit, Failure> {
-    // What needs no cluster must not ask where one is.
-    if let Some(result) =
-        service::without_cluster(&cli.verb, out).or_else(|| snapshot::without_cluster(&cli, out))
-    {
-        return result;
-    }
+/// Runs a subcommand that needs no cluster. Returns `None` for any other subcommand.
+#[must_use]
+pub fn without_cluster(cli: &Cli, out: Printer) -> Option<Result<Exit, Failure>> {
     if let Verb::Completion { shell } = cli.verb {
-        return completion::print(shell, out);
+        return Some(completion::print(shell, out));
     }
-    if let Verb::Version = cli.verb {
-        return out.put(&Cli::command().render_long_version()).map(|()| Exit::Done);
-    }
-    if let Verb::Man { directory } = &cli.verb {
-        return man::write(directory);
-    }
-    match (connect(cli.global, out, writes).await, cli.verb) {
-        (Ok(mut run), verb) => with_cluster(&mut run, verb).await,
-        (Err(failure), verb) => service::without_context(&verb, out).unwrap_or(Err(failure)),
-    }
+    service::without_cluster(&cli.verb, out).or_else(|| snapshot::without_cluster(cli, out))
 }
 
-async fn connect(
+/// Creates a client for the context that the flags and the environment select.
+///
+/// # Errors
+/// If the context cannot be read, or lacks the certificate that its agents require.
+pub async fn connect(
     global: crate::cli::Global,
     out: Printer,
     writes: Rc<Cell<WriteState>>,
@@ -156,7 +105,6 @@ async fn run_verb(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
         Verb::Simulate(args) => placement::simulate(run, args).await,
         Verb::Rebalance { dry_run, detach } => placement::rebalance(run, dry_run, detach).await,
         Verb::Top(args) => top::top(run, args).await,
-        Verb::Ui(args) => ui::ui(run, args).await,
         Verb::Events(args) => events::events(run, args).await,
         Verb::Audit(args) => audit::audit(run, args).await,
         Verb::Wait(args) => wait::wait(run, &args).await,
@@ -172,8 +120,13 @@ async fn run_verb(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
         Verb::Fence { verb } => fence::fence(run, verb).await,
         Verb::Hook { verb } => hook::hook(run, verb).await,
         Verb::Check => check::check(run).await,
-        Verb::Completion { .. } | Verb::Man { .. } | Verb::Version => Ok(Exit::Done),
+        Verb::Completion { .. } | Verb::Man { .. } | Verb::Ui(_) | Verb::Version => Err(only_in_program()),
     }
+}
+
+/// The error for a subcommand that the `musterctl` program dispatches itself.
+fn only_in_program() -> Failure {
+    Failure::Usage("this subcommand is available only in the musterctl program".to_owned())
 }
 
 /// Each name once, in the order in which they were typed.

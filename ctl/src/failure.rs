@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::context::ContextError;
 use crate::exit::Exit;
 use crate::file::FileError;
-use crate::import::ImportError;
 use crate::time_format;
 
 /// The effect of the writes of a command that failed.
@@ -96,9 +95,14 @@ pub enum Failure {
     /// A service file is wrong.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Nothing can be made of a file of another program.
-    #[error(transparent)]
-    Import(#[from] ImportError),
+    /// A file of another program cannot be imported.
+    #[error("{message}")]
+    Import {
+        /// The file and the cause.
+        message: String,
+        /// The remedy.
+        hint: &'static str,
+    },
     /// Where to go could not be found out.
     #[error(transparent)]
     Context(#[from] ContextError),
@@ -193,7 +197,7 @@ impl Failure {
             Self::Unconfirmed { .. } => Exit::Refused,
             Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.exit(),
             Self::File(error) => error.exit(),
-            Self::Context(_) | Self::Import(_) => Exit::BadFile,
+            Self::Context(_) | Self::Import { .. } => Exit::BadFile,
             Self::Usage(_) => Exit::Usage,
             Self::NoSuch { .. } => Exit::NotFound,
             Self::NoQuorum(_) => Exit::NoQuorum,
@@ -209,7 +213,7 @@ impl Failure {
             Self::NoSuch { .. } => "MU1005",
             Self::Usage(_) => "MU9001",
             Self::NoAgent { .. } => "MU9002",
-            Self::File(_) | Self::Import(_) => "MU9003",
+            Self::File(_) | Self::Import { .. } => "MU9003",
             Self::Context(_) => "MU9004",
             Self::TimedOut { .. } => "MU9005",
             Self::Interrupted(_) => "MU9006",
@@ -261,17 +265,7 @@ impl Failure {
             Self::TimedOut { .. } => Some("increase --timeout to wait longer".to_owned()),
             Self::Unconfirmed { .. } => Some("add --yes to confirm".to_owned()),
             Self::File(error) => Some(error.hint().to_owned()),
-            Self::Import(ImportError::Duplicate { .. }) => {
-                Some("import the sources separately and rename one of the services".to_owned())
-            }
-            Self::Import(ImportError::NoService { .. }) => {
-                Some("copy the commented-out services to a file, and resolve the listed problems".to_owned())
-            }
-            Self::Import(_) => Some(
-                "specify a systemd service (nginx.service), a Compose file (*.yaml), a Procfile, a keepalived file \
-                 (*.conf), a Pacemaker CIB (*.xml), or a crontab (with --crontab user or --crontab system)"
-                    .to_owned(),
-            ),
+            Self::Import { hint, .. } => Some((*hint).to_owned()),
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
             Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),

@@ -11,6 +11,7 @@ mod command;
 mod complete;
 mod console;
 pub mod context;
+mod dispatch;
 mod editor;
 pub mod exit;
 pub mod failure;
@@ -18,19 +19,23 @@ mod file;
 mod host_check;
 pub mod http;
 mod import;
+mod local_node;
+mod man;
 mod output;
 mod output_path;
 mod progress;
 mod render;
 mod run;
+mod service_import;
 mod terminal;
 mod time_format;
+mod ui;
 mod wait;
 
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use cli::Cli;
 use exit::Exit;
@@ -42,11 +47,16 @@ const VERSION: &str = git_version::git_version!(
     fallback = env!("CARGO_PKG_VERSION"),
 );
 
+/// The command line with the full version. Only this crate knows the commit, so a commit does not rebuild the libraries.
+fn definition() -> clap::Command {
+    Cli::command().version(VERSION)
+}
+
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
     complete::answer_a_shell();
-    let cli = match Cli::try_parse() {
+    let cli = match definition().try_get_matches().and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli,
         Err(error) => return wrong_usage(&error).into(),
     };
@@ -58,7 +68,7 @@ pub fn main() -> ExitCode {
             return Exit::Failed.into();
         }
     };
-    runtime.block_on(command::run(cli)).into()
+    runtime.block_on(dispatch::run(cli)).into()
 }
 
 /// Tells what is wrong with the arguments; help and version are what was asked for.

@@ -1,7 +1,6 @@
 //! `service …`: manages services.
 
 use muster_core::id::ServiceName;
-use muster_core::spec::file::ServiceFile;
 use muster_core::spec::lint;
 use muster_proto::v1 as pb;
 use muster_view::outcome::{Outcome, Outcomes, Validated, ValidatedService};
@@ -13,7 +12,6 @@ use pb::act_on_service_request::Act;
 use super::template::{self, template};
 use super::{Run, apply, assignments, calls, each_once, exec, history, logs, rollout};
 use crate::cli::Verb;
-use crate::cli::crontab::CrontabOptions;
 use crate::cli::service::ServiceVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
@@ -22,13 +20,11 @@ use crate::file;
 use crate::host_check;
 use crate::output::Printer;
 use crate::render::plan::Explanation;
-use crate::render::service::Exported;
 use crate::wait::service::Instance;
 
 mod endpoints;
 pub mod files;
 pub mod lifecycle;
-mod local_node;
 pub mod promotion;
 pub mod specs;
 
@@ -36,20 +32,9 @@ pub mod specs;
 pub fn without_cluster(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
     match verb {
         Verb::Service { verb: ServiceVerb::Init { driver, name } } => Some(init(driver, name, out)),
-        Verb::Service { verb: ServiceVerb::Import { sources, crontab } }
-            if !sources.iter().any(|source| crate::import::needs_local_node(source)) =>
-        {
-            Some(import(sources, crontab, "", out))
-        }
         Verb::Service { verb: ServiceVerb::Validate(args) } => Some(validate(&args.files, out)),
         _ => None,
     }
-}
-
-/// Runs a subcommand that asks an agent only if the context is usable.
-pub fn without_context(verb: &Verb, out: Printer) -> Option<Result<Exit, Failure>> {
-    let Verb::Service { verb: ServiceVerb::Import { sources, crontab } } = verb else { return None };
-    Some(import(sources, crontab, &local_node::default_name(), out))
 }
 
 fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
@@ -63,25 +48,6 @@ fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
         ))
     })?;
     out.put(&text)?;
-    Ok(Exit::Done)
-}
-
-/// JSON and YAML have no place for remarks: they go to stderr then.
-fn import(sources: &[String], crontab: &CrontabOptions, node: &str, out: Printer) -> Result<Exit, Failure> {
-    let all = crate::import::read_all(sources, crontab, node)?;
-    if out.is_structured() {
-        for imported in &all {
-            let notes = imported.services.iter().flat_map(|part| &part.notes);
-            let remarks = imported.remarks();
-            let lines: String = remarks.iter().chain(notes).map(|line| format!("{line}\n")).collect();
-            crate::output::tell(&lines);
-        }
-    }
-    let texts: Result<Vec<String>, _> = all.iter().map(crate::import::Imported::text).collect();
-    let text = texts.map_err(|error| Failure::Unreadable(error.to_string()))?.join("\n");
-    let service = all.iter().flat_map(|imported| imported.file().service).collect();
-    let exported = Exported { file: ServiceFile { service }, text };
-    out.show_file(&exported, &exported.text)?;
     Ok(Exit::Done)
 }
 
@@ -149,12 +115,7 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::Explain { instances } => explain(run, &instances).await,
         ServiceVerb::History { services, limit } => history::history(run, &services, limit).await,
         ServiceVerb::Annotate { service, annotations } => annotate(run, &service, &annotations).await,
-        ServiceVerb::Import { sources, crontab } => {
-            let node = local_node::name(run).await;
-            import(&sources, &crontab, &node, run.out)
-        }
-        // Done before a cluster was looked for.
-        ServiceVerb::Init { .. } | ServiceVerb::Validate(_) => Ok(Exit::Done),
+        ServiceVerb::Import { .. } | ServiceVerb::Init { .. } | ServiceVerb::Validate(_) => Err(super::only_in_program()),
     }
 }
 

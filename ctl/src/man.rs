@@ -2,9 +2,6 @@
 
 use std::path::Path;
 
-use clap::CommandFactory;
-
-use crate::cli::Cli;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -13,7 +10,7 @@ use crate::failure::Failure;
 /// # Errors
 /// When the directory can't be written to.
 pub fn write(directory: &Path) -> Result<Exit, Failure> {
-    clap_mangen::generate_to(Cli::command(), directory)
+    clap_mangen::generate_to(crate::definition(), directory)
         .map_err(|source| Failure::Io { doing: "writing the man pages", source })?;
     Ok(Exit::Done)
 }

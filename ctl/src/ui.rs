@@ -1,5 +1,7 @@
 //! `ui`: serves the dashboard on loopback, or prints a link to the dashboard of an agent.
 
+mod open;
+
 use std::pin::pin;
 
 use muster_core::id::Revision;
@@ -9,15 +11,14 @@ use muster_tls::bearer::Secret;
 use muster_view::ui::DashboardLink;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Run;
-use super::user::unusable;
+use self::open::RedirectFile;
 use crate::cli::ui::UiArgs;
 use crate::client::Client;
 use crate::context::Endpoint;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::http::local::open::{self, RedirectFile};
 use crate::http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptions, agents};
+use crate::run::Run;
 use crate::time_format;
 
 /// The error code of an agent without `ui.listen`.
@@ -104,7 +105,7 @@ async fn agent_link(
 }
 
 async fn request_link(client: &mut Client, read_only: bool) -> Result<DashboardLink, Failure> {
-    let secret = Secret::generate().map_err(unusable)?;
+    let secret = Secret::generate().map_err(|error| Failure::Io { doing: "generating a login code", source: std::io::Error::other(error) })?;
     let request = pb::CreateLoginRequest { request: None, hash: secret.hash().to_vec().into(), read_only };
     let reply = client.create_login(request).await?;
     let (Some(url), Some(code)) = (reply.urls.first(), reply.token) else {

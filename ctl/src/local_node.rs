@@ -8,9 +8,9 @@ use crate::run::Run;
 const AGENT_TIME: Duration = Duration::from_secs(3);
 
 /// Asks the local agent. Without one, returns [`default_name`].
-pub async fn name(run: &mut Run) -> String {
+pub async fn name(run: Option<Run>) -> String {
     // A client with a certificate may be connected to the agent of another host.
-    if run.own.is_none() {
+    if let Some(mut run) = run.filter(|run| run.own.is_none()) {
         run.wait_at_most(AGENT_TIME);
         if let Ok(status) = run.client.get_status(true).await {
             return status.answered_by;
@@ -20,7 +20,7 @@ pub async fn name(run: &mut Run) -> String {
 }
 
 /// The name that an agent on this host would use by default.
-pub fn default_name() -> String {
+fn default_name() -> String {
     let host = nix::unistd::gethostname().unwrap_or_default();
     host.to_string_lossy().split('.').next().unwrap_or_default().to_lowercase()
 }

@@ -1,0 +1,77 @@
+//! Runs one command line. The subcommands that an HTTP client must never reach are dispatched only here.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::rc::Rc;
+
+use crate::cli::service::ServiceVerb;
+use crate::cli::{Cli, Verb};
+use crate::client::WriteState;
+use crate::command;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::Printer;
+use crate::{local_node, man, service_import, ui};
+
+/// Runs the command. Ctrl-C interrupts it at any point.
+pub async fn run(cli: Cli) -> Exit {
+    let out = Printer::new(cli.global.output, cli.global.quiet, cli.global.no_color);
+    let writes = Rc::new(Cell::new(WriteState::None));
+    let mut work = pin!(dispatch(cli, out, Rc::clone(&writes)));
+    let result = loop {
+        // The command is polled first, so the handler is installed only once it waits for the cluster. While it
+        // blocks on stdin or a prompt before that, Ctrl-C keeps its default effect.
+        tokio::select! {
+            biased;
+            result = &mut work => break result,
+            Ok(()) = tokio::signal::ctrl_c() => {
+                if writes.get() != WriteState::Editing {
+                    break Err(Failure::Interrupted(interrupted(writes.get())));
+                }
+            }
+        }
+    };
+    result.unwrap_or_else(|failure| {
+        out.error(&failure);
+        failure.exit()
+    })
+}
+
+/// Describes the effect of an interruption.
+fn interrupted(writes: WriteState) -> &'static str {
+    match writes {
+        WriteState::None | WriteState::Editing => "nothing was changed",
+        WriteState::Sent => {
+            "the request was sent but no response has arrived, so it may have been applied; check with 'musterctl status'"
+        }
+        WriteState::Exec => "the remote command was terminated",
+        WriteState::Acknowledged => {
+            "the operation continues in the cluster; check its progress with 'musterctl status'"
+        }
+    }
+}
+
+async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Result<Exit, Failure> {
+    // These subcommands must work without a usable context.
+    if let Some(result) = command::without_cluster(&cli, out) {
+        return result;
+    }
+    let connect = || command::connect(cli.global, out, writes);
+    match cli.verb {
+        Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
+        Verb::Man { directory } => man::write(&directory),
+        Verb::Service { verb: ServiceVerb::Import { sources, crontab } } => {
+            let node = if sources.iter().any(|source| crate::import::needs_local_node(source)) {
+                local_node::name(connect().await.ok()).await
+            } else {
+                String::new()
+            };
+            service_import::import(&sources, &crontab, &node, out)
+        }
+        Verb::Ui(args) => {
+            let mut run = connect().await?;
+            ui::ui(&mut run, args).await.map_err(|failure| run.client.with_outcome(failure))
+        }
+        verb => command::with_cluster(&mut connect().await?, verb).await,
+    }
+}

@@ -4,13 +4,14 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
-use crate::cli::service::ServiceVerb;
-use crate::cli::{Cli, Verb};
-use crate::client::WriteState;
-use crate::command;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::Printer;
+use muster_commands::cli::service::ServiceVerb;
+use muster_commands::cli::{Cli, Verb};
+use muster_commands::client::WriteState;
+use muster_commands::command;
+use muster_commands::exit::Exit;
+use muster_commands::failure::Failure;
+use muster_commands::output::Printer;
+
 use crate::{local_node, man, service_import, ui};
 
 /// Runs the command. Ctrl-C interrupts it at any point.
@@ -61,7 +62,7 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
         Verb::Man { directory } => man::write(&directory),
         Verb::Service { verb: ServiceVerb::Import { sources, crontab } } => {
-            let node = if sources.iter().any(|source| crate::import::needs_local_node(source)) {
+            let node = if sources.iter().any(|source| muster_import::needs_local_node(source)) {
                 local_node::name(connect().await.ok()).await
             } else {
                 String::new()

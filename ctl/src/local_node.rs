@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::run::Run;
+use muster_commands::run::Run;
 
 /// A local agent responds from its own state well within this time.
 const AGENT_TIME: Duration = Duration::from_secs(3);

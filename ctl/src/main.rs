@@ -1,5 +1,118 @@
-//! The `musterctl` program.
+//! The `musterctl` program: parses the command line, and runs it with the crates `commands`, `http` and `import`.
 
-fn main() -> std::process::ExitCode {
-    musterctl::main()
+#![forbid(unsafe_code)]
+
+mod dispatch;
+mod local_node;
+mod man;
+mod service_import;
+mod ui;
+
+use std::process::ExitCode;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, FromArgMatches};
+use muster_commands::cli::Cli;
+use muster_commands::exit::Exit;
+use muster_commands::{complete, output};
+
+/// The release and the commit, such as `0.2.0+1a2b3c4`.
+const VERSION: &str = git_version::git_version!(
+    args = ["--always", "--abbrev=7", "--exclude=*"],
+    prefix = concat!(env!("CARGO_PKG_VERSION"), "+"),
+    fallback = env!("CARGO_PKG_VERSION"),
+);
+
+/// The command line with the full version. Only this crate knows the commit, so a commit does not rebuild the libraries.
+fn definition() -> clap::Command {
+    Cli::command().version(VERSION)
+}
+
+/// Runs the command line of this process.
+fn main() -> ExitCode {
+    complete::answer_a_shell();
+    let cli = match definition()
+        .try_get_matches()
+        .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches))
+    {
+        Ok(cli) => cli,
+        Err(error) => return wrong_usage(&error).into(),
+    };
+    // One thread is enough for one conversation, and starts fastest.
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            output::tell(&format!("error: cannot start the async runtime: {error}\n"));
+            return Exit::Failed.into();
+        }
+    };
+    runtime.block_on(dispatch::run(cli)).into()
+}
+
+/// Tells what is wrong with the arguments; help and version are what was asked for.
+fn wrong_usage(error: &clap::Error) -> Exit {
+    let asked_for = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    if !asked_for && wants_json(std::env::args().skip(1)) {
+        let text = error.render().to_string();
+        let message = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        output::tell(&output::error_text(message, "MU9001", Some("see 'musterctl --help'"), true));
+    } else if error.print().is_err() {
+        // Neither stdout nor stderr can be written to: the status has to tell.
+        return Exit::Failed;
+    } else if let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) {
+        let groups = groups_with(verb);
+        if !groups.is_empty() {
+            output::tell(&format!("hint: did you mean {}?\n", groups.join(" or ")));
+        }
+    }
+    if asked_for { Exit::Done } else { Exit::Usage }
+}
+
+/// Where this verb is found: `musterctl logs` is `musterctl service logs`, and `musterctl service move` is `musterctl move`.
+fn groups_with(verb: &str) -> Vec<String> {
+    let all = Cli::command();
+    let alone = all.find_subcommand(verb).map(|_| format!("'musterctl {verb}'"));
+    let groups = all.get_subcommands().filter(|group| group.find_subcommand(verb).is_some());
+    alone.into_iter().chain(groups.map(|group| format!("'musterctl {} {verb}'", group.get_name()))).collect()
+}
+
+/// Whether errors are wanted as JSON, found out from arguments that could not be parsed as a whole.
+fn wants_json(arguments: impl Iterator<Item = String>) -> bool {
+    let mut value_follows = false;
+    for argument in arguments {
+        let value = match argument.as_str() {
+            value if value_follows => Some(value),
+            "-o" | "--output" => None,
+            other => other.strip_prefix("--output=").or_else(|| other.strip_prefix("-o")),
+        };
+        if value.is_some_and(|value| value.trim_start_matches('=') == "json") {
+            return true;
+        }
+        value_follows = matches!(argument.as_str(), "-o" | "--output");
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{groups_with, wants_json};
+
+    #[test]
+    fn a_verb_without_its_group_is_found() {
+        assert_eq!(groups_with("logs"), ["'musterctl service logs'", "'musterctl job logs'"]);
+        assert_eq!(groups_with("cordon"), ["'musterctl node cordon'"]);
+        assert_eq!(groups_with("move"), ["'musterctl move'"]);
+        assert!(groups_with("nonsense").is_empty());
+    }
+
+    #[test]
+    fn json_is_found_in_every_spelling() {
+        let found = |line: &str| wants_json(line.split(' ').map(str::to_owned));
+        for line in ["x -o json", "-ojson x", "x --output json", "--output=json", "-o=json"] {
+            assert!(found(line), "{line}");
+        }
+        for line in ["x -o yaml", "json", "x --json", "x -o"] {
+            assert!(!found(line), "{line}");
+        }
+    }
 }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::exit::Exit;
-use crate::failure::Failure;
+use muster_commands::exit::Exit;
+use muster_commands::failure::Failure;
 
 /// Writes a page for each verb, made of what `--help` says.
 ///

@@ -1,26 +1,30 @@
 //! `service import`.
 
+use muster_commands::cli::crontab::CrontabOptions;
+use muster_commands::exit::Exit;
+use muster_commands::failure::Failure;
+use muster_commands::output::Printer;
+use muster_commands::render::service::Exported;
 use muster_core::spec::file::ServiceFile;
-
-use crate::cli::crontab::CrontabOptions;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::import::ImportError;
-use crate::output::Printer;
-use crate::render::service::Exported;
+use muster_import::ImportError;
 
 /// Prints the service file. JSON and YAML output has no comments, so the remarks then go to stderr.
-pub fn import(sources: &[String], crontab: &CrontabOptions, node: &str, out: Printer) -> Result<Exit, Failure> {
-    let all = crate::import::read_all(sources, crontab, node).map_err(|error| failure(&error))?;
+pub fn import(
+    sources: &[String],
+    crontab: &CrontabOptions,
+    node: &str,
+    out: Printer,
+) -> Result<Exit, Failure> {
+    let all = muster_import::read_all(sources, crontab, node).map_err(|error| failure(&error))?;
     if out.is_structured() {
         for imported in &all {
             let notes = imported.services.iter().flat_map(|part| &part.notes);
             let remarks = imported.remarks();
             let lines: String = remarks.iter().chain(notes).map(|line| format!("{line}\n")).collect();
-            crate::output::tell(&lines);
+            muster_commands::output::tell(&lines);
         }
     }
-    let texts: Result<Vec<String>, _> = all.iter().map(crate::import::Imported::text).collect();
+    let texts: Result<Vec<String>, _> = all.iter().map(muster_import::Imported::text).collect();
     let text = texts.map_err(|error| Failure::Unreadable(error.to_string()))?.join("\n");
     let service = all.iter().flat_map(|imported| imported.file().service).collect();
     let exported = Exported { file: ServiceFile { service }, text };
@@ -31,7 +35,9 @@ pub fn import(sources: &[String], crontab: &CrontabOptions, node: &str, out: Pri
 fn failure(error: &ImportError) -> Failure {
     let hint = match error {
         ImportError::Duplicate { .. } => "import the sources separately and rename one of the services",
-        ImportError::NoService { .. } => "copy the commented-out services to a file, and resolve the listed problems",
+        ImportError::NoService { .. } => {
+            "copy the commented-out services to a file, and resolve the listed problems"
+        }
         ImportError::Read { .. } | ImportError::Invalid { .. } => {
             "specify a systemd service (nginx.service), a Compose file (*.yaml), a Procfile, a keepalived file \
              (*.conf), a Pacemaker CIB (*.xml), or a crontab (with --crontab user or --crontab system)"

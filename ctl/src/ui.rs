@@ -4,7 +4,15 @@ mod open;
 
 use std::pin::pin;
 
+use muster_commands::cli::ui::UiArgs;
+use muster_commands::client::Client;
+use muster_commands::context::Endpoint;
+use muster_commands::exit::Exit;
+use muster_commands::failure::Failure;
+use muster_commands::run::Run;
+use muster_commands::time_format;
 use muster_core::id::Revision;
+use muster_http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptions, agents};
 use muster_proto::v1 as pb;
 use muster_tls::ReloadableCredentials;
 use muster_tls::bearer::Secret;
@@ -12,14 +20,6 @@ use muster_view::ui::DashboardLink;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::open::RedirectFile;
-use crate::cli::ui::UiArgs;
-use crate::client::Client;
-use crate::context::Endpoint;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::http::local::{CODE_LIFETIME, LinkRequests, LocalDashboard, LocalOptions, agents};
-use crate::run::Run;
-use crate::time_format;
 
 /// The error code of an agent without `ui.listen`.
 const NO_DASHBOARD: &str = "MU2050";
@@ -105,7 +105,10 @@ async fn agent_link(
 }
 
 async fn request_link(client: &mut Client, read_only: bool) -> Result<DashboardLink, Failure> {
-    let secret = Secret::generate().map_err(|error| Failure::Io { doing: "generating a login code", source: std::io::Error::other(error) })?;
+    let secret = Secret::generate().map_err(|error| Failure::Io {
+        doing: "generating a login code",
+        source: std::io::Error::other(error),
+    })?;
     let request = pb::CreateLoginRequest { request: None, hash: secret.hash().to_vec().into(), read_only };
     let reply = client.create_login(request).await?;
     let (Some(url), Some(code)) = (reply.urls.first(), reply.token) else {

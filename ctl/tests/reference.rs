@@ -125,7 +125,9 @@ fn row(field: &Field) -> String {
 
 /// The objects that verbs print, and all that these consist of.
 fn fields() -> String {
-    let source = ["node/view/src", "ctl/src"].map(|directory| sources(repository().join(directory))).concat();
+    let source = ["node/view/src", "ctl/commands/src", "ctl/http/src"]
+        .map(|directory| sources(repository().join(directory)))
+        .concat();
     let known = objects(&source);
     let printed = source.lines().filter_map(|line| line.strip_prefix("impl View for ")?.strip_suffix(" {"));
     let mut left: Vec<&str> = printed.collect();
@@ -206,7 +208,7 @@ fn the_kinds_of_events_are_those_of_the_page() {
 
 #[test]
 fn the_openapi_document_is_current() {
-    settle_file("openapi.json", &format!("{:#}\n", musterctl::http::api::openapi::document()));
+    settle_file("openapi.json", &format!("{:#}\n", muster_http::api::openapi::document()));
 }
 
 #[test]
@@ -216,7 +218,7 @@ fn the_http_reference_is_current() {
     let flags = http_coverage::FLAGS_WITHOUT_PARAMETER.iter();
     let flags = flags.map(|(name, flag, why)| format!("| `{name} --{flag}` | {why} |\n"));
     let rows: String = commands.chain(flags).collect();
-    let routes = http_page::render(&musterctl::http::api::openapi::document());
+    let routes = http_page::render(&muster_http::api::openapi::document());
     settle(
         "http-api.md",
         &format!("{routes}\n## Commands without a route\n\n| Command | Reason |\n|---|---|\n{rows}"),

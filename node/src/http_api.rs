@@ -19,8 +19,8 @@ use muster_api::Api;
 use muster_api::handles::Handles;
 use muster_auth::api_error::ApiError;
 use muster_auth::failed_attempts;
-use musterctl::http::error::ApiFailure;
-use musterctl::http::feed::Feed;
+use muster_http::error::ApiFailure;
+use muster_http::feed::Feed;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -45,7 +45,7 @@ impl HttpApi {
 
     /// Returns the service for [`Api::serve`].
     pub fn router(&self) -> Router {
-        let routes = musterctl::http::api_router(self.feed.clone());
+        let routes = muster_http::api_router(self.feed.clone());
         self.sessions
             .protect_api_port(routes)
             .layer(from_fn_with_state(self.sessions.authorizer.clone(), cross_site::refuse))

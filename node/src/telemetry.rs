@@ -62,7 +62,7 @@ pub fn end_on_panic() {
         let name = thread.name().unwrap_or_default();
         // These threads hold no state that the agent relies on, and their owners recover.
         let is_isolated = muster_storage::history::survives_panics(name)
-            || musterctl::http::execute::is_shared_thread()
+            || muster_http::execute::is_shared_thread()
             || matches!(name, "dns" | "template");
         if !is_isolated {
             std::process::abort();

@@ -21,10 +21,10 @@ use muster_auth::admission::may_be_member;
 use muster_auth::principal::ListenerKind;
 use muster_config::ui::{UiSection, WebOrigin};
 use muster_core::problem::{Problem, kind};
+use muster_http::browser::login::LoginOptions;
+use muster_http::browser::{self, Origins};
+use muster_http::dashboard::{self, DashboardOptions};
 use muster_tls::BrowserAcceptor;
-use musterctl::http::browser::login::LoginOptions;
-use musterctl::http::browser::{self, Origins};
-use musterctl::http::dashboard::{self, DashboardOptions};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -69,7 +69,7 @@ fn router(config: &UiSection, api: &HttpApi, logins: Logins, oidc: Option<Arc<Oi
         .merge(logins.router())
         .merge(oidc.map(Oidc::router).unwrap_or_default());
     let pages = dashboard::router(api.feed.clone(), DashboardOptions { demo: false });
-    let private = musterctl::http::api_router(api.feed.clone()).merge(pages.clone());
+    let private = muster_http::api_router(api.feed.clone()).merge(pages.clone());
     browser::protect(
         browser::combine(public, pages, api.sessions.protect(private, ListenerKind::Users)),
         origins,

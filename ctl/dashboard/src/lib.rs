@@ -1,7 +1,7 @@
 //! The web dashboard: its static files, and functions that render the types of `muster-view` as HTML.
 //!
 //! The browser loads a shell without data ([`assets`]), requests the fragment for the current [`route::Route`], and updates the
-//! elements that changed. The handlers that gather the data are in `ctl/src/http/dashboard.rs`.
+//! elements that changed. The handlers that gather the data are in `ctl/http/src/dashboard.rs`.
 //!
 //! **Architecture invariant:** this crate does no I/O and reads no clock. Its markup has no scripts and no `style` attributes,
 //! and every fragment is sent through [`text::finish`].

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use clap::{Command, CommandFactory};
-use musterctl::cli::Cli;
-use musterctl::http::api::openapi;
+use muster_commands::cli::Cli;
+use muster_http::api::openapi;
 
 use super::http_page::{Parameter, operations, text};
 use super::repository;
@@ -72,7 +72,7 @@ fn assert_partition(all: BTreeSet<&str>, covered: BTreeSet<&str>, excepted: &[(&
     let excepted: BTreeSet<&str> = excepted.iter().map(|(name, _)| *name).collect();
     assert_eq!(
         uncovered, excepted,
-        "add a route in ctl/src/http/api/table/, or state an exception in this file"
+        "add a route in ctl/http/src/api/table/, or state an exception in this file"
     );
     assert!(covered.is_subset(&all), "routes name {:?}, which do not exist", covered.difference(&all));
 }

@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use axum::extract::{Path, State};
 use axum::routing::post;
 use axum::{Json, Router};
-use musterctl::context::Endpoint;
-use musterctl::failure::Failure;
-use musterctl::http::error::ApiFailure;
-use musterctl::http::local::{LinkRequests, LocalDashboard, LocalOptions};
+use muster_commands::context::Endpoint;
+use muster_commands::failure::Failure;
+use muster_http::error::ApiFailure;
+use muster_http::local::{LinkRequests, LocalDashboard, LocalOptions};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 

@@ -14,7 +14,7 @@ use muster_auth::api_error::ApiError;
 use muster_auth::authorizer::Authorizer;
 use muster_auth::principal::{Caller, ListenerKind, Principal};
 use muster_core::command::UserRole;
-use musterctl::http::{Connection, Session, Transport};
+use muster_http::{Connection, Session, Transport};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 

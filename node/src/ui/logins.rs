@@ -14,17 +14,17 @@ use muster_auth::api_error::ApiError;
 use muster_auth::principal::Principal;
 use muster_base::catch_up::state_at;
 use muster_base::submit::SubmitError;
+use muster_commands::exit::Exit;
+use muster_commands::failure::Failure;
 use muster_core::audit::Actor;
 use muster_core::command::{Command, UserRole};
 use muster_core::id::{RequestId, Revision};
 use muster_core::refusal::Refusal;
 use muster_core::state::bearer::{BearerCommand, BearerGrant, BearerKind, BearerOwner, bearer_id};
 use muster_core::time::Timestamp;
+use muster_http::browser::login::{self, Login};
+use muster_http::error::ApiFailure;
 use muster_tls::bearer::{Presented, Secret};
-use musterctl::exit::Exit;
-use musterctl::failure::Failure;
-use musterctl::http::browser::login::{self, Login};
-use musterctl::http::error::ApiFailure;
 
 /// The time to commit a change. It allows for an election.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

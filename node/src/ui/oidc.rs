@@ -17,7 +17,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use muster_base::clock;
 use muster_config::ui::{OidcSection, WebOrigin};
-use musterctl::http::browser::login::random_secret;
+use muster_http::browser::login::random_secret;
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore, watch};
 

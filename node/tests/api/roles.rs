@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_core::command::{Role, UserRole};
-use musterctl::http::Transport;
+use muster_http::Transport;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;

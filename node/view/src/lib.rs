@@ -3,7 +3,7 @@
 //! `musterctl -o json` and the agent's HTTP API serialize these types. Fields may be added, but are never renamed or removed.
 //! `docs/reference/json.md` is generated from the comments in this crate (`just reference`).
 //!
-//! **Architecture invariant:** this crate does no I/O and renders no text for terminals; `ctl/src/render/` does that.
+//! **Architecture invariant:** this crate does no I/O and renders no text for terminals; `ctl/commands/src/render/` does that.
 
 #![forbid(unsafe_code)]
 

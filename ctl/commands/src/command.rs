@@ -1,0 +1,209 @@
+//! The implementation of the subcommands, one function each.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use muster_tls::ReloadableCredentials;
+
+use crate::cli::{Cli, Verb};
+use crate::client::{Client, WriteState};
+use crate::context::{self, Environment};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::Printer;
+use crate::run::{OwnCertificate, Run, TIMEOUT, find_node, find_service};
+
+mod apply;
+mod audit;
+mod calls;
+mod cert;
+mod check;
+mod cluster;
+mod completion;
+mod drill;
+pub mod events;
+mod exec;
+mod fence;
+mod history;
+mod hook;
+pub mod job;
+pub mod logs;
+mod node;
+mod pause;
+mod placement;
+mod raft;
+mod recover;
+mod recoveries;
+mod rollout;
+mod secret;
+mod service;
+mod snapshot;
+mod status;
+mod template;
+mod token;
+mod top;
+mod user;
+mod voting;
+mod wait;
+
+/// Runs a subcommand that needs no cluster. Returns `None` for any other subcommand.
+#[must_use]
+pub fn without_cluster(cli: &Cli, out: Printer) -> Option<Result<Exit, Failure>> {
+    if let Verb::Completion { shell } = cli.verb {
+        return Some(completion::print(shell, out));
+    }
+    service::without_cluster(&cli.verb, out).or_else(|| snapshot::without_cluster(cli, out))
+}
+
+/// Creates a client for the context that the flags and the environment select.
+///
+/// # Errors
+/// If the context cannot be read, or lacks the certificate that its agents require.
+pub async fn connect(
+    global: crate::cli::Global,
+    out: Printer,
+    writes: Rc<Cell<WriteState>>,
+) -> Result<Run, Failure> {
+    let target = context::target(&global.endpoint, global.context.as_deref(), &Environment::read())?;
+    if let Some(endpoint) = target.lacks_credentials() {
+        let nobody = context::nobody_listens(&target.endpoints).await;
+        return Err(nobody.unwrap_or_else(|| Failure::NoCertificate { endpoint: endpoint.to_string() }));
+    }
+    let own = target
+        .credentials
+        .as_ref()
+        .map(|own| OwnCertificate { file: target.file, identity: own.identity().clone() });
+    let live = target.credentials.map(ReloadableCredentials::new).transpose();
+    let live =
+        live.map_err(|error| Failure::Usage(format!("cannot use the context's certificate: {error}")))?;
+    let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);
+    let (stale, timeout, yes) = (global.stale, global.timeout, global.yes);
+    let run = Run { client, out, own, stale, timeout, yes };
+    run.note_expiry();
+    Ok(run)
+}
+
+/// Runs a subcommand that needs a cluster.
+pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
+    run.client.set_conditions(verb.conditions());
+    let result = run_verb(run, verb).await;
+    result.map_err(|failure| run.client.with_outcome(failure))
+}
+
+async fn run_verb(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::Status { check } => status::status(run, check).await,
+        Verb::Cluster { verb } => cluster::cluster(run, verb).await,
+        Verb::Node { verb } => node::node(run, verb).await,
+        Verb::Drain(args) => node::drain(run, args).await,
+        Verb::Undrain(args) => node::undrain(run, &args.args.nodes).await,
+        Verb::Service { verb } => service::service(run, verb).await,
+        Verb::Job { verb } => job::job(run, verb).await,
+        Verb::Move(args) => placement::move_to(run, args).await,
+        Verb::Failover(args) => placement::failover(run, args).await,
+        Verb::Simulate(args) => placement::simulate(run, args).await,
+        Verb::Rebalance { dry_run, detach } => placement::rebalance(run, dry_run, detach).await,
+        Verb::Top(args) => top::top(run, args).await,
+        Verb::Events(args) => events::events(run, args).await,
+        Verb::Audit(args) => audit::audit(run, args).await,
+        Verb::Wait(args) => wait::wait(run, &args).await,
+        Verb::Secret { verb } => secret::secret(run, verb).await,
+        Verb::Token { verb } => token::token(run, verb).await,
+        Verb::Cert { verb } => cert::cert(run, verb).await,
+        Verb::User { verb } => user::user(run, verb).await,
+        Verb::Raft { verb } => raft::raft(run, verb).await,
+        Verb::Drill(args) => drill::drill(run, args).await,
+        Verb::Recoveries(args) => recoveries::recoveries(run, args).await,
+        Verb::Snapshot { verb } => snapshot::snapshot(run, verb).await,
+        Verb::Recover { verb } => recover::recover(run, verb).await,
+        Verb::Fence { verb } => fence::fence(run, verb).await,
+        Verb::Hook { verb } => hook::hook(run, verb).await,
+        Verb::Check => check::check(run).await,
+        Verb::Completion { .. } | Verb::Man { .. } | Verb::Ui(_) | Verb::Version => Err(only_in_program()),
+    }
+}
+
+/// The error for a subcommand that the `musterctl` program dispatches itself.
+fn only_in_program() -> Failure {
+    Failure::Usage("this subcommand is available only in the musterctl program".to_owned())
+}
+
+/// Each name once, in the order in which they were typed.
+fn each_once(names: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    names.iter().filter(|name| seen.insert(name.as_str())).cloned().collect()
+}
+
+/// Of `NAME [NAME…] LAST`, the names and the last one; `what` that says.
+fn names_and_last<'a>(typed: &'a [String], what: &str) -> Result<(&'a [String], &'a str), Failure> {
+    match typed.split_last() {
+        Some((last, names @ [_, ..])) => Ok((names, last)),
+        _ => Err(Failure::Usage(format!("specify at least one name, followed by {what}"))),
+    }
+}
+
+/// Names in a sentence.
+fn listed(names: &[String]) -> String {
+    match names {
+        [] => String::new(),
+        [only] => only.clone(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    }
+}
+
+/// What changes a label or note: its key, and its value unless it is removed.
+type Assignment = (String, Option<String>);
+
+/// Of `NAME [NAME…] KEY=VALUE|KEY-…`, what follows the first name: more names, and what is to change.
+fn assignments(first: &str, rest: &[String]) -> Result<(Vec<String>, Vec<Assignment>), Failure> {
+    let more = rest.iter().take_while(|text| !text.contains('=') && !text.ends_with('-')).count();
+    let (names, changes) = rest.split_at(more);
+    if changes.is_empty() {
+        return Err(Failure::Usage("no changes specified: add KEY=VALUE or KEY-".to_owned()));
+    }
+    let changes = changes.iter().map(|text| assignment(text)).collect::<Result<_, _>>()?;
+    let names: Vec<String> = std::iter::once(first.to_owned()).chain(names.iter().cloned()).collect();
+    Ok((each_once(&names), changes))
+}
+
+/// `KEY=VALUE` sets, `KEY-` removes.
+fn assignment(text: &str) -> Result<(String, Option<String>), Failure> {
+    let wrong = || Failure::Usage(format!("'{text}' is neither KEY=VALUE nor KEY-"));
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), Some(value.to_owned()))),
+        Some(_) => Err(wrong()),
+        None => match text.strip_suffix('-') {
+            Some(key) if !key.is_empty() => Ok((key.to_owned(), None)),
+            _ => Err(wrong()),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_set_and_remove() {
+        assert_eq!(assignment("a=b=c").unwrap(), ("a".to_owned(), Some("b=c".to_owned())));
+        assert_eq!(assignment("a=").unwrap(), ("a".to_owned(), Some(String::new())));
+        assert_eq!(assignment("a-b-").unwrap(), ("a-b".to_owned(), None));
+        for wrong in ["a", "=b", "-", ""] {
+            assert!(matches!(assignment(wrong), Err(Failure::Usage(_))), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn several_names_may_stand_before_what_changes() {
+        let typed = |rest: &[&str]| {
+            let rest: Vec<String> = rest.iter().map(|text| (*text).to_owned()).collect();
+            assignments("n1", &rest).map(|(names, changes)| (names.join(" "), changes.len()))
+        };
+        assert_eq!(typed(&["n2", "n1", "zone=a", "disk-"]).unwrap(), ("n1 n2".to_owned(), 2));
+        assert_eq!(typed(&["zone=a"]).unwrap(), ("n1".to_owned(), 1));
+        for wrong in [&["n2"][..], &["zone=a", "n2"]] {
+            assert!(matches!(typed(wrong), Err(Failure::Usage(_))), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! Errors, each with an exit status, a stable code and a remedy.
+
+use std::time::Duration;
+
+use crate::context::ContextError;
+use crate::exit::Exit;
+use crate::file::FileError;
+use crate::time_format;
+
+/// The effect of the writes of a command that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteOutcome {
+    /// A write may have reached the log, and may take effect even later.
+    Unknown,
+    /// A write was applied before a later step failed.
+    Applied,
+}
+
+impl WriteOutcome {
+    /// The value of the field `outcome` of a JSON error.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Applied => "applied",
+        }
+    }
+}
+
+/// Why a command did not do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// An agent answered with an error.
+    #[error("{message}")]
+    Remote {
+        /// The stable code.
+        code: String,
+        /// What happened.
+        message: String,
+        /// What to do about it.
+        hint: Option<String>,
+        /// The status that the agent wants.
+        exit: Exit,
+    },
+    /// No agent could be reached.
+    #[error("no agent could be reached; tried {}", tried_list(.tried))]
+    NoAgent {
+        /// Each endpoint and why it failed.
+        tried: Vec<(String, String)>,
+    },
+    /// An agent on another host wants a certificate.
+    #[error("{endpoint} requires a client certificate, but none is configured")]
+    NoCertificate {
+        /// Where.
+        endpoint: String,
+    },
+    /// An agent does not accept the certificate.
+    #[error("{endpoint}: {why}")]
+    Rejected {
+        /// Where.
+        endpoint: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The time was over.
+    #[error("timed out after {}, still waiting for {}", time_format::limit(time_format::as_ms(*.limit)), .waiting_for.join("; "))]
+    TimedOut {
+        /// How long was waited.
+        limit: Duration,
+        /// What for.
+        waiting_for: Vec<String>,
+        /// Whether an act was taken that goes on without us.
+        goes_on: bool,
+    },
+    /// What was waited for cannot happen any more.
+    #[error("{message}")]
+    Ended {
+        /// What happened instead.
+        message: String,
+        /// What to do about it.
+        hint: Option<String>,
+    },
+    /// Ctrl-C.
+    #[error("interrupted: {0}")]
+    Interrupted(&'static str),
+    /// A dangerous act without `--yes`.
+    #[error("{act}; confirmation is required")]
+    Unconfirmed {
+        /// What would happen.
+        act: String,
+    },
+    /// The operator said no.
+    #[error("nothing was changed: the operation was not confirmed")]
+    Declined,
+    /// A service file is wrong.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A file of another program cannot be imported.
+    #[error("{message}")]
+    Import {
+        /// The file and the cause.
+        message: String,
+        /// The remedy.
+        hint: &'static str,
+    },
+    /// Where to go could not be found out.
+    #[error(transparent)]
+    Context(#[from] ContextError),
+    /// Wrong usage that the parser of arguments cannot see.
+    #[error("{0}")]
+    Usage(String),
+    /// Nothing of that name.
+    #[error("there is no {what} {name}{}", nearest_text(.nearest))]
+    NoSuch {
+        /// Of what.
+        what: &'static str,
+        /// The name.
+        name: String,
+        /// A name that is much like it.
+        nearest: Option<String>,
+    },
+    /// The cluster has lost its quorum.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// An answer that this version cannot read.
+    #[error("cannot read the agent's response: {0}")]
+    Unreadable(String),
+    /// The editor failed.
+    #[error("{0}")]
+    Editor(String),
+    /// What was edited was not taken; the text is not lost.
+    #[error("{failure}")]
+    Edited {
+        /// Why.
+        failure: Box<Failure>,
+        /// Where the text is.
+        kept: std::path::PathBuf,
+    },
+    /// The command failed after a write that was or may have been applied. It has the code and exit status of its cause.
+    #[error("{failure}{}", outcome_text(.failure, *.outcome))]
+    AfterWrite {
+        /// The cause.
+        failure: Box<Failure>,
+        /// The effect of the write.
+        outcome: WriteOutcome,
+    },
+    /// A backup or a key file cannot be read or written.
+    #[error("{message}")]
+    Backup {
+        /// The file, the cause and the remedy.
+        message: String,
+        /// The exit status.
+        exit: Exit,
+    },
+    /// Reading or writing here failed.
+    #[error("{doing}: {source}")]
+    Io {
+        /// What was being done.
+        doing: &'static str,
+        /// Why it failed.
+        source: std::io::Error,
+    },
+}
+
+fn outcome_text(failure: &Failure, outcome: WriteOutcome) -> &'static str {
+    // These errors already describe the result of an applied change.
+    let is_result = failure.code() == "MU9008"
+        || matches!(failure, Failure::TimedOut { goes_on: true, .. } | Failure::Backup { .. });
+    match outcome {
+        WriteOutcome::Unknown => "; the change may have been applied, or may still be applied",
+        WriteOutcome::Applied if is_result => "",
+        WriteOutcome::Applied => "; the command had already applied a change",
+    }
+}
+
+fn tried_list(tried: &[(String, String)]) -> String {
+    let each: Vec<String> = tried.iter().map(|(where_to, why)| format!("{where_to} ({why})")).collect();
+    each.join(", ")
+}
+
+fn nearest_text(nearest: &Option<String>) -> String {
+    nearest.as_ref().map(|name| format!("; did you mean {name}?")).unwrap_or_default()
+}
+
+impl Failure {
+    /// The status to end with.
+    pub fn exit(&self) -> Exit {
+        match self {
+            Self::Remote { exit, .. } | Self::Backup { exit, .. } => *exit,
+            Self::NoAgent { .. } => Exit::NoAgent,
+            Self::NoCertificate { .. } | Self::Rejected { .. } => Exit::Denied,
+            Self::TimedOut { .. } => Exit::TimedOut,
+            Self::Ended { .. } | Self::Unreadable(_) | Self::Editor(_) | Self::Io { .. } | Self::Declined => {
+                Exit::Failed
+            }
+            Self::Interrupted(_) => Exit::Interrupted,
+            Self::Unconfirmed { .. } => Exit::Refused,
+            Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.exit(),
+            Self::File(error) => error.exit(),
+            Self::Context(_) | Self::Import { .. } => Exit::BadFile,
+            Self::Usage(_) => Exit::Usage,
+            Self::NoSuch { .. } => Exit::NotFound,
+            Self::NoQuorum(_) => Exit::NoQuorum,
+        }
+    }
+
+    /// The stable code: the agent's own, or one of this command (MU90..).
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Remote { code, .. } => code,
+            Self::NoSuch { what: "node", .. } => "MU1003",
+            Self::NoSuch { what: "service", .. } => "MU1004",
+            Self::NoSuch { .. } => "MU1005",
+            Self::Usage(_) => "MU9001",
+            Self::NoAgent { .. } => "MU9002",
+            Self::File(_) | Self::Import { .. } => "MU9003",
+            Self::Context(_) => "MU9004",
+            Self::TimedOut { .. } => "MU9005",
+            Self::Interrupted(_) => "MU9006",
+            Self::Unconfirmed { .. } | Self::Declined => "MU9007",
+            Self::Ended { .. } => "MU9008",
+            Self::NoQuorum(_) => "MU9009",
+            Self::Unreadable(_) => "MU9010",
+            Self::Editor(_) => "MU9011",
+            Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.code(),
+            Self::Io { .. } => "MU9012",
+            Self::NoCertificate { .. } => "MU9013",
+            Self::Rejected { .. } => "MU9014",
+            Self::Backup { .. } => "MU9015",
+        }
+    }
+
+    /// What to do about it.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Self::Remote { hint, .. } | Self::Ended { hint, .. } => hint.clone(),
+            Self::Edited { failure, kept } => {
+                let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
+                Some(format!("{before}your edits are saved in {}", kept.display()))
+            }
+            Self::AfterWrite { failure, outcome: WriteOutcome::Applied } => failure.hint(),
+            Self::AfterWrite { failure, outcome: WriteOutcome::Unknown } => {
+                let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
+                Some(format!("{before}before you repeat the command, look for the change in 'musterctl audit'"))
+            }
+            Self::NoAgent { .. } => Some(
+                "start the agent (systemctl start muster), or specify one with --endpoint HOST:PORT or \
+                 --context NAME|FILE; if the agent does not start, see 'journalctl -u muster'"
+                    .to_owned(),
+            ),
+            Self::NoCertificate { .. } => Some(
+                "specify a context that contains a certificate (--context FILE or MUSTER_CONTEXT), which an \
+                 admin can create with 'musterctl user create NAME --role ROLE'; or run this as root on an \
+                 agent's host, without --endpoint"
+                    .to_owned(),
+            ),
+            Self::Rejected { .. } => Some(
+                "ask an admin to create a new context with 'musterctl user create NAME --role ROLE'; root on \
+                 an agent's host needs no certificate"
+                    .to_owned(),
+            ),
+            Self::TimedOut { goes_on: true, .. } => {
+                Some("the operation continues in the cluster; check its progress with 'musterctl status'".to_owned())
+            }
+            Self::TimedOut { .. } => Some("increase --timeout to wait longer".to_owned()),
+            Self::Unconfirmed { .. } => Some("add --yes to confirm".to_owned()),
+            Self::File(error) => Some(error.hint().to_owned()),
+            Self::Import { hint, .. } => Some((*hint).to_owned()),
+            Self::Context(error) => Some(error.hint().to_owned()),
+            Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
+            Self::NoSuch { what: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
+            Self::NoSuch { what: "run", .. } => Some("list the runs with 'musterctl job history JOB'".to_owned()),
+            Self::NoSuch { what: "port", .. } => {
+                Some("list the named ports with 'musterctl service endpoints --all'".to_owned())
+            }
+            Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
+            Self::NoQuorum(_) => Some(
+                "restore a majority of the voters; '--stale' shows one agent's local state; if the voters are \
+                 permanently lost, see 'muster recover --help'"
+                    .to_owned(),
+            ),
+            Self::Unreadable(_) => Some("use the same version of musterctl as the agents".to_owned()),
+            Self::Interrupted(_) | Self::Declined | Self::Editor(_) | Self::Io { .. } | Self::Backup { .. } => None,
+        }
+    }
+
+    /// The effect of the command's writes, if it may have had one.
+    pub fn outcome(&self) -> Option<WriteOutcome> {
+        match self {
+            Self::AfterWrite { outcome, .. } => Some(*outcome),
+            _ => None,
+        }
+    }
+
+    /// Whether the cluster could not answer just now: no leader, no quorum, no agent, no time.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(self.exit(), Exit::NoAgent | Exit::TryAgain | Exit::NoQuorum | Exit::TimedOut)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_code_of_this_command_has_its_page() {
+        let pages = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
+        let index = std::fs::read_to_string(pages.join("README.md")).unwrap();
+        for code in 9000..=9015 {
+            assert!(pages.join(format!("MU{code}.md")).is_file(), "MU{code}.md is missing");
+            assert!(index.contains(&format!("(MU{code}.md)")), "the index does not list MU{code}");
+        }
+        let known = |failure: Failure| (9000..=9015).any(|code| failure.code() == format!("MU{code}"));
+        assert!(known(Failure::Declined) && known(Failure::Unreadable(String::new())));
+    }
+
+    #[test]
+    fn a_timeout_says_what_it_waited_for_and_what_goes_on() {
+        let waiting_for = vec!["web/0 (starting)".to_owned(), "web/1 (placed)".to_owned()];
+        let failure = Failure::TimedOut { limit: Duration::from_secs(30), waiting_for, goes_on: true };
+        let text = "timed out after 30 s, still waiting for web/0 (starting); web/1 (placed)";
+        assert_eq!(failure.to_string(), text);
+        assert!(failure.hint().is_some_and(|hint| hint.contains("the operation continues")));
+        assert_eq!(failure.exit(), Exit::TimedOut);
+    }
+}

@@ -1,0 +1,238 @@
+//! Reads the data that the feed's snapshot lacks, with the identity of the session that asks first.
+//!
+//! Results are shared among sessions only if the viewer role may read them.
+
+use std::time::Duration;
+
+use muster_commands::client::Client;
+use muster_commands::command::job;
+use muster_commands::failure::Failure;
+use muster_core::spec::file::ServiceFile;
+use muster_core::state::features;
+use muster_dashboard::LoadError;
+use muster_dashboard::page::risks::{self, Cases, LARGE_CLUSTER_NODES};
+use muster_dashboard::page::service::Spec;
+use muster_dashboard::page::what_if::{Loss, Simulation};
+use muster_proto::v1 as pb;
+use muster_view::audit::Record;
+use muster_view::endpoint::Endpoint;
+use muster_view::event::Event;
+use muster_view::job::JobHistory;
+use muster_view::plan::Plan;
+use muster_view::recoveries::{IN_PROGRESS, RecoveryList};
+
+use super::cache::{Cache, Shared, Validity};
+use crate::Session;
+use crate::feed::Snapshot;
+
+/// The number of events, and of audit records, that a page can filter.
+const MAX_RECORDS: u32 = 1000;
+/// The time limit for a read that a page waits for.
+const READ_LIMIT: Duration = Duration::from_secs(3);
+/// A read is repeated after this time even at the same revision, because the responding agent may have lagged.
+const READ_MAX_AGE: Duration = Duration::from_secs(3);
+/// The time limit for one simulation or explanation, or for all simulations of the overview.
+const PLAN_LIMIT: Duration = Duration::from_secs(15);
+/// The shortest interval between two computations of the same plan.
+const PLAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The same in a large cluster.
+const PLAN_INTERVAL_LARGE: Duration = Duration::from_secs(30);
+/// A plan is computed again after this time even at the same revision, because it depends on the time.
+const PLAN_MAX_AGE: Duration = Duration::from_secs(60);
+/// Refreshing one plan takes at most about a quarter of an agent's time for dry runs.
+const PLAN_COST_FACTOR: u32 = 3;
+
+/// The results of recent reads.
+#[derive(Default)]
+pub(super) struct Caches {
+    recoveries: Cache<RecoveryList>,
+    events: Cache<Vec<Event>>,
+    audit: Cache<Vec<Record>>,
+    specs: Cache<Spec>,
+    endpoints: Cache<Vec<Endpoint>>,
+    jobs: Cache<JobHistory>,
+    placements: Cache<Plan>,
+    simulations: Cache<Simulation>,
+    risks: Cache<(Cases, Vec<Simulation>)>,
+}
+
+/// Reads data for one request.
+pub(super) struct Source<'a> {
+    pub caches: &'a Caches,
+    pub session: &'a Session,
+    pub snapshot: &'a Snapshot,
+}
+
+impl From<Failure> for LoadError {
+    fn from(failure: Failure) -> Self {
+        Self { message: failure.to_string(), hint: failure.hint() }
+    }
+}
+
+impl Source<'_> {
+    fn client(&self, limit: Duration) -> Client {
+        Client::with_connection(&self.session.connection, limit)
+    }
+
+    /// Whether the leader is unavailable, so that reads must use an agent's local state.
+    fn is_stale(&self) -> bool {
+        self.snapshot.status.cluster.stale
+    }
+
+    fn read_validity(&self) -> Validity {
+        Validity::exact(self.snapshot.status.cluster.revision, READ_MAX_AGE)
+    }
+
+    fn plan_validity(&self) -> Validity {
+        let is_large = self.snapshot.status.nodes.len() > LARGE_CLUSTER_NODES;
+        Validity {
+            version: self.snapshot.status.cluster.revision,
+            max_age: PLAN_MAX_AGE,
+            min_age: if is_large { PLAN_INTERVAL_LARGE } else { PLAN_INTERVAL },
+            cost_factor: PLAN_COST_FACTOR,
+        }
+    }
+
+    /// All recoveries that the cluster keeps.
+    pub async fn recoveries(&self) -> Shared<RecoveryList> {
+        let is_open =
+            self.snapshot.recoveries.recoveries.iter().any(|recovery| recovery.state == IN_PROGRESS);
+        // The duration of a recovery in progress grows without a new revision.
+        let validity =
+            if is_open { Validity::exact(self.snapshot.time_ms, READ_MAX_AGE) } else { self.read_validity() };
+        let read = async {
+            let request = pb::ListRecoveriesRequest { stale: self.is_stale(), ..Default::default() };
+            Ok(RecoveryList::from(self.client(READ_LIMIT).list_recoveries(request).await?))
+        };
+        self.caches.recoveries.get(String::new(), validity, read).await
+    }
+
+    /// The newest events, oldest first.
+    pub async fn events(&self, service: Option<&str>, node: Option<&str>) -> Shared<Vec<Event>> {
+        let request = pb::WatchRequest {
+            since_ms: Some(0),
+            limit: MAX_RECORDS,
+            service: service.map(str::to_owned),
+            node: node.map(str::to_owned),
+            ..Default::default()
+        };
+        let read = async {
+            let (mut client, mut events) = (self.client(READ_LIMIT), Vec::new());
+            let mut stream = client.watch(request).await?;
+            while let Some(event) = stream.next(&mut client).await? {
+                events.push(Event::from(event));
+            }
+            Ok(events)
+        };
+        let waiting_for = vec!["the events".to_owned()];
+        let late = |_| Failure::TimedOut { limit: READ_LIMIT, waiting_for, goes_on: false };
+        let bounded = async { tokio::time::timeout(READ_LIMIT, read).await.map_err(late)? };
+        self.caches.events.get(format!("{service:?} {node:?}"), self.read_validity(), bounded).await
+    }
+
+    /// The newest audit records, oldest first. They are not shared among users.
+    pub async fn audit(&self) -> Shared<Vec<Record>> {
+        let request = pb::ReadAuditRequest {
+            latest: true,
+            limit: MAX_RECORDS,
+            stale: self.is_stale(),
+            ..Default::default()
+        };
+        let read = async {
+            Ok(self
+                .client(READ_LIMIT)
+                .read_audit(request)
+                .await?
+                .records
+                .into_iter()
+                .map(Record::from)
+                .collect())
+        };
+        self.caches.audit.get(self.session.user.clone(), self.read_validity(), read).await
+    }
+
+    /// The spec of a service.
+    pub async fn spec(&self, name: &str) -> Shared<Spec> {
+        let read = async {
+            let names = vec![name.to_owned()];
+            let request = pb::ListServicesRequest { names, stale: self.is_stale(), ..Default::default() };
+            Ok(to_spec(name, self.client(READ_LIMIT).list_services(request).await?)?)
+        };
+        self.caches.specs.get(name.to_owned(), self.read_validity(), read).await
+    }
+
+    /// The endpoints of a service, ready or not.
+    pub async fn endpoints(&self, name: &str) -> Shared<Vec<Endpoint>> {
+        let read = async {
+            let request = pb::ListEndpointsRequest { service: name.to_owned(), stale: self.is_stale() };
+            let reply = self.client(READ_LIMIT).list_endpoints(request).await?;
+            Ok(reply.services.into_iter().flat_map(|service| service.endpoints).map(Endpoint::from).collect())
+        };
+        self.caches.endpoints.get(name.to_owned(), self.read_validity(), read).await
+    }
+
+    /// The history of a job.
+    pub async fn job(&self, name: &str) -> Shared<JobHistory> {
+        let read =
+            async { Ok(job::history(&mut self.client(READ_LIMIT), name, None, self.is_stale()).await?) };
+        self.caches.jobs.get(name.to_owned(), self.read_validity(), read).await
+    }
+
+    /// The scheduler's verdicts for one instance.
+    pub async fn placement(&self, service: &str, index: Option<u64>) -> Shared<Plan> {
+        let request = pb::ExplainRequest { service: service.to_owned(), index, stale: self.is_stale() };
+        let read = async { Ok(Plan::from(self.client(PLAN_LIMIT).explain(request).await?)) };
+        let validity = Validity { min_age: PLAN_INTERVAL, ..self.plan_validity() };
+        self.caches.placements.get(format!("{service} {index:?}"), validity, read).await
+    }
+
+    /// The effect of one loss.
+    pub async fn simulation(&self, loss: &Loss) -> Shared<Simulation> {
+        let read = async { Ok(self.simulate(&mut self.client(PLAN_LIMIT), loss).await?) };
+        self.caches.simulations.get(format!("{loss:?}"), self.plan_validity(), read).await
+    }
+
+    /// The single failures of the cluster, and the results for those that were simulated in time.
+    pub async fn risks(&self) -> Shared<(Cases, Vec<Simulation>)> {
+        let status = &self.snapshot.status;
+        let read = async {
+            let (cases, mut results) = (risks::cases(status), Vec::new());
+            let mut client = self.client(PLAN_LIMIT);
+            for loss in cases.simulated.iter().filter(|_| status.has_quorum()) {
+                match self.simulate(&mut client, loss).await {
+                    Ok(simulation) => results.push(simulation),
+                    Err(failure) if results.is_empty() => return Err(failure.into()),
+                    Err(_) => break,
+                }
+            }
+            Ok((cases, results))
+        };
+        // The loss of a voter, or of any node in a small cluster, invalidates the result however recent it is.
+        let alive = status.nodes.iter().filter(|node| node.session.is_some()).count();
+        let key = format!("{} {}", status.cluster.quorum.margin, alive.min(LARGE_CLUSTER_NODES));
+        self.caches.risks.get(key, self.plan_validity(), read).await
+    }
+
+    async fn simulate(&self, client: &mut Client, loss: &Loss) -> Result<Simulation, Failure> {
+        let Loss { nodes: lose_nodes, zones: lose_zones } = loss.clone();
+        let request = pb::SimulateRequest { lose_nodes, lose_zones, survive: 0, stale: self.is_stale() };
+        let reply = client.simulate(request).await?;
+        Ok(Simulation { quorum_lost: reply.quorum_lost, plan: reply.into() })
+    }
+}
+
+/// Converts a spec to TOML. Fails if it has keys that this version would drop, because the text can be applied again.
+fn to_spec(name: &str, mut reply: pb::ListServicesReply) -> Result<Spec, Failure> {
+    let missing = || Failure::NoSuch { what: "service", name: name.to_owned(), nearest: None };
+    let view = reply.services.pop().ok_or_else(missing)?;
+    if view.feature_level > features::HIGHEST {
+        return Err(Failure::Unreadable(format!(
+            "service {name} has keys that this version does not support; upgrade the program that serves the dashboard"
+        )));
+    }
+    let spec = muster_wire::spec_from_proto(view.spec.ok_or_else(missing)?);
+    let spec = spec.map_err(|error| Failure::Unreadable(error.to_string()))?;
+    let toml = toml::to_string(&ServiceFile::from_iter([&spec]));
+    let toml = toml.map_err(|error| Failure::Unreadable(error.to_string()))?;
+    Ok(Spec { toml, revision: reply.revision, annotations: view.annotations.into_iter().collect() })
+}

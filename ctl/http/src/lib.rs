@@ -1,0 +1,41 @@
+//! The HTTP API and the dashboard. A request runs a subcommand of `muster-commands`, so both share JSON types, waiting and checks, and
+//! every call is authorized and audited by an agent like a call of `musterctl`.
+//!
+//! A front end authenticates each request, and inserts a [`Session`] as a request extension.
+
+#![forbid(unsafe_code)]
+
+pub mod api;
+pub mod browser;
+pub mod dashboard;
+pub mod error;
+pub mod execute;
+pub mod feed;
+pub mod local;
+pub mod streams;
+
+use muster_core::command::UserRole;
+use muster_core::time::Timestamp;
+use tokio_util::sync::CancellationToken;
+
+pub use muster_commands::client::{Connection, Transport};
+
+/// An authenticated HTTP client.
+#[derive(Clone)]
+pub struct Session {
+    /// Carries gRPC calls with the identity of the client.
+    pub connection: Connection,
+    /// The name of the client, for display and as the scope of its idempotency keys.
+    pub user: String,
+    /// The role, for display and for early refusals. The agent checks every call itself.
+    pub role: UserRole,
+    /// The end of the credential.
+    pub expires: Option<Timestamp>,
+    /// Cancelled when the credential is revoked or expires, and at shutdown. Every stream ends with it.
+    pub ended: CancellationToken,
+}
+
+/// Returns all routes under `/v1`.
+pub fn api_router(feed: feed::Feed) -> axum::Router {
+    api::router().merge(streams::router(feed))
+}

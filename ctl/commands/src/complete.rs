@@ -13,6 +13,7 @@ use muster_tls::ReloadableCredentials;
 use crate::cli::Cli;
 use crate::client::{Client, WriteState};
 use crate::context::{self, Endpoint, Environment};
+use crate::local;
 
 /// Names a shell when it is the shell that asks.
 pub const VARIABLE: &str = "MUSTERCTL_COMPLETE";
@@ -65,7 +66,7 @@ fn names(of: impl Fn(&pb::ClusterStatus) -> Vec<String>) -> Vec<CompletionCandid
 /// Without an answer nothing is offered: a TAB is no place for errors.
 fn status() -> Option<pb::ClusterStatus> {
     // The shell's words come behind the first `--`.
-    let typed: Vec<String> = std::env::args().skip_while(|word| word != "--").collect();
+    let typed: Vec<String> = local::arguments().into_iter().skip_while(|word| word != "--").collect();
     let endpoints: Vec<Endpoint> =
         values(&typed, "--endpoint").iter().filter_map(|text| Endpoint::parse(text).ok()).collect();
     let context = values(&typed, "--context").pop();

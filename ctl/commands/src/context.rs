@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 
 use crate::failure::Failure;
+use crate::local;
 
 /// How long [`nobody_listens`] waits for an agent to take a connection.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -170,8 +171,8 @@ pub struct Environment {
 impl Environment {
     /// Reads the process's own.
     pub fn read() -> Self {
-        let context = std::env::var("MUSTER_CONTEXT").ok().filter(|name| !name.is_empty());
-        Self { context, home: std::env::var_os("HOME").map(PathBuf::from) }
+        let context = local::variable("MUSTER_CONTEXT");
+        Self { context, home: local::variable_os("HOME").map(PathBuf::from) }
     }
 }
 
@@ -265,7 +266,7 @@ fn found(context: Option<&str>, environment: &Environment) -> Result<Target, Con
     if let Some(name) = context.or(environment.context.as_deref()) {
         return named(name, &config_path);
     }
-    if config_path.exists() {
+    if local::exists(&config_path) {
         let config: UserConfig = parse(&config_path)?;
         if let Some(current) = config.current.clone() {
             return of_config(&config, &current, &config_path);
@@ -277,10 +278,10 @@ fn found(context: Option<&str>, environment: &Environment) -> Result<Target, Con
 /// A context by name; what looks like a path, or names a file that exists, is a file.
 fn named(name: &str, config_path: &Path) -> Result<Target, ContextError> {
     let path = Path::new(name);
-    if name.contains('/') || path.extension().is_some_and(|e| e == "toml") || path.is_file() {
+    if name.contains('/') || path.extension().is_some_and(|e| e == "toml") || local::is_file(path) {
         return of_file(path);
     }
-    let config = if config_path.exists() { parse(config_path)? } else { UserConfig::default() };
+    let config = if local::exists(config_path) { parse(config_path)? } else { UserConfig::default() };
     of_config(&config, name, config_path)
 }
 
@@ -321,7 +322,7 @@ fn checked(file: &ContextFile, path: &Path) -> Result<Target, ContextError> {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, ContextError> {
-    let bytes = std::fs::read(path).map_err(|source| ContextError::Read { path: path.to_owned(), source })?;
+    let bytes = local::read(path).map_err(|source| ContextError::Read { path: path.to_owned(), source })?;
     let text = muster_text::decode(&bytes);
     let read = text.and_then(|text| muster_text::parse_toml(&text)).and_then(|document| document.read());
     read.map_err(|wrong| ContextError::Syntax {

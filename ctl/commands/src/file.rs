@@ -11,6 +11,7 @@ use muster_text::{Node, ParseError};
 
 use crate::console;
 use crate::exit::Exit;
+use crate::local;
 
 mod folder;
 mod show_output;
@@ -139,8 +140,7 @@ impl Declared {
 /// # Errors
 /// The first thing that is wrong.
 pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
-    // For an HTTP client, the name only selects the syntax and appears in messages.
-    let files = &if console::is_captured() { files.to_vec() } else { folder::expanded(files)? };
+    let files = &folder::expanded(files)?;
     let mut all: Vec<Declared> = Vec::new();
     for file in files {
         let bytes = read(file).map_err(|source| FileError::Read { file: file.to_owned(), source })?;
@@ -160,10 +160,11 @@ pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
 }
 
 fn read(file: &str) -> std::io::Result<Vec<u8>> {
+    // For an HTTP client, the name only selects the syntax and appears in messages.
     let source: Box<dyn Read> = if file == STDIN || console::is_captured() {
         console::input()
     } else {
-        Box::new(std::fs::File::open(file)?)
+        Box::new(local::open(Path::new(file))?)
     };
     let mut bytes = Vec::new();
     let length = source.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;

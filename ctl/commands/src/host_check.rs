@@ -7,7 +7,9 @@ use muster_core::spec::driver::unit::OUTLIVES_REMEDY;
 use muster_core::spec::validate::SpecError;
 use muster_core::spec::{Driver, ServiceSpec, TaskSpec, delegate};
 use muster_unit_ocf::unit::run_plan::Kind;
-use muster_unit_ocf::unit::{RunPlan, Unsupported, load, values};
+use muster_unit_ocf::unit::{RunPlan, Unsupported};
+
+use crate::local;
 
 /// What of it could not run here.
 ///
@@ -116,14 +118,10 @@ fn lines(spec: &ServiceSpec, told: fn(&RunPlan) -> String) -> Vec<String> {
     spec.tasks.iter().filter_map(of_task).collect()
 }
 
-/// The unit of a task, if this host has it. An HTTP client must not learn about the files of the server.
+/// The unit of a task, if this host has it.
 fn unit_of(task: &TaskSpec) -> Option<Result<RunPlan, Unsupported>> {
     let Driver::Unit(unit) = &task.driver else { return None };
-    if crate::console::is_captured() {
-        return None;
-    }
-    let found = load::find(unit.name()).ok()?;
-    Some(RunPlan::read_with(&found, values::of_this_host(), unit.sandbox))
+    local::unit(unit)
 }
 
 #[cfg(test)]

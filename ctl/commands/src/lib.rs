@@ -4,6 +4,7 @@
 //! `render/`. `service annotate` is a small example of a write through every layer.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests prepare files directly"))]
 
 pub mod cli;
 pub mod client;
@@ -17,6 +18,7 @@ pub mod exit;
 pub mod failure;
 pub mod file;
 pub mod host_check;
+mod local;
 pub mod output;
 mod output_path;
 mod progress;

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use serde::Serialize;
 
 use crate::failure::{Failure, WriteOutcome};
+use crate::local;
 use crate::{clock, console};
 
 pub mod plain;
@@ -64,7 +65,7 @@ pub struct Printer {
 impl Printer {
     /// A printer that uses colours only on a terminal, without `NO_COLOR`.
     pub fn new(format: Format, quiet: bool, no_color: bool) -> Self {
-        let refused = no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let refused = no_color || local::variable_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { format, quiet, colour: !refused && io::stdout().is_terminal(), outlasts_reader: false }
     }
 

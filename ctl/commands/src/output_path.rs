@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::local;
+
 /// As many links as the kernel follows.
 const MAX_LINKS: usize = 40;
 
@@ -31,7 +33,7 @@ impl OutputPath {
         if crate::console::is_captured() {
             return Self::Stdout;
         }
-        let found = std::fs::metadata(path).ok();
+        let found = local::metadata(path).ok();
         if path == Path::new("-") || found.as_ref().is_some_and(is_stdout) {
             return Self::Stdout;
         }
@@ -52,20 +54,20 @@ impl OutputPath {
         let mut options = OpenOptions::new();
         match self {
             Self::Stdout => std::io::stdout().lock().write_all(text.as_bytes()),
-            Self::Stream(path) => options.append(true).open(path)?.write_all(text.as_bytes()),
+            Self::Stream(path) => local::open_with(options.append(true), path)?.write_all(text.as_bytes()),
             Self::File { path, .. } => {
                 options.write(true).create_new(true).mode(0o600);
                 if !replaces {
-                    return options.open(path)?.write_all(text.as_bytes());
+                    return local::open_with(&options, path)?.write_all(text.as_bytes());
                 }
                 let mut partial = path.as_os_str().to_owned();
                 partial.push(format!(".{}", std::process::id()));
                 let partial = Path::new(&partial);
-                let mut file = options.open(partial)?;
+                let mut file = local::open_with(&options, partial)?;
                 let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-                written.and_then(|()| std::fs::rename(partial, path)).inspect_err(|_| {
+                written.and_then(|()| local::rename(partial, path)).inspect_err(|_| {
                     // Its own error would hide why it is there.
-                    let _left = std::fs::remove_file(partial);
+                    let _left = local::remove_file(partial);
                 })
             }
         }
@@ -83,10 +85,10 @@ fn followed(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        if let (Ok(folder), Some(name)) = (folder.canonicalize(), path.file_name()) {
+        if let (Ok(folder), Some(name)) = (local::canonicalize(folder), path.file_name()) {
             path = folder.join(name);
         }
-        let target = if path.starts_with("/proc") { None } else { path.read_link().ok() };
+        let target = if path.starts_with("/proc") { None } else { local::read_link(&path).ok() };
         let Some(target) = target else { break };
         path = path.parent().unwrap_or(Path::new("/")).join(target);
     }

@@ -1,6 +1,5 @@
 //! `hook add`, `hook list`, `hook remove` and `hook test`.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use crate::cli::hook::{AddHookArgs, HookVerb};
 use crate::context::nearest_name;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::local;
 use crate::run::TIMEOUT;
 use crate::{console, time_format};
 
@@ -68,10 +68,8 @@ fn read_ca_file(path: &Path) -> Result<String, Failure> {
     let unusable = |why: String| Failure::Usage(format!("cannot use the CA file {}: {why}", path.display()));
     let reader: Box<dyn Read> = if path == Path::new("-") {
         console::input()
-    } else if console::is_captured() {
-        return Err(unusable("an HTTP request cannot name a file on the server".to_owned()));
     } else {
-        Box::new(File::open(path).map_err(|error| unusable(error.to_string()))?)
+        Box::new(local::open(path).map_err(|error| unusable(error.to_string()))?)
     };
     let (mut pem, limit) = (Vec::new(), u64::try_from(MAX_HOOK_BYTES + 1).unwrap_or(u64::MAX));
     reader.take(limit).read_to_end(&mut pem).map_err(|error| unusable(error.to_string()))?;

@@ -14,6 +14,7 @@ use super::{Run, each_once, listed};
 use crate::cli::secret::SecretVerb;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::local;
 use crate::wait;
 use crate::wait::service::Running;
 
@@ -111,7 +112,7 @@ async fn restart_services(run: &mut Run, services: &[String], detach: bool) -> R
 fn read_value(run: &Run, file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let failed = |source| Failure::Io { doing: "reading the value of the secret", source };
     let source: Box<dyn Read> = match file {
-        Some(path) if path != Path::new("-") => Box::new(std::fs::File::open(path).map_err(failed)?),
+        Some(path) if path != Path::new("-") => Box::new(local::open(path).map_err(failed)?),
         Some(_) | None => {
             if std::io::stdin().is_terminal() {
                 run.out.note("type the value, then press Ctrl-D on an empty line; the input is not hidden");

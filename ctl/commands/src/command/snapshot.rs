@@ -7,7 +7,7 @@ mod schedule;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use muster_backup::{Recipients, read_recipients_file};
+use muster_backup::Recipients;
 use muster_proto::v1 as pb;
 use muster_view::backup::BackupStatus;
 
@@ -16,6 +16,7 @@ use crate::cli::snapshot::{RecipientArgs, SnapshotVerb};
 use crate::cli::{Cli, Verb};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::local;
 use crate::output::Printer;
 
 /// Runs a subcommand.
@@ -51,7 +52,9 @@ pub fn without_cluster(cli: &Cli, out: Printer) -> Option<Result<Exit, Failure>>
 fn public_keys(args: RecipientArgs) -> Result<Vec<String>, Failure> {
     let mut keys = args.recipient;
     for file in &args.recipients_file {
-        keys.extend(read_recipients_file(file).map_err(unusable)?);
+        let read = local::read_recipients(file)
+            .map_err(|source| Failure::Io { doing: "reading the recipients", source })?;
+        keys.extend(read.map_err(unusable)?);
     }
     if keys.is_empty() {
         return Ok(keys);

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::FileError;
 
+use crate::local;
+
 /// What service files in a folder end with.
 const ENDINGS: [&str; 4] = ["toml", "json", "yaml", "yml"];
 
@@ -13,7 +15,7 @@ const ENDINGS: [&str; 4] = ["toml", "json", "yaml", "yml"];
 pub fn expanded(files: &[String]) -> Result<Vec<String>, FileError> {
     let mut all = Vec::new();
     for file in files {
-        if !Path::new(file).is_dir() {
+        if !local::is_dir(Path::new(file)) {
             all.push(file.clone());
             continue;
         }
@@ -32,10 +34,10 @@ pub fn expanded(files: &[String]) -> Result<Vec<String>, FileError> {
 
 /// A link may lead back to a folder that was seen.
 fn collect(folder: &Path, found: &mut BTreeSet<PathBuf>, seen: &mut BTreeSet<PathBuf>) -> io::Result<()> {
-    if !seen.insert(folder.canonicalize()?) {
+    if !seen.insert(local::canonicalize(folder)?) {
         return Ok(());
     }
-    for entry in std::fs::read_dir(folder)? {
+    for entry in local::read_dir(folder)? {
         let entry = entry?;
         let path = entry.path();
         if entry.file_name().to_string_lossy().starts_with('.') {
@@ -43,7 +45,7 @@ fn collect(folder: &Path, found: &mut BTreeSet<PathBuf>, seen: &mut BTreeSet<Pat
         }
         let ends_so =
             |ending: &std::ffi::OsStr| ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known));
-        if path.is_dir() {
+        if local::is_dir(&path) {
             collect(&path, found, seen)?;
         } else if path.extension().is_some_and(ends_so) {
             found.insert(path);

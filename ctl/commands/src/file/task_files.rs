@@ -10,6 +10,7 @@ use muster_core::spec::task_file::MAX_SERVICE_FILES_BYTES;
 use muster_core::spec::validate::SpecError;
 
 use crate::console;
+use crate::local;
 
 /// The local files that were read, by the positions of the task and of its file.
 pub type Sources = BTreeMap<(usize, usize), String>;
@@ -52,7 +53,7 @@ fn read(path: &Path, room: usize) -> Result<String, (String, &'static str)> {
         (format!("cannot be read: {error}"), "name a readable file, relative to the service file")
     };
     // Opening a named pipe would block.
-    if !path.metadata().map_err(unreadable)?.is_file() {
+    if !local::metadata(path).map_err(unreadable)?.is_file() {
         return Err((
             "is not a regular file".to_owned(),
             "declare each file in its own [[service.task.files]]",
@@ -60,9 +61,7 @@ fn read(path: &Path, room: usize) -> Result<String, (String, &'static str)> {
     }
     let mut bytes = Vec::new();
     let limit = u64::try_from(room).unwrap_or(u64::MAX).saturating_add(1);
-    std::fs::File::open(path)
-        .and_then(|file| file.take(limit).read_to_end(&mut bytes))
-        .map_err(unreadable)?;
+    local::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)).map_err(unreadable)?;
     if bytes.len() > room {
         let remedy = "the files of a service may have 512 KiB in total; install larger files on the hosts";
         return Err(("is too large".to_owned(), remedy));

@@ -6,6 +6,8 @@ use muster_core::spec::OcfSpec;
 use muster_core::spec::validate::SpecError;
 use muster_unit_ocf::agent::{MetaData, ROOT, path_of};
 
+use crate::local;
+
 /// Whether it takes what is declared; an agent that is not here says nothing.
 pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
     let Some(meta_data) = meta_data(ocf.agent()) else { return Ok(()) };
@@ -23,15 +25,7 @@ pub(super) fn check(ocf: &OcfSpec, at: &str) -> Result<(), SpecError> {
 }
 
 fn meta_data(agent: &str) -> Option<String> {
-    let path = path_of(agent);
-    if crate::console::is_captured() || !path.is_file() {
-        return None;
-    }
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an agent says itself what it takes, and starts nothing by that"
-    )]
-    let mut command = std::process::Command::new(path);
+    let mut command = local::command(path_of(agent)).ok()?;
     let command = command.arg("meta-data").env("OCF_ROOT", ROOT).stdin(Stdio::null()).stderr(Stdio::null());
     let said = command.output().ok().filter(|said| said.status.success())?;
     String::from_utf8(said.stdout).ok()

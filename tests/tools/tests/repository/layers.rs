@@ -27,7 +27,9 @@ fn dependencies(directory: &str) -> BTreeSet<String> {
 
 #[test]
 fn lower_layers_do_not_depend_on_io_raft_or_grpc() {
-    let rules: [(&str, &[&str]); 6] = [
+    let rules: [(&str, &[&str]); 8] = [
+        ("node", &["muster-import", "musterctl"]),
+        ("ctl/commands", &["muster-http", "muster-import"]),
         ("node/core", &["getrandom", "nix", "openraft", "prost", "sled", "tokio", "tonic"]),
         ("node/guard", &["tokio"]),
         ("node/host", &["openraft", "tonic"]),
@@ -59,4 +61,13 @@ fn the_core_uses_no_io_from_the_standard_library() {
         }
     }
     check(&repository().join("node/core/src"));
+}
+
+#[test]
+fn the_clippy_settings_of_the_commands_include_those_of_the_workspace() {
+    let read = |path: &str| fs::read_to_string(repository().join(path)).expect("a clippy.toml");
+    let own = read("ctl/commands/clippy.toml");
+    for line in read("clippy.toml").lines() {
+        assert!(own.lines().any(|it| it == line), "ctl/commands/clippy.toml lacks: {line}");
+    }
 }

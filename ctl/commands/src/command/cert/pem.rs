@@ -1,7 +1,5 @@
 //! `cert ca` and `cert export`: certificates and keys as PEM, for curl and other clients of the HTTP API.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use muster_proto::v1 as pb;
@@ -9,6 +7,7 @@ use muster_tls::{Certificate, to_pem};
 use muster_view::cert::{CaBundle, PemFiles};
 
 use crate::failure::Failure;
+use crate::local;
 use crate::output_path::OutputPath;
 use crate::run::Run;
 
@@ -37,7 +36,7 @@ pub(super) fn export(run: &Run, directory: &Path) -> Result<(), Failure> {
         credentials.key().to_pem(),
     ];
     for (path, text) in paths.iter().zip(&texts) {
-        if path.is_file() && std::fs::read(path).is_ok_and(|old| old != text.as_bytes()) {
+        if local::is_file(path) && local::read(path).is_ok_and(|old| old != text.as_bytes()) {
             run.confirm(format!("{} exists and will be replaced", path.display()))?;
         }
     }
@@ -45,11 +44,7 @@ pub(super) fn export(run: &Run, directory: &Path) -> Result<(), Failure> {
         doing: "writing the PEM files",
         source: std::io::Error::new(error.kind(), format!("{}: {error}", path.display())),
     };
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)
-        .map_err(|error| failed(directory, error))?;
+    local::create_private_dir(directory).map_err(|error| failed(directory, error))?;
     for (path, text) in paths.iter().zip(&texts) {
         OutputPath::of(path).write_secret(text, true).map_err(|error| failed(path, error))?;
     }

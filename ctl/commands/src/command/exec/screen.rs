@@ -7,6 +7,7 @@ use rustix::termios::{Termios, tcgetwinsize};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
+use crate::local;
 use crate::terminal::Mode;
 
 /// Without TERM, and what every terminal can do.
@@ -22,7 +23,7 @@ pub fn describe() -> Result<pb::Terminal, Failure> {
             "-t requires standard input to be a terminal; omit -t to forward standard input to the command";
         return Err(Failure::Usage(why.to_owned()));
     }
-    let name = std::env::var("TERM").ok().filter(|name| !name.is_empty());
+    let name = local::variable("TERM");
     Ok(pb::Terminal { name: name.unwrap_or_else(|| USUAL_TERM.to_owned()), size: Some(size()) })
 }
 

@@ -7,6 +7,7 @@ use muster_view::backup::{BackupContent, SnapshotInspected, SnapshotKey};
 
 use super::{cannot_write, unusable};
 use crate::failure::Failure;
+use crate::local;
 use crate::output::Printer;
 use crate::output_path::OutputPath;
 use crate::time_format;
@@ -15,7 +16,7 @@ pub(super) fn keygen(out: Printer, file: &Path) -> Result<(), Failure> {
     let (pair, destination) = (KeyPair::generate(), OutputPath::of(file));
     let written = match &destination {
         // Replacing a key would make all backups to it unreadable.
-        OutputPath::File { path, .. } => muster_backup::store(path, pair.file.as_bytes(), IfExists::Fail),
+        OutputPath::File { path, .. } => local::store(path, pair.file.as_bytes(), IfExists::Fail),
         OutputPath::Stdout | OutputPath::Stream(_) => destination.write_secret(&pair.file, false),
     };
     written.map_err(|error| cannot_write(file, &error))?;
@@ -32,7 +33,9 @@ pub(super) fn keygen(out: Printer, file: &Path) -> Result<(), Failure> {
 
 pub(super) fn inspect(out: Printer, file: &Path, key: Option<&Path>) -> Result<(), Failure> {
     let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
-    let (envelope, backup) = muster_backup::inspect(file, key).map_err(unusable)?;
+    let (envelope, backup) = local::inspect_backup(file, key)
+        .map_err(|source| Failure::Io { doing: "reading the backup", source })?
+        .map_err(unusable)?;
     out.show(&SnapshotInspected {
         file: file.display().to_string(),
         bytes: envelope.digest.bytes,

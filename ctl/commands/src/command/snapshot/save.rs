@@ -11,6 +11,7 @@ use muster_view::backup::SnapshotSaved;
 use super::cannot_write;
 use crate::console;
 use crate::failure::Failure;
+use crate::local;
 use crate::output::View;
 use crate::output_path::OutputPath;
 use crate::progress::Progress;
@@ -54,7 +55,7 @@ fn check_destination(run: &mut Run, file: &Path, destination: &OutputPath) -> Re
         OutputPath::Stdout if !console::is_captured() && io::stdout().is_terminal() => {
             Err(Failure::Usage("a backup is binary; redirect stdout or name a file".to_owned()))
         }
-        OutputPath::File { path, .. } if path.is_dir() => {
+        OutputPath::File { path, .. } if local::is_dir(path) => {
             Err(Failure::Usage(format!("{} is a directory; name a file in it", file.display())))
         }
         OutputPath::File { exists: true, .. } => {
@@ -76,11 +77,11 @@ fn write(destination: &OutputPath, file: &[u8]) -> io::Result<String> {
             Ok("standard output".to_owned())
         }
         OutputPath::Stream(path) => {
-            OpenOptions::new().append(true).open(path)?.write_all(file)?;
+            local::open_with(OpenOptions::new().append(true), path)?.write_all(file)?;
             Ok(path.display().to_string())
         }
         OutputPath::File { path, exists } => {
-            muster_backup::store(path, file, if *exists { IfExists::Replace } else { IfExists::Fail })?;
+            local::store(path, file, if *exists { IfExists::Replace } else { IfExists::Fail })?;
             Ok(path.display().to_string())
         }
     }

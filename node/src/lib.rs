@@ -2,22 +2,12 @@
 
 #![forbid(unsafe_code)]
 
-mod autoscaler;
-mod backups;
-mod balancer;
 pub mod command;
-mod dns;
-mod fencer;
-mod freshness;
 mod guard_session;
-mod hooks;
-pub mod http_api;
-mod jobs;
-mod leadership;
-pub mod monitor;
+mod leader;
+mod local;
 pub mod node;
 mod notices;
 pub mod program;
 pub mod telemetry;
-mod traces;
-mod ui;
+mod web;

@@ -45,9 +45,8 @@ use tonic::transport::server::Connected;
 use super::boots::Boots;
 use super::node_io::NodeIo;
 use super::{NodeError, Origin, RunOptions, registration};
-use crate::http_api::HttpApi;
-use crate::monitor::Monitor;
-use crate::notices;
+use crate::local::{self, Monitor};
+use crate::{leader, notices, web};
 
 /// Proofs of guards that wait for the controller: one for each session at most, repeated by the guards.
 const FENCED_QUEUE: usize = 256;
@@ -142,11 +141,9 @@ impl Parts {
         }
         let incoming = (node_io.incoming)(self.published.state.clone(), running);
         let api = muster_api::Api::new(handles.clone(), running.clone());
-        let http_api = node_io.is_real_host.then(|| HttpApi::new(&api, &handles, running));
-        if let Some(http_api) = &http_api {
-            self.start_host_tasks(report, &handles, http_api, running, tasks);
-        }
-        let api = api.serve(incoming, node_io.unix, service, http_api.as_ref().map(HttpApi::router));
+        let router =
+            node_io.is_real_host.then(|| self.start_host_tasks(report, &api, &handles, running, tasks));
+        let api = api.serve(incoming, node_io.unix, service, router);
         tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
         tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
@@ -168,31 +165,26 @@ impl Parts {
         (agent, problems)
     }
 
-    /// Starts the tasks that need a real disk, network and process table.
+    /// Starts the tasks that need a real disk, network and process table. Returns the routes of the HTTP API.
     fn start_host_tasks(
         &self,
         report: watch::Sender<Arc<HostReport>>,
+        api: &muster_api::Api,
         handles: &Handles,
-        http_api: &HttpApi,
         running: &CancellationToken,
         tasks: &TaskTracker,
-    ) {
-        tasks.spawn(crate::traces::run(self.options.config.traces.clone(), handles.clone(), running.clone()));
-        let dashboard = crate::ui::start(&self.options.config.ui, handles, http_api, running);
-        tasks.spawn(self.monitor(report, dashboard, handles).run(running.clone()));
-        tasks.spawn(crate::backups::run(handles.clone(), running.clone()));
-        tasks.spawn(crate::fencer::run(handles.clone(), running.clone()));
-        tasks.spawn(crate::hooks::run(handles.clone(), running.clone()));
-        tasks.spawn(crate::autoscaler::run(handles.clone(), running.clone()));
-        tasks.spawn(crate::jobs::run(handles.clone(), running.clone()));
-        tasks.spawn(crate::balancer::run(self.options.config.clone(), handles.clone(), running.clone()));
-        tasks.spawn(crate::dns::run(self.options.config.clone(), handles.clone(), running.clone()));
+    ) -> axum::Router {
+        let config = &self.options.config;
+        let web = web::start(config, api, handles, running);
+        local::start(config, self.monitor(report, web.problems, handles), handles, tasks, running);
+        leader::start(config, handles, tasks, running);
         let notifying = notices::notify_old_hosts(
             handles.me,
             self.raft.clone(),
             self.published.structural_changes.clone(),
         );
         tasks.spawn(running.clone().run_until_cancelled_owned(notifying));
+        web.router
     }
 
     fn renewal(&self, live: muster_tls::ReloadableCredentials, handles: &Handles) -> Renewal {

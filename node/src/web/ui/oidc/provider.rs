@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::ui::read_file;
+use crate::web::ui::read_file;
 
 /// The time for one request to the provider.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);

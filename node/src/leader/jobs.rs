@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::agenda::Agenda;
 use self::reading::Reading;
-use crate::leadership::while_leading;
+use super::leadership::while_leading;
 
 /// The maximum number of proposals in progress. They share writes to the log, and leave room in its queue for others.
 const MAX_PROPOSALS: usize = 128;

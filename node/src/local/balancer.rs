@@ -25,7 +25,7 @@ use self::launcher::Launcher;
 use self::processes::{Goal, Processes, REPORT_INTERVAL};
 use self::status::Inspector;
 use self::table::Tables;
-use crate::freshness;
+use super::freshness;
 
 /// The shortest pause between two rounds. While something fails, the pause doubles up to [`REPORT_INTERVAL`].
 const MIN_PAUSE: Duration = Duration::from_millis(5);

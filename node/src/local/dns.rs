@@ -20,7 +20,7 @@ use muster_dns::{Freshness, NameIndex, Outcome, Transport, View, Zone};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::freshness;
+use super::freshness;
 
 /// The interval at which a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

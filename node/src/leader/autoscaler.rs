@@ -32,7 +32,7 @@ use self::holds::Conditions;
 use self::nodes::{Nodes, ReadyInstance};
 use self::prometheus::Prometheus;
 use self::service::{Measurement, Scaler};
-use crate::leadership::while_leading;
+use super::leadership::while_leading;
 
 /// Samples begin at multiples of this, so that services share their calls to a node.
 const TICK: Duration = Duration::from_millis(500);

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::logins::Logins;
 use self::oidc::Oidc;
-use crate::http_api::HttpApi;
+use super::http_api::HttpApi;
 
 /// The interval at which a failed step is retried, and at which the certificate is checked for changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::retries::Retries;
-use crate::leadership::while_leading;
+use super::leadership::while_leading;
 
 /// The maximum number of nodes that are fenced at once. Each fence agent is a process, usually a Python interpreter.
 const MAX_JOBS: usize = 8;

@@ -10,7 +10,7 @@ use muster_core::state::hook::{Hook, HookConfig};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::leadership::while_leading;
+use super::leadership::while_leading;
 
 /// Runs until `stop`.
 pub async fn run(handles: Handles, stop: CancellationToken) {

@@ -1,0 +1,26 @@
+//! Services of this node: the monitor of the host, the load balancer and DNS.
+
+mod balancer;
+mod dns;
+mod freshness;
+mod monitor;
+
+use muster_api::handles::Handles;
+use muster_config::Config;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use self::monitor::Monitor;
+
+/// Starts the services, which run until `stop` is cancelled.
+pub fn start(
+    config: &Config,
+    monitor: Monitor,
+    handles: &Handles,
+    tasks: &TaskTracker,
+    stop: &CancellationToken,
+) {
+    tasks.spawn(monitor.run(stop.clone()));
+    tasks.spawn(balancer::run(config.clone(), handles.clone(), stop.clone()));
+    tasks.spawn(dns::run(config.clone(), handles.clone(), stop.clone()));
+}

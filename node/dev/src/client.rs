@@ -77,7 +77,7 @@ impl Client {
         self.ask("status", |mut c| async move { c.get_status(v1::GetStatusRequest::default()).await }).await
     }
 
-    /// Looks at the status until `is_so`.
+    /// Polls the status until `is_so`. A timeout names the services that are not in their desired state.
     pub(super) async fn until(
         &self,
         limit: Duration,
@@ -86,13 +86,21 @@ impl Client {
     ) -> Result<v1::ClusterStatus, DevError> {
         let until = clock::monotonic() + limit;
         loop {
-            if let Ok(status) = self.status().await
-                && is_so(&status)
-            {
-                return Ok(status);
-            }
+            let last = match self.status().await {
+                Ok(status) if is_so(&status) => return Ok(status),
+                other => other,
+            };
             if clock::monotonic() > until {
-                return Err(DevError::TimedOut { what: what.to_owned(), waited_s: limit.as_secs() });
+                let causes: String = match last {
+                    Ok(status) => (status.services.iter().filter(|service| !service.reason.is_empty()))
+                        .map(|service| format!("; service {}: {}", service.name, service.reason))
+                        .collect(),
+                    Err(error) => format!("; {error}"),
+                };
+                return Err(DevError::TimedOut {
+                    what: format!("{what}{causes}"),
+                    waited_s: limit.as_secs(),
+                });
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_core::spec::Enforcement;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -14,7 +15,7 @@ use super::netns::{self, Network};
 use super::node::{self, DevNode, STOP_TIMEOUT, Settings};
 use super::registry::{Entry, Place};
 use super::{Dev, Enrollment, Example};
-use super::{DevError, earlier, paths, say};
+use super::{DevError, earlier, enforcement, paths, say};
 use muster_base::clock;
 
 /// Between two looks at the agents.
@@ -41,6 +42,8 @@ pub(super) struct DevCluster {
     network: Option<Network>,
     place: Option<Place>,
     token: String,
+    /// The enforcement of the nodes, known once they have joined.
+    pub(super) enforcement: Enforcement,
     enrollment: &'static dyn Enrollment,
     /// Held against another `muster dev` with the same files.
     _lock: Flock<File>,
@@ -74,6 +77,7 @@ impl DevCluster {
         Ok(Self {
             dir,
             own_dir,
+            enforcement: Enforcement::Kernel,
             keep: args.keep,
             agent_exe: exe.clone(),
             exe,
@@ -211,8 +215,9 @@ impl DevCluster {
     pub(super) fn write_example(&self) -> Result<PathBuf, DevError> {
         let path = paths::example(&self.dir);
         let text = format!(
-            "[[service]]\nname = \"hello\"\nmode = \"exclusive\"\n\n[[service.task]]\nname = \"stamp\"\n\
+            "[[service]]\nname = \"hello\"\nmode = \"exclusive\"\n{}\n[[service.task]]\nname = \"stamp\"\n\
              [service.task.exec]\ncommand = [{:?}, \"stamp\", {:?}]\n",
+            enforcement::setting(self.enforcement),
             self.exe.display().to_string(),
             self.stamps().display().to_string()
         );

@@ -10,6 +10,7 @@ mod cluster;
 mod dashboard;
 pub mod demo_service;
 mod earlier;
+mod enforcement;
 mod example;
 mod netns;
 mod node;
@@ -294,25 +295,27 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
     cluster.start_others().await?;
     let nodes = cluster.size();
     let voters = if nodes >= 3 { 3 } else { 1 };
-    until(cluster, &client, "all agents to join", |s| {
+    let status = until(cluster, &client, "all agents to join", |s| {
         let alive = s.nodes.iter().filter(|n| n.state == "alive").count();
         alive == nodes && s.voters == voters && s.voters_alive == voters
     })
     .await?;
     let took_ms = (muster_base::clock::monotonic() - started).as_millis();
     say(&format!("{nodes} agents, {voters} of them voters, are up after {took_ms} ms"));
+    cluster.enforcement = enforcement::of_cluster(&status);
+    say(enforcement::describe(cluster.enforcement));
     Ok(client)
 }
 
-/// Looks at the status until `is_so`; an agent that ends instead is told at once.
+/// Polls the status until `is_so`. Fails at once if an agent exits.
 async fn until(
     cluster: &mut DevCluster,
     client: &Client,
     what: &str,
     is_so: impl Fn(&muster_proto::v1::ClusterStatus) -> bool,
-) -> Result<(), DevError> {
+) -> Result<muster_proto::v1::ClusterStatus, DevError> {
     tokio::select! {
-        reached = client.until(FORM_TIMEOUT, what, is_so) => reached.map(drop),
+        reached = client.until(FORM_TIMEOUT, what, is_so) => reached,
         ended = cluster.first_end() => Err(ended),
     }
 }

@@ -50,7 +50,8 @@ fn example(cluster: &DevCluster) -> Result<muster_proto::v1::ServiceSpec, DevErr
     let exec = ExecSpec { command, env: BTreeMap::new(), ..ExecSpec::default() };
     let task = TaskSpec::new(TaskName::new("stamp").map_err(name)?, Driver::Exec(exec));
     let service = ServiceName::new(SERVICE).map_err(name)?;
-    Ok(muster_wire::spec_to_proto(&ServiceSpec::with_defaults(service, Mode::Exclusive, vec![task])))
+    let spec = ServiceSpec::with_defaults(service, Mode::Exclusive, vec![task]);
+    Ok(muster_wire::spec_to_proto(&ServiceSpec { enforcement: cluster.enforcement, ..spec }))
 }
 
 fn host_of(status: &ClusterStatus) -> Option<&str> {

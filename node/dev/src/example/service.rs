@@ -57,7 +57,7 @@ impl Database {
         let password = random_password()?;
         client.create_secret("db-replication", &random_password()?).await?;
         client.create_secret("db-superuser", &password).await?;
-        let text = service_file(cluster.dir(), installation, port);
+        let text = service_file(cluster, installation, port);
         write_private(&paths::postgres_example(cluster.dir()), &text)?;
         client.apply(declaration(&text)?).await?;
 
@@ -95,8 +95,9 @@ pub(super) fn primary_if_in_sync(status: &v1::ClusterStatus) -> Result<String, S
     Err(format!("it is {}: {}", service.state, service.reason))
 }
 
-fn service_file(dir: &Path, installation: &Installation, port: u16) -> String {
-    let home = paths::postgres_home(dir, "${MUSTER_NODE}");
+fn service_file(cluster: &DevCluster, installation: &Installation, port: u16) -> String {
+    let enforcement = crate::enforcement::setting(cluster.enforcement);
+    let home = paths::postgres_home(cluster.dir(), "${MUSTER_NODE}");
     let [bin, data] = [&installation.bin, &home.join("data")].map(|path| quoted(&path.display().to_string()));
     let user = quoted(&installation.user.name);
     format!(
@@ -105,7 +106,7 @@ name = "{SERVICE}"
 mode = "promotable"
 count = {INSTANCES}
 confirmed_by = 1
-
+{enforcement}
 [[service.task]]
 name = "server"
 

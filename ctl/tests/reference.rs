@@ -79,6 +79,18 @@ fn objects(source: &str) -> BTreeMap<String, Object> {
     found
 }
 
+/// Changes the type of each field that holds a status enum to `String`, which is its type in JSON.
+fn erase_status_enums(objects: &mut BTreeMap<String, Object>) {
+    let source = fs::read_to_string(repository().join("node/view/src/state.rs")).expect("the status enums");
+    let names: Vec<&str> =
+        source.lines().filter_map(|line| line.trim().strip_prefix("enum ")?.split(' ').next()).collect();
+    for field in objects.values_mut().flat_map(|object| &mut object.fields) {
+        if names.contains(&bare(&field.kind)) {
+            field.kind = field.kind.replace(bare(&field.kind), "String");
+        }
+    }
+}
+
 /// The name of a type without what is around it.
 fn bare(kind: &str) -> &str {
     let inner = kind.rsplit(['<', ':']).next().unwrap_or_default();
@@ -128,7 +140,8 @@ fn fields() -> String {
     let source = ["node/view/src", "ctl/commands/src", "ctl/http/src"]
         .map(|directory| sources(repository().join(directory)))
         .concat();
-    let known = objects(&source);
+    let mut known = objects(&source);
+    erase_status_enums(&mut known);
     let printed = source.lines().filter_map(|line| line.strip_prefix("impl View for ")?.strip_suffix(" {"));
     let mut left: Vec<&str> = printed.collect();
     let mut verbs = Vec::new();

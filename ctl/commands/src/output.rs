@@ -9,9 +9,11 @@ use crate::local;
 use crate::{clock, console};
 
 pub mod plain;
+mod state;
 pub mod table;
 mod yaml;
 
+pub use state::Painted;
 pub use table::{Paint, Table};
 
 /// How data is printed.

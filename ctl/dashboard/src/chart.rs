@@ -1,7 +1,8 @@
 //! Charts as SVG. Positions are percentages in attributes, because the content security policy forbids inline styles.
 
 use maud::{Markup, html};
-use muster_view::recoveries::{IN_PROGRESS, Recovery};
+use muster_view::recoveries::Recovery;
+use muster_view::state::RecoveryState;
 
 use crate::text;
 
@@ -73,7 +74,7 @@ pub fn phases(recovery: &Recovery) -> Vec<Phase> {
         let Some(length_ms) = length.or(recovery.total_ms.map(|total| total.saturating_sub(from_ms))) else {
             break;
         };
-        let is_open = length.is_none() && recovery.state == IN_PROGRESS;
+        let is_open = length.is_none() && recovery.state == RecoveryState::InProgress;
         phases.push(Phase { name, label, from_ms, length_ms, is_open });
         if length.is_none() {
             break;
@@ -130,7 +131,7 @@ pub fn markers(scale: Scale, recovery: &Recovery) -> Markup {
     };
     html! {
         @if let Some(target) = recovery.rto_ms.filter(|target| *target <= scale.0) { (line("target", target)) }
-        @if recovery.state == IN_PROGRESS { (line("now", elapsed(recovery))) }
+        @if recovery.state == RecoveryState::InProgress { (line("now", elapsed(recovery))) }
     }
 }
 

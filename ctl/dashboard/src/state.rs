@@ -2,8 +2,11 @@
 
 use muster_view::event::{EVENTS_MISSING, Event};
 use muster_view::node::Node;
-use muster_view::recoveries::{ABANDONED, IN_PROGRESS, RETURNED, Recovery};
+use muster_view::recoveries::Recovery;
 use muster_view::service::{Instance, Service};
+use muster_view::state::{
+    AgentState, InstanceState, NodeState, RecoveryState, RolloutState, RunState, ServiceState,
+};
 
 /// A severity, most severe first. Each has a colour and an icon of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,87 +41,101 @@ impl Tone {
 }
 
 pub fn service(service: &Service) -> (Tone, &str) {
-    match (&service.job, service.state.as_str()) {
-        (Some(status), "idle" | "queued" | "running") if status.has_failed() => {
-            (Tone::Warn, "last run failed")
-        }
+    let is_working =
+        matches!(service.state, ServiceState::Idle | ServiceState::Queued | ServiceState::Running);
+    match service.job.as_ref().filter(|_| is_working) {
+        Some(status) if status.has_failed() => (Tone::Warn, "last run failed"),
         // One tone, so that a job keeps its row in lists while it runs.
-        (Some(_), state @ ("idle" | "queued" | "running")) => (Tone::Ok, state),
-        _ => long_running(service),
+        Some(_) => (Tone::Ok, service.state.as_str()),
+        None => long_running(service),
     }
 }
 
 /// The state of a job, whatever its last result.
 pub fn job(service: &Service) -> (Tone, &str) {
-    match service.state.as_str() {
-        "idle" => (Tone::Ok, "idle"),
-        state @ ("queued" | "running") => (Tone::Info, state),
-        _ => long_running(service),
+    match service.state {
+        ServiceState::Idle => (Tone::Ok, "idle"),
+        ServiceState::Queued | ServiceState::Running => (Tone::Info, service.state.as_str()),
+        ServiceState::Ended
+        | ServiceState::Degraded
+        | ServiceState::Starting
+        | ServiceState::Down
+        | ServiceState::Stopped
+        | ServiceState::Unplaced
+        | ServiceState::Unknown(_) => long_running(service),
     }
 }
 
 /// The state of a run or an attempt.
-pub fn run(state: &str) -> (Tone, &str) {
+pub fn run(state: &RunState) -> (Tone, &str) {
     match state {
-        "succeeded" => (Tone::Ok, state),
-        "queued" | "running" | "cancelling" => (Tone::Info, state),
-        "cancelled" => (Tone::Plain, state),
-        "timed_out" => (Tone::Bad, "timed out"),
-        _ => (Tone::Bad, state),
+        RunState::Succeeded => (Tone::Ok, state.as_str()),
+        RunState::Queued | RunState::Running | RunState::Cancelling => (Tone::Info, state.as_str()),
+        RunState::Cancelled => (Tone::Plain, state.as_str()),
+        RunState::TimedOut => (Tone::Bad, "timed out"),
+        RunState::Failed | RunState::Lost | RunState::Unknown(_) => (Tone::Bad, state.as_str()),
     }
 }
 
 fn long_running(service: &Service) -> (Tone, &str) {
-    match service.state.as_str() {
-        state @ ("down" | "unplaced") => (Tone::Bad, state),
-        "starting" => (Tone::Info, "starting"),
-        "running" => match service.rollout_status.as_ref().map(|rollout| rollout.state.as_str()) {
-            Some("paused") => (Tone::Warn, "rollout paused"),
-            Some("canary") => (Tone::Info, "awaiting approval"),
-            Some("running") => (Tone::Info, "updating"),
-            _ => (Tone::Ok, "running"),
+    let label = service.state.as_str();
+    match service.state {
+        ServiceState::Down | ServiceState::Unplaced => (Tone::Bad, label),
+        ServiceState::Starting => (Tone::Info, label),
+        ServiceState::Running => match service.rollout_status.as_ref().map(|rollout| &rollout.state) {
+            Some(RolloutState::Paused) => (Tone::Warn, "rollout paused"),
+            Some(RolloutState::Canary) => (Tone::Info, "awaiting approval"),
+            Some(RolloutState::Running) => (Tone::Info, "updating"),
+            Some(RolloutState::Done | RolloutState::Reverted | RolloutState::Unknown(_)) | None => {
+                (Tone::Ok, label)
+            }
         },
-        state @ ("stopped" | "ended") => (Tone::Plain, state),
-        state => (Tone::Warn, state),
+        ServiceState::Stopped | ServiceState::Ended => (Tone::Plain, label),
+        ServiceState::Degraded | ServiceState::Idle | ServiceState::Queued | ServiceState::Unknown(_) => {
+            (Tone::Warn, label)
+        }
     }
 }
 
 pub fn instance(instance: &Instance) -> Tone {
-    match instance.state.as_str() {
-        "running" => Tone::Ok,
-        "placed" | "starting" | "stopping" => Tone::Info,
-        "failed" | "lost" => Tone::Bad,
-        "stopped" => Tone::Plain,
-        _ => Tone::Warn,
+    match instance.state {
+        InstanceState::Running => Tone::Ok,
+        InstanceState::Placed | InstanceState::Starting | InstanceState::Stopping => Tone::Info,
+        InstanceState::Failed | InstanceState::Lost => Tone::Bad,
+        InstanceState::Stopped => Tone::Plain,
+        InstanceState::Unhealthy | InstanceState::Unknown(_) => Tone::Warn,
     }
 }
 
 pub fn node(node: &Node) -> (Tone, &str) {
-    match (node.state.as_str(), &node.drain) {
-        ("lost", _) => (Tone::Bad, "lost"),
-        ("left", _) => (Tone::Plain, "left"),
-        ("joining", _) => (Tone::Info, "joining"),
-        ("alive", _) if node.agent == "down" => (Tone::Warn, "agent down"),
-        ("alive", _) if node.lease_is_short() => (Tone::Warn, "lease low"),
-        ("alive", Some(drain)) if !drain.blocked.is_empty() => (Tone::Warn, "drain blocked"),
-        ("alive", Some(drain)) => (Tone::Info, if drain.remaining == 0 { "drained" } else { "draining" }),
-        ("alive", None) if node.maintenance => (Tone::Info, "maintenance"),
-        ("alive", None) if node.cordoned => (Tone::Info, "cordoned"),
-        ("alive", None) => (Tone::Ok, "alive"),
-        (state, _) => (Tone::Warn, state),
+    let label = node.state.as_str();
+    match node.state {
+        NodeState::Lost => (Tone::Bad, label),
+        NodeState::Left => (Tone::Plain, label),
+        NodeState::Joining => (Tone::Info, label),
+        NodeState::Alive => match &node.drain {
+            _ if node.agent == AgentState::Down => (Tone::Warn, "agent down"),
+            _ if node.lease_is_short() => (Tone::Warn, "lease low"),
+            Some(drain) if !drain.blocked.is_empty() => (Tone::Warn, "drain blocked"),
+            Some(drain) => (Tone::Info, if drain.remaining == 0 { "drained" } else { "draining" }),
+            None if node.maintenance => (Tone::Info, "maintenance"),
+            None if node.cordoned => (Tone::Info, "cordoned"),
+            None => (Tone::Ok, label),
+        },
+        NodeState::Suspect | NodeState::Unknown(_) => (Tone::Warn, label),
     }
 }
 
 /// The result of a recovery, measured against its recovery time objective.
 pub fn recovery(recovery: &Recovery) -> (Tone, &'static str) {
-    match recovery.state.as_str() {
-        IN_PROGRESS if recovery.rto_missed => (Tone::Bad, "overdue"),
-        IN_PROGRESS => (Tone::Info, "in progress"),
+    match recovery.state {
+        RecoveryState::InProgress if recovery.rto_missed => (Tone::Bad, "overdue"),
+        RecoveryState::InProgress => (Tone::Info, "in progress"),
         _ if recovery.rto_missed => (Tone::Bad, "missed"),
-        ABANDONED => (Tone::Plain, "abandoned"),
-        RETURNED => (Tone::Ok, "returned"),
+        RecoveryState::Abandoned => (Tone::Plain, "abandoned"),
+        RecoveryState::Returned => (Tone::Ok, "returned"),
         _ if recovery.rto_ms.is_some() => (Tone::Ok, "met"),
-        _ => (Tone::Ok, "recovered"),
+        RecoveryState::Recovered | RecoveryState::Unknown(_) => (Tone::Ok, "recovered"),
     }
 }
 

@@ -30,6 +30,7 @@ use dashboard::Dashboard;
 use example::Installation;
 use futures::future::BoxFuture;
 use muster_config::Config;
+use muster_view::state::{HasState, NodeState};
 use node::DevNode;
 
 /// How long the cluster may take to form.
@@ -296,7 +297,7 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
     let nodes = cluster.size();
     let voters = if nodes >= 3 { 3 } else { 1 };
     let status = until(cluster, &client, "all agents to join", |s| {
-        let alive = s.nodes.iter().filter(|n| n.state == "alive").count();
+        let alive = s.nodes.iter().filter(|n| n.state() == NodeState::Alive).count();
         alive == nodes && s.voters == voters && s.voters_alive == voters
     })
     .await?;

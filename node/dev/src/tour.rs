@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_core::id::{ServiceName, TaskName};
 use muster_core::spec::{Driver, ExecSpec, Mode, ServiceSpec, TaskSpec};
 use muster_proto::v1::ClusterStatus;
+use muster_view::state::{HasState, InstanceState, NodeState};
 
 use super::client::Client;
 use super::cluster::DevCluster;
@@ -56,7 +57,7 @@ fn example(cluster: &DevCluster) -> Result<muster_proto::v1::ServiceSpec, DevErr
 
 fn host_of(status: &ClusterStatus) -> Option<&str> {
     let service = status.services.iter().find(|s| s.name == SERVICE)?;
-    service.instances.iter().find(|i| i.state == "running").map(|i| i.node.as_str())
+    service.instances.iter().find(|i| i.state() == InstanceState::Running).map(|i| i.node.as_str())
 }
 
 async fn wait_running(client: &Client) -> Result<String, DevError> {
@@ -89,7 +90,8 @@ async fn come_back(cluster: &DevCluster, client: &Client, host: &str) -> Result<
     let nodes = cluster.size();
     client
         .until(STEP_TIMEOUT, "the host to rejoin", |s| {
-            s.nodes.iter().filter(|n| n.state == "alive").count() == nodes && s.voters_alive == s.voters
+            s.nodes.iter().filter(|n| n.state() == NodeState::Alive).count() == nodes
+                && s.voters_alive == s.voters
         })
         .await?;
     say(&format!("  {host} is back; {SERVICE} stays where it is"));

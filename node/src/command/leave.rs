@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
+use muster_view::state::AgentState;
 use tonic::transport::Channel;
 
 use super::local::local_agent;
@@ -106,7 +107,7 @@ async fn wait_empty(
         if drain.remaining == 0 {
             return Ok(());
         }
-        if node.agent == "down" {
+        if AgentState::from(&*node.agent) == AgentState::Down {
             let since = *missed_since.get_or_insert_with(clock::monotonic);
             if clock::monotonic() - since >= UNHEARD_AFTER {
                 super::say(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_auth::local_socket;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
+use muster_view::state::{HasState, NodeState};
 use tonic::transport::Channel;
 
 use super::CommandError;
@@ -33,8 +34,9 @@ pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> 
     let until = clock::monotonic() + limit;
     loop {
         let missing = match state_of(config, name).await {
-            Ok(state) if state == "alive" => return Ok(()),
-            Ok(state) => format!("node {name} is {state}"),
+            Ok(Some(NodeState::Alive)) => return Ok(()),
+            Ok(Some(state)) => format!("node {name} is {state}"),
+            Ok(None) => format!("node {name} is not in the cluster yet"),
             Err(error) => error.to_string(),
         };
         if clock::monotonic() > until {
@@ -46,11 +48,11 @@ pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> 
     }
 }
 
-async fn state_of(config: &Config, name: &str) -> Result<String, CommandError> {
+async fn state_of(config: &Config, name: &str) -> Result<Option<NodeState>, CommandError> {
     let cluster = ClusterClient::new(local_agent(config).await?);
     let mut cluster = cluster.max_decoding_message_size(MAX_ANSWER_BYTES);
     let status = cluster.get_status(v1::GetStatusRequest { stale: false, ..Default::default() }).await;
     let status = status.map_err(|s| CommandError::from_status(&s))?.into_inner();
     let node = status.nodes.into_iter().find(|n| n.name == name);
-    Ok(node.map_or_else(|| "not in the cluster yet".to_owned(), |n| n.state))
+    Ok(node.map(|n| n.state()))
 }

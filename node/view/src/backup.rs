@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::BackupState;
 use crate::{iso, time};
 
 /// `snapshot status`.
@@ -11,7 +12,7 @@ use crate::{iso, time};
 pub struct BackupStatus {
     /// none (no backup and no schedule), manual (no schedule), pending (the schedule has no result yet), ok, failing, stale, or
     /// held (during a disaster recovery).
-    pub state: String,
+    pub state: BackupState,
     /// The schedule.
     pub schedule: Option<BackupSchedule>,
     /// The latest backup that was stored completely, scheduled or manual.
@@ -157,7 +158,7 @@ impl From<pb::BackupsView> for BackupStatus {
         let failure =
             |pb::FailedBackup { time_ms, node, message }| FailedBackup { time: iso(time_ms), node, message };
         Self {
-            state: wire.state,
+            state: wire.state.as_str().into(),
             schedule: wire.schedule.map(schedule),
             age_ms: wire.last_good.as_ref().map(|last| wire.now_ms.saturating_sub(last.time_ms)),
             last_good: wire.last_good.map(SavedBackup::from),

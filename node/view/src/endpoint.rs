@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::some;
+use crate::state::EndpointState;
 
 /// `service endpoints`.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -67,7 +68,7 @@ pub struct Endpoint {
     /// Whether clients may be sent to the instance.
     pub ready: bool,
     /// ready, starting, unhealthy, leaving, lost, not_serving or no_address.
-    pub state: String,
+    pub state: EndpointState,
     /// The reason why the instance is not ready.
     pub reason: Option<String>,
 }
@@ -113,8 +114,8 @@ impl From<pb::Endpoint> for Endpoint {
             ports,
             role: some(&wire.role),
             ready: wire.ready,
-            reason: reason(&wire.state).map(str::to_owned),
-            state: wire.state,
+            reason: reason(&wire.state.as_str().into()).map(str::to_owned),
+            state: wire.state.as_str().into(),
         }
     }
 }
@@ -124,15 +125,15 @@ pub fn address_port(address: &str, port: u32) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
-fn reason(state: &str) -> Option<&'static str> {
+fn reason(state: &EndpointState) -> Option<&'static str> {
     match state {
-        "starting" => Some("it is not running or not healthy yet"),
-        "unhealthy" => Some("a health check fails, or a task has exited"),
-        "leaving" => Some("it is draining its connections or stopping"),
-        "lost" => Some("its node is lost"),
-        "not_serving" => Some("it neither accepts writes nor replicates"),
-        "no_address" => Some("its node has no usable address; set node.service_address"),
-        _ => None,
+        EndpointState::Starting => Some("it is not running or not healthy yet"),
+        EndpointState::Unhealthy => Some("a health check fails, or a task has exited"),
+        EndpointState::Leaving => Some("it is draining its connections or stopping"),
+        EndpointState::Lost => Some("its node is lost"),
+        EndpointState::NotServing => Some("it neither accepts writes nor replicates"),
+        EndpointState::NoAddress => Some("its node has no usable address; set node.service_address"),
+        EndpointState::Ready | EndpointState::Unknown(_) => None,
     }
 }
 

@@ -6,6 +6,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::{FenceResult, PlugState};
 use crate::{some, time};
 
 /// `fence list`.
@@ -46,7 +47,7 @@ pub struct FencePlug {
     /// The plug that is passed to the agent.
     pub plug: Option<String>,
     /// tested, untested, failed (its latest use), refuted (the host kept running) or unknown (no such node).
-    pub state: String,
+    pub state: PlugState,
     /// Whether the device has passed a test for this node, even if a later use failed.
     pub tested: bool,
 }
@@ -92,7 +93,7 @@ pub struct Fence {
     /// End time; null while in progress.
     pub finished: Option<String>,
     /// succeeded, failed or refuted; null while in progress.
-    pub result: Option<String>,
+    pub result: Option<FenceResult>,
     /// The cause of a failure.
     pub message: Option<String>,
     /// Whether the fence closed the node's session before its lease expired.
@@ -130,7 +131,7 @@ impl From<pb::FenceDeviceView> for FenceDevice {
         let config = wire.config.unwrap_or_default();
         let plug = |(node, plug): (String, String)| FencePlug {
             plug: some(&plug),
-            state: wire.states.get(&node).map_or("unknown", String::as_str).to_owned(),
+            state: wire.states.get(&node).map_or(PlugState::NoSuchNode, |state| state.as_str().into()),
             tested: wire.tested.contains(&node),
             node,
         };
@@ -181,7 +182,7 @@ impl From<pb::FenceView> for Fence {
             device: some(&wire.device),
             started: time(wire.started_ms),
             finished: time(wire.finished_ms),
-            result: some(&wire.result),
+            result: some(&wire.result).as_deref().map(FenceResult::from),
             message: some(&wire.message),
             closed_session: wire.closed_session,
             released: wire.released,

@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::FileState;
 use crate::{some, time};
 
 /// `service files`.
@@ -31,7 +32,7 @@ pub struct TaskFile {
     /// The path on the host.
     pub host_path: Option<String>,
     /// current, pending or failed.
-    pub state: String,
+    pub state: FileState,
     /// The condition that the file is waiting for, or the cause of its failure.
     pub message: Option<String>,
     /// Time at which the file was last written.
@@ -56,7 +57,7 @@ impl From<pb::FileStatus> for TaskFile {
             task: wire.task,
             path: wire.path,
             host_path: some(&wire.host_path),
-            state: wire.state,
+            state: wire.state.as_str().into(),
             message: some(&wire.message),
             written: time(wire.written_ms),
             written_ms: wire.written_ms,
@@ -67,6 +68,6 @@ impl From<pb::FileStatus> for TaskFile {
 impl FileList {
     /// Returns whether a file has failed, or a node did not respond.
     pub fn needs_attention(&self) -> bool {
-        !self.unreachable.is_empty() || self.files.iter().any(|file| file.state == "failed")
+        !self.unreachable.is_empty() || self.files.iter().any(|file| file.state == FileState::Failed)
     }
 }

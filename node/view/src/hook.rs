@@ -5,6 +5,7 @@ use muster_proto::v1::hook_config::Target;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::HookState;
 use crate::{some, time};
 
 /// `hook list`.
@@ -36,7 +37,7 @@ pub struct Hook {
     /// How long an event is retried, in milliseconds.
     pub retry_for_ms: u64,
     /// ok, failing, or untested if nothing has been delivered yet.
-    pub state: &'static str,
+    pub state: HookState,
     /// REVISION.SEQ of the last event that needs no further attempt, for `events --after`.
     pub cursor: String,
     /// Time of the last successful delivery or test.
@@ -87,9 +88,9 @@ impl From<pb::HookView> for Hook {
             None => ("unknown", String::new(), None, false),
         };
         let state = match (wire.failing_since_ms, wire.last_delivery_ms) {
-            (0, 0) => "untested",
-            (0, _) => "ok",
-            _ => "failing",
+            (0, 0) => HookState::Untested,
+            (0, _) => HookState::Ok,
+            _ => HookState::Failing,
         };
         Self {
             name: config.name,

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Service;
+use crate::state::{RunState, ServiceState};
 use crate::{iso, some};
 
 /// The schedule and the latest runs of a job.
@@ -41,7 +42,7 @@ pub struct JobRun {
     /// The run's ID, which only increases.
     pub id: u64,
     /// queued, running, cancelling, succeeded, failed, timed_out, lost or cancelled.
-    pub state: String,
+    pub state: RunState,
     /// The scheduled time; null if the run was requested.
     pub tick: Option<String>,
     /// Time at which the run was queued.
@@ -73,7 +74,7 @@ pub struct JobAttempt {
     /// Placement number, which only increases; also the fencing token.
     pub generation: u64,
     /// running, succeeded, failed, timed_out, lost or cancelled.
-    pub state: String,
+    pub state: RunState,
     /// Time at which it was placed.
     pub started: String,
     /// Time at which it ended.
@@ -92,7 +93,7 @@ pub struct Job {
     /// Job name.
     pub name: String,
     /// idle, queued, running, unplaced, down, degraded (being stopped) or stopped.
-    pub state: String,
+    pub state: ServiceState,
     /// The reason why the job is not in its desired state.
     pub reason: Option<String>,
     /// The schedule and the latest runs.
@@ -200,7 +201,7 @@ impl JobStatus {
 
     /// Returns whether the latest run failed, timed out or was lost.
     pub fn has_failed(&self) -> bool {
-        self.last.as_ref().is_some_and(|run| run.state != "succeeded")
+        self.last.as_ref().is_some_and(|run| run.state != RunState::Succeeded)
     }
 }
 
@@ -208,7 +209,7 @@ impl From<pb::RunStatus> for JobRun {
     fn from(wire: pb::RunStatus) -> Self {
         Self {
             id: wire.id,
-            state: wire.state,
+            state: wire.state.as_str().into(),
             tick: wire.tick_ms.map(iso),
             queued: iso(wire.queued_ms),
             started: wire.started_ms.map(iso),
@@ -235,7 +236,7 @@ impl From<pb::AttemptStatus> for JobAttempt {
             number: wire.number,
             node: wire.node,
             generation: wire.generation,
-            state: wire.state,
+            state: wire.state.as_str().into(),
             started: iso(wire.started_ms),
             ended: wire.ended_ms.map(iso),
             duration_ms: wire.ended_ms.map(|end| end.saturating_sub(wire.started_ms)),
@@ -258,7 +259,12 @@ impl JobHistory {
         let status = JobStatus::from(wire.status.unwrap_or_default());
         Self {
             settled_until: status.schedule.as_ref().map(|_| iso(wire.cursor_ms)),
-            job: Job { name: name.to_owned(), state: wire.state, reason: some(&wire.reason), status },
+            job: Job {
+                name: name.to_owned(),
+                state: wire.state.as_str().into(),
+                reason: some(&wire.reason),
+                status,
+            },
             history: wire.history.into_iter().filter_map(|entry| entry.entry).map(Into::into).collect(),
         }
     }

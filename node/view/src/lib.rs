@@ -34,6 +34,7 @@ pub mod restore;
 pub mod rollout;
 pub mod secret;
 pub mod service;
+pub mod state;
 pub mod status;
 pub mod token;
 pub mod ui;

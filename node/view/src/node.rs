@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Instance;
+use crate::state::{AgentState, LeaseState, LinkState, NodeRole, NodeState};
 use crate::{Resources, some, time};
 
 /// A node.
@@ -17,11 +18,11 @@ pub struct Node {
     /// Node ID.
     pub id: String,
     /// voter, standby, worker or witness.
-    pub role: String,
+    pub role: NodeRole,
     /// The role that its configuration requested when it joined: auto, worker or witness.
     pub wanted_role: Option<String>,
     /// joining, alive, suspect, lost or left.
-    pub state: String,
+    pub state: NodeState,
     /// ID of the open session; null if there is none.
     pub session: Option<u64>,
     /// Whether the node is closed to new instances.
@@ -31,7 +32,7 @@ pub struct Node {
     /// Drain progress; null if the node is not being drained.
     pub drain: Option<Drain>,
     /// State of the agent: up, down or unknown.
-    pub agent: String,
+    pub agent: AgentState,
     /// Labels, by name.
     pub labels: BTreeMap<String, String>,
     /// The addresses at which other nodes reach the agent.
@@ -45,7 +46,7 @@ pub struct Node {
     /// The node's lease.
     pub lease: Lease,
     /// Whether its guard holds the configured lease: current, pending or old-guard; null without a session, or if the responding agent does not know.
-    pub lease_state: Option<String>,
+    pub lease_state: Option<LeaseState>,
     /// voter or non-voter if an operator has pinned the node; otherwise null.
     pub vote_pin: Option<String>,
     /// The links from this node to the other voters that have several addresses.
@@ -96,7 +97,7 @@ pub struct Link {
     /// The voter's address.
     pub address: String,
     /// up, down or unknown.
-    pub state: String,
+    pub state: LinkState,
 }
 
 /// A watchdog device.
@@ -135,14 +136,14 @@ impl From<pb::NodeStatus> for Node {
         Self {
             name: wire.name,
             id: wire.id,
-            role: wire.role,
+            role: wire.role.as_str().into(),
             wanted_role: some(&wire.wanted_role),
-            state: wire.state,
+            state: wire.state.as_str().into(),
             session: wire.session,
             cordoned: wire.cordoned,
             maintenance: wire.maintenance,
             drain: wire.drain.map(Drain::from),
-            agent: wire.agent,
+            agent: wire.agent.as_str().into(),
             labels: wire.labels.into_iter().collect(),
             addresses: wire.addresses,
             service_addresses: wire.service_addresses,
@@ -153,12 +154,16 @@ impl From<pb::NodeStatus> for Node {
                 headroom_ms: wire.lease_headroom_ms,
                 least_ms: wire.lease_least_ms,
             },
-            lease_state: some(&wire.lease_state),
+            lease_state: some(&wire.lease_state).as_deref().map(LeaseState::from),
             vote_pin: some(&wire.vote_pin),
             links: wire
                 .links
                 .into_iter()
-                .map(|pb::LinkStatus { voter, address, state }| Link { voter, address, state })
+                .map(|pb::LinkStatus { voter, address, state }| Link {
+                    voter,
+                    address,
+                    state: state.as_str().into(),
+                })
                 .collect(),
             watchdog: wire
                 .watchdog

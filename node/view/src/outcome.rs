@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Service;
+use crate::state::ApplyResult;
 
 /// `move`, `failover`, `node cordon`, `service stop` and other operations on one object.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -68,7 +69,7 @@ pub struct AppliedService {
     /// Service name.
     pub name: String,
     /// created, changed, unchanged or removed.
-    pub result: &'static str,
+    pub result: ApplyResult,
     /// Current status; null if the command did not wait.
     pub status: Option<Service>,
 }
@@ -77,9 +78,9 @@ impl From<pb::ApplyReply> for Applied {
     fn from(wire: pb::ApplyReply) -> Self {
         let service = |declared: pb::DeclaredService| AppliedService {
             result: match declared.what() {
-                What::Created => "created",
-                What::Changed => "changed",
-                What::Unchanged => "unchanged",
+                What::Created => ApplyResult::Created,
+                What::Changed => ApplyResult::Changed,
+                What::Unchanged => ApplyResult::Unchanged,
             },
             name: declared.service,
             status: None,
@@ -95,15 +96,18 @@ impl From<pb::ApplyReply> for Applied {
 impl AppliedService {
     /// A service that was pruned.
     pub fn removed(name: &str) -> Self {
-        Self { name: name.to_owned(), result: "removed", status: None }
+        Self { name: name.to_owned(), result: ApplyResult::Removed, status: None }
     }
 }
 
 impl Applied {
     /// The result for services that were left unchanged.
     pub fn nothing<'a>(services: impl Iterator<Item = &'a ServiceName>, revision: u64) -> Self {
-        let unchanged =
-            |name: &ServiceName| AppliedService { name: name.to_string(), result: "unchanged", status: None };
+        let unchanged = |name: &ServiceName| AppliedService {
+            name: name.to_string(),
+            result: ApplyResult::Unchanged,
+            status: None,
+        };
         Self { revision, services: services.map(unchanged).collect(), warnings: Vec::new() }
     }
 }

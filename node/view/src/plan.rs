@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::change::Change;
 use crate::some;
+use crate::state::PlanAction;
 
 /// `service plan`, `simulate`, `drain`, `rebalance`, `check`.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -36,7 +37,7 @@ pub struct Item {
     /// The target node.
     pub to: Option<String>,
     /// keep, start, stop, move, restart, replace, unplaced, create, change, remove; attention (check).
-    pub action: String,
+    pub action: PlanAction,
     /// The reason for the action.
     pub reason: Option<String>,
     /// The scheduler's verdict for each node.
@@ -85,7 +86,7 @@ impl From<pb::PlanItem> for Item {
             instance: some(&wire.instance),
             node: some(&wire.node),
             to: some(&wire.to),
-            action: wire.action,
+            action: wire.action.as_str().into(),
             reason: some(&wire.reason),
             refusals: wire.refusals.into_iter().map(refusal).collect(),
             file_changes: Vec::new(),
@@ -110,6 +111,6 @@ impl Item {
     /// The removal of a service that is in none of the files.
     pub fn pruned(service: &str) -> Self {
         let reason = Some("not defined in any of the files".to_owned());
-        Self { service: Some(service.to_owned()), action: "remove".to_owned(), reason, ..Self::default() }
+        Self { service: Some(service.to_owned()), action: PlanAction::Remove, reason, ..Self::default() }
     }
 }

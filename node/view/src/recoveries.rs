@@ -4,16 +4,8 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::RecoveryState;
 use crate::{iso, some};
-
-/// The state of a failover whose instance is not healthy yet.
-pub const IN_PROGRESS: &str = "in-progress";
-/// The state of a failover that ended with a new, healthy instance.
-pub const RECOVERED: &str = "recovered";
-/// The state of a failover that ended because the original instance returned with its node.
-pub const RETURNED: &str = "returned";
-/// The state of a failover that ended because the instance was no longer wanted.
-pub const ABANDONED: &str = "abandoned";
 
 /// `recoveries`: records of failovers.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -54,7 +46,7 @@ pub struct Recovery {
     pub to: Option<String>,
     /// `in-progress`, `recovered`, `returned` (the original instance came back with its node) or `abandoned` (it is no longer
     /// wanted).
-    pub state: String,
+    pub state: RecoveryState,
     /// Time of the last heartbeat that a majority of voters acknowledged; null if the host was not lost.
     pub last_heartbeat: Option<String>,
     /// Time at which the session was closed, the host gave the instance up, or the drill of the instance started.
@@ -103,7 +95,7 @@ impl From<pb::Recovery> for Recovery {
             drill: wire.drill,
             from: wire.from,
             to: some(&wire.to),
-            state: wire.state,
+            state: wire.state.as_str().into(),
             last_heartbeat: wire.last_heartbeat_ms.map(iso),
             detected: iso(wire.detected_ms),
             placed: wire.placed_ms.map(iso),

@@ -4,13 +4,14 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::{ReplicaRole, ReplicaState, ReplicationState};
 use crate::{some, time};
 
 /// The replication status of a promotable service.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Replication {
     /// serving (clients may be sent to the primary), opening (a promotion is in progress) or electing (no primary).
-    pub state: String,
+    pub state: ReplicationState,
     /// The node of the primary.
     pub primary: Option<String>,
     /// The timeline of the primary, or of the election. Every election has a higher one.
@@ -45,9 +46,9 @@ pub struct Replica {
     /// The node that holds its data.
     pub node: Option<String>,
     /// primary, standby or unknown.
-    pub role: String,
+    pub role: ReplicaRole,
     /// starting, detached, copying, connecting, streaming, promoting, primary or down.
-    pub state: String,
+    pub state: ReplicaState,
     /// The end of its log, as last reported.
     pub position: Option<LogPosition>,
     /// How far a streaming standby is behind the primary, in units of the offset (PostgreSQL: bytes).
@@ -84,7 +85,7 @@ pub struct LogPosition {
 impl From<pb::ReplicationStatus> for Replication {
     fn from(wire: pb::ReplicationStatus) -> Self {
         Self {
-            state: wire.state,
+            state: wire.state.as_str().into(),
             primary: some(&wire.primary),
             timeline: wire.timeline,
             confirmed_by: wire.confirmed_by,
@@ -111,8 +112,8 @@ impl From<pb::ReplicaStatus> for Replica {
         Self {
             instance: wire.instance,
             node: some(&wire.node),
-            role: wire.role,
-            state: wire.state,
+            role: wire.role.as_str().into(),
+            state: wire.state.as_str().into(),
             position: wire.position.map(position),
             lag: wire.lag,
             in_sync: wire.in_sync,

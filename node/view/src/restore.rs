@@ -4,13 +4,14 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::{RestoreHostState, RestoreState};
 use crate::{some, time};
 
 /// `recover status`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RestoreStatus {
     /// none (the cluster was never recovered), held, finished, or copy (a rehearsal).
-    pub state: &'static str,
+    pub state: RestoreState,
     /// When `muster recover` ran.
     pub since: Option<String>,
     /// When the hold was lifted.
@@ -40,7 +41,7 @@ pub struct RestoreHost {
     /// Node name.
     pub name: String,
     /// unknown, followed or confirmed-off.
-    pub status: String,
+    pub status: RestoreHostState,
     /// Whether it was a voter.
     pub was_voter: bool,
     /// Its last known addresses.
@@ -50,10 +51,10 @@ pub struct RestoreHost {
 impl From<pb::RestoreView> for RestoreStatus {
     fn from(wire: pb::RestoreView) -> Self {
         let state = match (wire.base, wire.is_copy, wire.finished_ms) {
-            (0, ..) => "none",
-            (_, true, _) => "copy",
-            (_, false, 0) => "held",
-            _ => "finished",
+            (0, ..) => RestoreState::None,
+            (_, true, _) => RestoreState::Copy,
+            (_, false, 0) => RestoreState::Held,
+            _ => RestoreState::Finished,
         };
         let old_majority = match wire.old_majority() {
             pb::OldMajority::Possible => "possible",
@@ -62,7 +63,7 @@ impl From<pb::RestoreView> for RestoreStatus {
         };
         let host = |host: pb::RestoreHost| RestoreHost {
             name: host.name,
-            status: host.status,
+            status: host.status.as_str().into(),
             was_voter: host.was_voter,
             addresses: host.addresses,
         };

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::{Instance, Rollout, Service};
+use crate::state::RolloutState;
 
 /// `service rollout status`.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -28,6 +29,9 @@ impl From<pb::ServiceStatus> for Progress {
 impl Progress {
     /// Returns whether the rollout waits for an operator or was reverted.
     pub fn needs_attention(&self) -> bool {
-        matches!(self.rollout.state.as_str(), "paused" | "canary" | "reverted")
+        match self.rollout.state {
+            RolloutState::Paused | RolloutState::Canary | RolloutState::Reverted => true,
+            RolloutState::Done | RolloutState::Running | RolloutState::Unknown(_) => false,
+        }
     }
 }

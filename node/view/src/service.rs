@@ -11,6 +11,7 @@ use crate::autoscaling::Autoscaling;
 use crate::endpoint::Port;
 use crate::job::JobStatus;
 use crate::replication::Replication;
+use crate::state::{InstanceState, RolloutState, ServiceState};
 use crate::{some, time};
 
 /// The status of a service.
@@ -27,7 +28,7 @@ pub struct Service {
     /// Number of running and healthy instances.
     pub healthy: u32,
     /// running, ended (all tasks exited normally), degraded, starting, down, stopped or unplaced; for a job also idle or queued.
-    pub state: String,
+    pub state: ServiceState,
     /// The reason why the service is not in its desired state.
     pub reason: Option<String>,
     /// The revision of the service spec, or of the last scale or rollback.
@@ -58,7 +59,7 @@ pub struct Service {
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Rollout {
     /// done, running, canary, paused or reverted.
-    pub state: String,
+    pub state: RolloutState,
     /// The cause of the failure, if any.
     pub message: Option<String>,
     /// Number of updated instances.
@@ -75,7 +76,7 @@ pub struct Instance {
     /// The node on which the instance is placed.
     pub node: Option<String>,
     /// placed, starting, running, unhealthy, stopping, stopped, failed or lost.
-    pub state: String,
+    pub state: InstanceState,
     /// Placement number, which only increases; also the fencing token.
     pub generation: u64,
     /// Time at which the instance entered this state.
@@ -116,7 +117,7 @@ impl From<pb::ServiceStatus> for Service {
             wanted: wire.wanted,
             running: wire.running,
             healthy: wire.healthy,
-            state: wire.state,
+            state: wire.state.as_str().into(),
             reason: some(&wire.reason),
             revision: wire.revision,
             rollout: wire.rollout,
@@ -133,7 +134,7 @@ impl From<pb::ServiceStatus> for Service {
 impl From<pb::RolloutStatus> for Rollout {
     fn from(wire: pb::RolloutStatus) -> Self {
         let pb::RolloutStatus { state, message, updated, outdated } = wire;
-        Self { state, message: some(&message), updated, outdated }
+        Self { state: state.as_str().into(), message: some(&message), updated, outdated }
     }
 }
 
@@ -142,7 +143,7 @@ impl From<pb::InstanceStatus> for Instance {
         Self {
             id: wire.id,
             node: some(&wire.node),
-            state: wire.state,
+            state: wire.state.as_str().into(),
             generation: wire.generation,
             since: time(wire.since_ms),
             restarts: wire.restarts,
@@ -159,25 +160,36 @@ impl From<pb::InstanceStatus> for Instance {
 impl Service {
     /// Returns whether the service is in its desired state; only an operator stops a service.
     pub fn is_in_desired_state(&self) -> bool {
-        matches!(self.state.as_str(), "running" | "ended" | "stopped" | "idle" | "queued")
-            && self.paused().is_none()
+        let is_settled = match self.state {
+            ServiceState::Running
+            | ServiceState::Ended
+            | ServiceState::Stopped
+            | ServiceState::Idle
+            | ServiceState::Queued => true,
+            ServiceState::Degraded
+            | ServiceState::Starting
+            | ServiceState::Down
+            | ServiceState::Unplaced
+            | ServiceState::Unknown(_) => false,
+        };
+        is_settled && self.paused().is_none()
     }
 
     /// Returns whether all tasks exited normally and will not be restarted.
     pub fn has_ended(&self) -> bool {
         let current = || self.instances.iter().filter(|instance| !instance.superseded);
-        let ended = |instance: &Instance| instance.state == "stopped" && instance.node.is_some();
+        let ended = |instance: &Instance| instance.state == InstanceState::Stopped && instance.node.is_some();
         self.job.is_none() && self.wanted > 0 && current().next().is_some() && current().all(ended)
     }
 
     /// Returns whether canary instances wait for an operator's approval.
     pub fn awaits_approval(&self) -> bool {
-        self.rollout_status.as_ref().is_some_and(|rollout| rollout.state == "canary")
+        self.rollout_status.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Canary)
     }
 
     /// Describes why the rollout is paused, if it is.
     pub fn paused(&self) -> Option<String> {
-        let rollout = self.rollout_status.as_ref().filter(|rollout| rollout.state == "paused")?;
+        let rollout = self.rollout_status.as_ref().filter(|rollout| rollout.state == RolloutState::Paused)?;
         let why = rollout.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
         Some(format!("the rollout is paused{why}"))
     }

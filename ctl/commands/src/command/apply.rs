@@ -12,6 +12,7 @@ use muster_proto::v1 as pb;
 use muster_view::outcome::{Applied, AppliedService};
 use muster_view::plan::{Item, Plan};
 use muster_view::service::Service;
+use muster_view::state::{ApplyResult, ServiceState};
 use tokio::time::sleep;
 
 use super::service::specs::{complete_spec, fetch_all, to_file};
@@ -249,7 +250,7 @@ async fn until_files_are_current(
     applied: &Applied,
 ) -> Result<(), Failure> {
     // The instances of a new service started with their files.
-    let existing = applied.services.iter().filter(|service| service.result != "created");
+    let existing = applied.services.iter().filter(|service| service.result != ApplyResult::Created);
     let existing: BTreeSet<&str> = existing.map(|service| service.name.as_str()).collect();
     let specs = services.iter().map(|declared| &declared.spec);
     let specs: Vec<&ServiceSpec> = specs.filter(|spec| existing.contains(spec.name.as_str())).collect();
@@ -260,7 +261,7 @@ async fn until_files_are_current(
 fn note_jobs(run: &Run, services: &[Declared], applied: &Applied) {
     let statuses = applied.services.iter().filter_map(|service| service.status.as_ref());
     let stopped: BTreeSet<&str> =
-        statuses.filter(|it| it.state == "stopped").map(|it| it.name.as_str()).collect();
+        statuses.filter(|it| it.state == ServiceState::Stopped).map(|it| it.name.as_str()).collect();
     let now = Cursor::Since(Timestamp(clock::wall_ms()));
     for Declared { spec, .. } in services.iter().filter(|it| !stopped.contains(it.spec.name.as_str())) {
         let (Some(job), name) = (&spec.job, &spec.name) else { continue };
@@ -288,7 +289,7 @@ fn note_next_steps(run: &Run, applied: &Applied) {
     for service in statuses().filter(|service| service.has_ended()) {
         run.out.note(&format!("the tasks of {} exited normally and will not be restarted", service.name));
     }
-    let stopped = statuses().filter(|s| s.state == "stopped");
+    let stopped = statuses().filter(|s| s.state == ServiceState::Stopped);
     for service in stopped {
         run.out
             .note(&format!("{} remains stopped; start it with 'musterctl service start {0}'", service.name));

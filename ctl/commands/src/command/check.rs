@@ -7,6 +7,7 @@ use muster_core::problem::kind;
 use muster_core::time::Timing;
 use muster_proto::v1 as pb;
 use muster_view::plan::{Item, Plan};
+use muster_view::state::{AgentState, NodeState, PlanAction, ServiceState};
 use muster_view::status::Status;
 
 use super::Run;
@@ -70,7 +71,7 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
 }
 
 fn attention(reason: String) -> Item {
-    Item { action: "attention".to_owned(), reason: Some(reason), ..Item::default() }
+    Item { action: PlanAction::Attention, reason: Some(reason), ..Item::default() }
 }
 
 fn of_cluster(status: &Status) -> Vec<Item> {
@@ -110,14 +111,14 @@ fn of_nodes(status: &Status) -> Vec<Item> {
     for node in &status.nodes {
         let mut tell =
             |reason: String| items.push(Item { node: Some(node.name.clone()), ..attention(reason) });
-        if matches!(node.state.as_str(), "suspect" | "lost") {
+        if node.state.is_unresponsive() {
             tell(format!("the node is {}", node.state));
         }
         // An agent whose log is stalled is shown as down, and has its own warning.
         let mut problems = status.cluster.problems.iter().filter(|problem| problem.node == node.name);
         let is_stalled =
             problems.any(|problem| [kind::DISK_HUNG, kind::LOG_STALLED].contains(&problem.kind.as_str()));
-        if node.agent == "down" && node.state == "alive" && !is_stalled {
+        if node.agent == AgentState::Down && node.state == NodeState::Alive && !is_stalled {
             tell("the node's agent is not responding; the guard keeps its services running".to_owned());
         }
         if node.lease_is_short() {
@@ -157,7 +158,7 @@ fn of_services(status: &Status) -> Vec<Item> {
             let counts = || format!("{} of {} instances are running", service.running, service.wanted);
             let reason = service.reason.clone().unwrap_or_else(counts);
             let item = attention(match service.job.as_ref().and_then(|job| job.current.as_ref()) {
-                Some(run) if service.state == "unplaced" => format!(
+                Some(run) if service.state == ServiceState::Unplaced => format!(
                     "run {} cannot be placed: {reason}; see 'musterctl service explain {1}', or use 'musterctl job cancel {1}'",
                     run.id, service.name
                 ),
@@ -181,7 +182,7 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
         // That no voter may fail is said already, and it is the cause of all the rest.
         return Vec::new();
     }
-    let homeless = worst.items.into_iter().filter(|item| item.action == "unplaced");
+    let homeless = worst.items.into_iter().filter(|item| item.action == PlanAction::Unplaced);
     let known = [kind::NO_PRIMARY, kind::COMMITS_BLOCKED, kind::CANNOT_FAIL_OVER, kind::FAILOVER_PAUSED];
     let is_promotable =
         |name: &str| status.services.iter().any(|s| s.name == name && s.replication.is_some());
@@ -202,7 +203,7 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
             let why = item.reason.clone().unwrap_or_else(|| "no node is eligible".to_owned());
             let loss = item.node.as_deref().map_or("of one host".to_owned(), |node| format!("of {node}"));
             let item_reason = format!("{effect} after the loss {loss}: {why}");
-            Item { action: "attention".to_owned(), reason: Some(item_reason), ..item }
+            Item { action: PlanAction::Attention, reason: Some(item_reason), ..item }
         })
         .collect()
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
-use muster_view::recoveries::{ABANDONED, DrillPreview, DrillReport, DrillTarget, IN_PROGRESS, Recovery};
+use muster_view::recoveries::{DrillPreview, DrillReport, DrillTarget, Recovery};
+use muster_view::state::{HasState, RecoveryState};
 use tokio::time::{Instant, sleep};
 
 use super::{Run, find_node, find_service, listed};
@@ -125,7 +126,11 @@ async fn wait_for_instances(
             Ok(reply) if reply.drill_pending => vec!["the lease of the node to expire".to_owned()],
             Ok(reply) => {
                 *records = reply.recoveries;
-                records.iter().filter(|record| record.state == IN_PROGRESS).map(next_phase).collect()
+                records
+                    .iter()
+                    .filter(|record| record.state() == RecoveryState::InProgress)
+                    .map(next_phase)
+                    .collect()
             }
             Err(failure) if failure.is_unanswered() => vec![format!("the cluster to respond ({failure})")],
             Err(failure) => return Err(failure),
@@ -160,7 +165,9 @@ fn has_new_session(status: &pb::ClusterStatus, node: &str, revision: u64) -> Ver
 }
 
 fn none_abandoned(records: &[pb::Recovery]) -> Result<(), Failure> {
-    let Some(record) = records.iter().find(|record| record.state == ABANDONED) else { return Ok(()) };
+    let Some(record) = records.iter().find(|record| record.state() == RecoveryState::Abandoned) else {
+        return Ok(());
+    };
     Err(Failure::Ended {
         message: format!("instance {} was stopped or removed during the drill", record.instance),
         hint: Some("'musterctl audit' shows who changed the service".to_owned()),

@@ -7,6 +7,7 @@ use muster_view::node::{NodeDetail, NodeDetails, NodeList};
 use muster_view::outcome::{Outcome, Outcomes};
 use muster_view::plan::Plan;
 use muster_view::service::Instance;
+use muster_view::state::{HasState, NodeRole, NodeState};
 use muster_view::status::Status;
 use pb::act_on_node_request::Act;
 use tokio::time::{Instant, sleep};
@@ -18,8 +19,6 @@ use crate::failure::Failure;
 use crate::time_format;
 use crate::wait::{self, Verdict};
 
-/// The state of a node without a session.
-const LOST: &str = "lost";
 /// How long a drain without a deadline is waited for.
 const DRAIN_WAIT: Duration = Duration::from_secs(600);
 /// What a drain with a deadline may take beyond it: the last instances stop.
@@ -121,8 +120,10 @@ async fn check_names(run: &mut Run, nodes: &[String]) -> Result<(), Failure> {
 
 /// Returns a warning if shutting down these nodes, the usual purpose of a drain, would cost the quorum.
 fn quorum_warning(status: &pb::ClusterStatus, nodes: &[String]) -> Option<String> {
-    let votes =
-        |node: &&pb::NodeStatus| matches!(node.role.as_str(), "voter" | "witness") && node.state == "alive";
+    let votes = |node: &&pb::NodeStatus| {
+        matches!(NodeRole::from(&*node.role), NodeRole::Voter | NodeRole::Witness)
+            && node.state() == NodeState::Alive
+    };
     let drained = status.nodes.iter().filter(|node| nodes.contains(&node.name));
     let voters: Vec<String> = drained.filter(votes).map(|node| node.name.clone()).collect();
     let is_too_many = usize::try_from(status.margin).is_ok_and(|margin| voters.len() > margin);
@@ -207,7 +208,7 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
 
 /// What was left running on a node that is lost.
 fn left_behind(status: &pb::ClusterStatus, node: &str) -> Vec<String> {
-    let is_lost = status.nodes.iter().any(|known| known.name == node && known.state == LOST);
+    let is_lost = status.nodes.iter().any(|known| known.name == node && known.state() == NodeState::Lost);
     let instances = status.services.iter().flat_map(|service| &service.instances);
     let here = instances.filter(|instance| is_lost && instance.node == node);
     here.map(|instance| instance.id.clone()).collect()

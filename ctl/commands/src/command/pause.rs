@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_core::problem::kind;
 use muster_proto::v1 as pb;
+use muster_view::state::LeaseState;
 use muster_view::status::Pause;
 use tokio::time::Instant;
 
@@ -58,7 +59,8 @@ pub(super) async fn report_new_lease(run: &mut Run, reply: &mut pb::ActReply) ->
     let patience = LEASE_WAIT.min(run.client.deadline().saturating_duration_since(Instant::now()) / 2);
     let give_up = Instant::now() + patience;
     let status = wait::until(run, |status, now| {
-        let pending = without_lease(status).filter(|node| node.lease_state == "pending");
+        let pending =
+            without_lease(status).filter(|node| LeaseState::from(&*node.lease_state) == LeaseState::Pending);
         let missing: Vec<String> =
             pending.map(|node| format!("{} to hold the new lease", node.name)).collect();
         if missing.is_empty() || now >= give_up { Verdict::Done } else { Verdict::Waiting(missing) }
@@ -75,10 +77,17 @@ pub(super) async fn report_new_lease(run: &mut Run, reply: &mut pb::ActReply) ->
 
 /// The nodes with a session whose guards are not known to hold the configured lease.
 fn without_lease(status: &pb::ClusterStatus) -> impl Iterator<Item = &pb::NodeStatus> {
-    status.nodes.iter().filter(|node| node.session.is_some() && node.lease_state != "current")
+    status
+        .nodes
+        .iter()
+        .filter(|node| node.session.is_some() && LeaseState::from(&*node.lease_state) != LeaseState::Current)
 }
 
 fn share(status: &pb::ClusterStatus) -> String {
-    let current = status.nodes.iter().filter(|node| node.lease_state == "current").count();
+    let current = status
+        .nodes
+        .iter()
+        .filter(|node| LeaseState::from(&*node.lease_state) == LeaseState::Current)
+        .count();
     format!("{current} of {}", status.nodes.len())
 }

@@ -3,6 +3,7 @@
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use muster_view::plan::Plan;
+use muster_view::state::{PlanAction, ReplicaRole};
 
 use super::service::promotion;
 use super::{Run, each_once, find_service};
@@ -77,7 +78,9 @@ async fn place(
     let service = status.services.iter().find(|service| service.name == instance.service);
     let replication = service.and_then(|service| service.replication.as_ref());
     let id = instance.to_string();
-    let is_primary = |replica: &pb::ReplicaStatus| replica.instance == id && replica.role == "primary";
+    let is_primary = |replica: &pb::ReplicaStatus| {
+        replica.instance == id && ReplicaRole::from(&*replica.role) == ReplicaRole::Primary
+    };
     if failover
         && replication.is_some_and(|all| instance.index.is_none() || all.instances.iter().any(is_primary))
     {
@@ -126,7 +129,7 @@ pub async fn simulate(run: &mut Run, args: SimulateArgs) -> Result<Exit, Failure
         stale: run.stale,
     };
     let plan = run.client.simulate(request).await?;
-    let is_outage = plan.quorum_lost || plan.items.iter().any(|item| item.action == "unplaced");
+    let is_outage = plan.quorum_lost || plan.items.iter().any(|item| item.action == PlanAction::Unplaced);
     run.out.show(&Plan::from(plan))?;
     Ok(if is_outage { Exit::Attention } else { Exit::Done })
 }

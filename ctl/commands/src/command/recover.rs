@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use muster_view::restore::RestoreStatus;
+use muster_view::state::{HasState, ServiceState};
 
 use super::{Run, each_once};
 use crate::cli::recover::RecoverVerb;
@@ -54,8 +55,10 @@ async fn finish(run: &mut Run, confirm_off: &[String], detach: bool) -> Result<(
     let names: Vec<String> = awaited.map(|service| service.name.clone()).collect();
     let mut running = Running::new(names.clone()).or_stopped();
     let status = until(run, |status, now| running.evaluate(status, now)).await?;
-    let started =
-        status.services.iter().filter(|service| service.state != "stopped" && service.job.is_none());
+    let started = status
+        .services
+        .iter()
+        .filter(|service| service.state() != ServiceState::Stopped && service.job.is_none());
     let count = started.clone().filter(|service| names.contains(&service.name)).count();
     for service in started.filter(|service| !names.contains(&service.name)) {
         let warning = format!(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::state::AgentState;
 use muster_view::status::Status;
 
 use super::Run;
@@ -63,10 +64,9 @@ pub(super) async fn look(run: &mut Run) -> Result<(pb::ClusterStatus, Option<Fai
 /// Whether something is not as it should be that no operator asked for.
 fn needs_attention(status: &Status) -> bool {
     let quorum = status.cluster.quorum;
-    let node_is_bad = |state: &str, agent: &str| matches!(state, "suspect" | "lost") || agent == "down";
     (status.nodes.len() > 1 && quorum.margin == 0)
         || status.cluster.leader.is_none()
         || !status.cluster.warnings.is_empty()
-        || status.nodes.iter().any(|node| node_is_bad(&node.state, &node.agent))
+        || status.nodes.iter().any(|node| node.state.is_unresponsive() || node.agent == AgentState::Down)
         || status.services.iter().any(|service| !service.is_in_desired_state())
 }

@@ -1,7 +1,7 @@
 //! Fits tables to the terminal width: columns shrink or are dropped in a fixed order, and the last one wraps.
 
 use super::plain::one_line;
-use super::{COLUMNS, Screen};
+use super::{COLUMNS, Painted, Screen};
 
 /// What a cell says about the state of things.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,18 +22,6 @@ pub enum Paint {
 }
 
 impl Paint {
-    /// The colour of a state's name.
-    pub fn of_state(state: &str) -> Self {
-        match state {
-            "alive" | "running" | "up" | "created" | "idle" | "succeeded" => Self::Good,
-            "suspect" | "degraded" | "starting" | "stopping" | "placed" | "joining" | "changed"
-            | "unhealthy" | "draining" | "queued" | "cancelling" => Self::Warn,
-            "lost" | "failed" | "unplaced" | "down" | "removed" | "timed_out" => Self::Bad,
-            "ended" | "stopped" | "left" | "unchanged" | "cancelled" => Self::Dim,
-            _ => Self::Plain,
-        }
-    }
-
     /// The text in this colour, if colours are wanted.
     pub fn on(self, text: &str, screen: &Screen) -> String {
         let text = one_line(text);
@@ -68,8 +56,8 @@ impl<T: Into<String>> From<T> for Cell {
 
 impl Cell {
     /// A cell whose colour follows from the state that it names.
-    pub fn state(state: &str) -> Self {
-        Self::painted(state, Paint::of_state(state))
+    pub fn state(state: &impl Painted) -> Self {
+        Self::painted(state.to_string(), state.paint())
     }
 
     /// A cell of that colour.
@@ -381,7 +369,7 @@ mod tests {
     #[test]
     fn colours_do_not_change_the_width() {
         let mut table = Table::new().fixed("A").fixed("B");
-        table.row([Cell::state("lost"), "x".into()]);
+        table.row([Cell::painted("lost", Paint::Bad), "x".into()]);
         let drawn = table.draw(&Screen { colour: true, ..PLAIN });
         assert!(drawn.contains("\x1b[1;31mlost\x1b[0m  x"), "{drawn}");
     }

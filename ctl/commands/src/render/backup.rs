@@ -1,6 +1,7 @@
 //! Backups as text.
 
 use muster_view::backup::{BackupSchedule, BackupStatus, SnapshotInspected, SnapshotKey, SnapshotSaved};
+use muster_view::state::BackupState;
 
 use crate::output::plain::one_line;
 use crate::output::{Screen, View};
@@ -106,15 +107,15 @@ impl View for BackupStatus {
     }
 }
 
-fn explained(state: &str) -> String {
+fn explained(state: &BackupState) -> String {
     let meaning = match state {
-        "none" => "no backup of this cluster has been recorded",
-        "manual" => "backups are not scheduled",
-        "pending" => "the schedule has no result yet",
-        "failing" => "the latest scheduled backup failed and is retried",
-        "stale" => "there has been no backup for more than two intervals",
-        "held" => "the schedule waits for 'musterctl recover finish'",
-        _ => return state.to_owned(),
+        BackupState::None => "no backup of this cluster has been recorded",
+        BackupState::Manual => "backups are not scheduled",
+        BackupState::Pending => "the schedule has no result yet",
+        BackupState::Failing => "the latest scheduled backup failed and is retried",
+        BackupState::Stale => "there has been no backup for more than two intervals",
+        BackupState::Held => "the schedule waits for 'musterctl recover finish'",
+        BackupState::Ok | BackupState::Unknown(_) => return state.to_string(),
     };
     format!("{state}: {meaning}")
 }

@@ -3,7 +3,7 @@
 use muster_view::endpoint::{Endpoint, EndpointList, Port, address_port};
 
 use crate::output::table::Cell;
-use crate::output::{Paint, Screen, Table, View};
+use crate::output::{Screen, Table, View};
 use crate::time_format;
 
 /// Describes a named port on one line.
@@ -30,15 +30,6 @@ fn rows(endpoint: &Endpoint) -> Vec<(&str, String)> {
     rows.collect()
 }
 
-fn state_cell(endpoint: &Endpoint) -> Cell {
-    let paint = match endpoint.state.as_str() {
-        "ready" => Paint::Good,
-        "lost" | "no_address" => Paint::Bad,
-        _ => Paint::Warn,
-    };
-    Cell::painted(endpoint.state.as_str(), paint)
-}
-
 impl View for EndpointList {
     fn table(&self, screen: &Screen) -> String {
         if self.services.is_empty() {
@@ -55,7 +46,7 @@ impl View for EndpointList {
                     endpoint.role.clone().unwrap_or_default().into(),
                     port.into(),
                     address.into(),
-                    state_cell(endpoint),
+                    Cell::state(&endpoint.state),
                     endpoint.reason.clone().unwrap_or_default().into(),
                 ]);
             }

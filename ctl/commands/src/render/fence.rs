@@ -49,7 +49,7 @@ fn devices(devices: &[FenceDevice], screen: &Screen) -> String {
                 device.kind.into(),
                 plug.node.as_str().into(),
                 plug.plug.as_deref().unwrap_or("-").into(),
-                state(&plug.state),
+                Cell::state(&plug.state),
                 device.agent.as_str().into(),
                 time_format::limit(device.action_timeout_ms).into(),
                 parameters.as_str().into(),
@@ -86,19 +86,10 @@ fn fences(fences: &[Fence], screen: &Screen) -> String {
             fence.node.as_str().into(),
             fence.purpose.as_str().into(),
             fence.device.as_deref().unwrap_or("-").into(),
-            state(fence.result.as_deref().unwrap_or("running")),
+            fence.result.as_ref().map_or_else(|| Cell::painted("running", Paint::Warn), Cell::state),
             time_format::limit(end_ms.saturating_sub(fence.started_ms)).into(),
             details.join("; ").into(),
         ]);
     }
     table.draw(screen)
-}
-
-fn state(state: &str) -> Cell {
-    let paint = match state {
-        "tested" | "succeeded" => Paint::Good,
-        "failed" | "refuted" => Paint::Bad,
-        _ => Paint::Warn,
-    };
-    Cell::painted(state, paint)
 }

@@ -3,7 +3,7 @@
 use muster_view::files::FileList;
 
 use crate::output::table::Cell;
-use crate::output::{Paint, Screen, Table, View};
+use crate::output::{Screen, Table, View};
 use crate::time_format;
 
 impl View for FileList {
@@ -15,11 +15,6 @@ impl View for FileList {
         let table = Table::new().shrinks("INSTANCE").shrinks("NODE").shrinks("TASK").shrinks("FILE");
         let mut table = table.wide("HOST PATH").fixed("STATE").fixed("WRITTEN").spare().wraps("MESSAGE");
         for file in &self.files {
-            let paint = match file.state.as_str() {
-                "current" => Paint::Good,
-                "failed" => Paint::Bad,
-                _ => Paint::Warn,
-            };
             let written =
                 file.written.as_ref().map(|_| time_format::relative(file.written_ms, screen.now_ms));
             table.row([
@@ -28,7 +23,7 @@ impl View for FileList {
                 file.task.as_str().into(),
                 file.path.as_str().into(),
                 file.host_path.clone().unwrap_or_default().into(),
-                Cell::painted(file.state.as_str(), paint),
+                Cell::state(&file.state),
                 written.unwrap_or_default().into(),
                 file.message.clone().unwrap_or_default().into(),
             ]);

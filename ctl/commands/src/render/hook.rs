@@ -26,7 +26,7 @@ impl View for HookList {
                 hook.target.as_str().into(),
                 filter(&hook.events).into(),
                 filter(&hook.services).into(),
-                state(hook),
+                Cell::state(&hook.state),
                 delivered.as_deref().unwrap_or("never").into(),
                 hook.secret.as_deref().unwrap_or("-").into(),
                 time_format::limit(hook.delivery_timeout_ms).into(),
@@ -61,15 +61,6 @@ impl View for HookTest {
     fn names(&self) -> Vec<String> {
         vec![self.hook.clone()]
     }
-}
-
-fn state(hook: &Hook) -> Cell {
-    let paint = match hook.state {
-        "ok" => Paint::Good,
-        "failing" => Paint::Bad,
-        _ => Paint::Warn,
-    };
-    Cell::painted(hook.state, paint)
 }
 
 fn failures(hooks: &[Hook], screen: &Screen) -> Table {

@@ -1,10 +1,11 @@
 //! Jobs and their history as text.
 
 use muster_view::job::{JobHistory, JobList, JobRun, JobStatus, RequestedRun};
+use muster_view::state::RunState;
 
 use crate::output::plain::one_line;
 use crate::output::table::Cell;
-use crate::output::{Paint, Screen, Table, View};
+use crate::output::{Paint, Painted, Screen, Table, View};
 use crate::time_format;
 
 /// The schedule of a batch job.
@@ -24,7 +25,7 @@ fn next_tick(job: &JobStatus, screen: &Screen) -> Cell {
 
 fn last_result(run: &JobRun, screen: &Screen) -> Cell {
     let text = format!("{} {}", run.state, time_format::relative(run.since_ms, screen.now_ms));
-    Cell::painted(text, Paint::of_state(&run.state))
+    Cell::painted(text, run.state.paint())
 }
 
 fn duration(ms: Option<u64>) -> Cell {
@@ -52,13 +53,13 @@ pub(super) fn add_summary(head: &mut Table, job: &JobStatus, screen: &Screen) {
         let Some(run) = run else { continue };
         let on = run
             .node()
-            .filter(|_| run.state != "queued")
+            .filter(|_| run.state != RunState::Queued)
             .map(|node| format!(" on {node}"))
             .unwrap_or_default();
         let when = time_format::relative(run.since_ms, screen.now_ms);
         let cause = run.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
         let text = format!("{}, {}{on} ({when}){cause}", run.id, run.state);
-        head.row([label.into(), Cell::painted(text, Paint::of_state(&run.state))]);
+        head.row([label.into(), Cell::painted(text, run.state.paint())]);
     }
     if job.queued > 0 {
         head.row(["queued runs".into(), job.queued.to_string().into()]);

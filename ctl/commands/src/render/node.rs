@@ -1,6 +1,7 @@
 //! Nodes as text.
 
 use muster_view::node::{Node, NodeDetail, NodeDetails, NodeList};
+use muster_view::state::{AgentState, LinkState, NodeRole, NodeState};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
@@ -19,7 +20,7 @@ fn flags(node: &Node) -> String {
     if node.maintenance {
         flags.push("maintenance".to_owned());
     }
-    if node.enforcement.as_deref() == Some("user") && node.role != "witness" {
+    if node.enforcement.as_deref() == Some("user") && node.role != NodeRole::Witness {
         flags.push("user-enforced".to_owned());
     }
     flags.extend(node.vote_pin.iter().map(|pin| format!("pinned {pin}")));
@@ -28,8 +29,8 @@ fn flags(node: &Node) -> String {
 
 /// Whether nobody has to look at it.
 pub fn is_fine(node: &Node) -> bool {
-    node.state == "alive"
-        && node.agent == "up"
+    node.state == NodeState::Alive
+        && node.agent == AgentState::Up
         && flags(&Node { vote_pin: None, ..node.clone() }).is_empty()
         && !node.lease_is_short()
 }
@@ -42,7 +43,7 @@ fn lease_cell(node: &Node) -> Cell {
 
 fn state_cell(node: &Node, screen: &Screen) -> Cell {
     match node.lost_since_ms {
-        Some(since) if node.state == "lost" => {
+        Some(since) if node.state == NodeState::Lost => {
             let text = format!("lost {}", time_format::relative(since, screen.now_ms));
             Cell::painted(text, Paint::Bad)
         }
@@ -82,7 +83,7 @@ fn draw(nodes: &[Node], leader: &str, screen: &Screen, with_versions: bool) -> S
     let shows_guard = with_versions && nodes.iter().any(differs);
     let mut table = if shows_guard { table.fixed("GUARD") } else { table.wide("GUARD") }.wraps("FLAGS");
     for node in nodes {
-        let role = if node.name == leader { format!("{}, leader", node.role) } else { node.role.clone() };
+        let role = if node.name == leader { format!("{}, leader", node.role) } else { node.role.to_string() };
         table.row([
             node.name.as_str().into(),
             role.into(),
@@ -121,7 +122,7 @@ impl View for NodeDetail {
         let mut table = Table::new().fixed("").wraps("");
         let role = match &node.wanted_role {
             Some(wanted) => format!("{} (requested: {wanted})", node.role),
-            None => node.role.clone(),
+            None => node.role.to_string(),
         };
         table.row(["node".into(), Cell::painted(node.name.as_str(), Paint::Bold)]);
         table.row(["state".into(), state_cell(node, screen)]);
@@ -142,7 +143,7 @@ impl View for NodeDetail {
             let text = format!("to {} at {}: {}", link.voter, link.address, link.state);
             table.row([
                 "link".into(),
-                if link.state == "up" { text.into() } else { Cell::painted(text, Paint::Warn) },
+                if link.state == LinkState::Up { text.into() } else { Cell::painted(text, Paint::Warn) },
             ]);
         }
         if let Some(watchdog) = &node.watchdog {

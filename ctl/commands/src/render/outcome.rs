@@ -30,7 +30,7 @@ impl View for Applied {
     fn table(&self, screen: &Screen) -> String {
         let mut table = Table::new().shrinks("").fixed("");
         for service in &self.services {
-            table.row([service.name.as_str().into(), Cell::state(service.result)]);
+            table.row([service.name.as_str().into(), Cell::state(&service.result)]);
         }
         table.draw(screen)
     }

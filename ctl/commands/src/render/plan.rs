@@ -1,6 +1,7 @@
 //! Plans as text.
 
 use muster_view::plan::{Item, Plan};
+use muster_view::state::PlanAction;
 use serde::Serialize;
 
 use crate::output::table::{Cell, wrap};
@@ -17,16 +18,6 @@ fn path(item: &Item) -> String {
         (None, Some(to)) => format!("-> {to}"),
         (None, None) => String::new(),
     }
-}
-
-fn action_cell(item: &Item) -> Cell {
-    let paint = match item.action.as_str() {
-        "keep" => Paint::Dim,
-        "start" | "create" => Paint::Good,
-        "unplaced" | "remove" | "stop" => Paint::Bad,
-        _ => Paint::Warn,
-    };
-    Cell::painted(item.action.as_str(), paint)
 }
 
 fn refusals_text(item: &Item, screen: &Screen) -> String {
@@ -68,13 +59,13 @@ fn text(plan: &Plan, all_nodes: bool, screen: &Screen) -> String {
     let mut table = Table::new().shrinks("INSTANCE").fixed("ACTION").shrinks("NODE").wraps("REASON");
     for item in &plan.items {
         let reason = item.reason.as_deref().unwrap_or_default();
-        table.row([subject(item).into(), action_cell(item), path(item).into(), reason.into()]);
+        table.row([subject(item).into(), Cell::state(&item.action), path(item).into(), reason.into()]);
     }
     if !table.is_empty() {
         text.push_str(&table.draw(screen));
     }
     for item in &plan.items {
-        let explains = all_nodes || screen.wide || item.action == "unplaced";
+        let explains = all_nodes || screen.wide || item.action == PlanAction::Unplaced;
         if explains && !item.refusals.is_empty() {
             text.push_str(&format!("\n{}\n", Paint::Bold.on(subject(item), screen)));
             text.push_str(&refusals_text(item, screen));

@@ -1,8 +1,7 @@
 //! Records of failovers, and drills.
 
-use muster_view::recoveries::{
-    ABANDONED, DrillPreview, DrillReport, IN_PROGRESS, RETURNED, Recovery, RecoveryList,
-};
+use muster_view::recoveries::{DrillPreview, DrillReport, Recovery, RecoveryList};
+use muster_view::state::RecoveryState;
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
@@ -32,14 +31,14 @@ fn objective(ms: Option<u64>) -> String {
 }
 
 fn result(recovery: &Recovery) -> Cell {
-    let (text, paint) = match recovery.state.as_str() {
-        IN_PROGRESS if recovery.rto_missed => ("overdue", Paint::Bad),
-        IN_PROGRESS => ("in progress", Paint::Warn),
+    let (text, paint) = match recovery.state {
+        RecoveryState::InProgress if recovery.rto_missed => ("overdue", Paint::Bad),
+        RecoveryState::InProgress => ("in progress", Paint::Warn),
         _ if recovery.rto_missed => ("missed", Paint::Bad),
-        ABANDONED => ("abandoned", Paint::Dim),
-        RETURNED => ("returned", Paint::Plain),
+        RecoveryState::Abandoned => ("abandoned", Paint::Dim),
+        RecoveryState::Returned => ("returned", Paint::Plain),
         _ if recovery.rto_ms.is_some() => ("met", Paint::Good),
-        _ => ("no rto", Paint::Plain),
+        RecoveryState::Recovered | RecoveryState::Unknown(_) => ("no rto", Paint::Plain),
     };
     Cell::painted(text, paint)
 }
@@ -133,7 +132,7 @@ impl View for DrillReport {
         let mut text =
             if table.is_empty() { "no instance failed over\n".to_owned() } else { table.draw(screen) };
         text.push('\n');
-        if self.recoveries.iter().any(|recovery| recovery.state == RETURNED) {
+        if self.recoveries.iter().any(|recovery| recovery.state == RecoveryState::Returned) {
             text.push_str(
                 "An instance that stayed on its node was not replaced, so its recovery was not\n\
                  measured. Drill the instance itself to measure it.\n",

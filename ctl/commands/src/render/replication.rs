@@ -1,6 +1,7 @@
 //! The primary and the standbys of a promotable service as text.
 
 use muster_view::replication::{Replica, Replication};
+use muster_view::state::{ReplicaState, ReplicationState};
 
 use crate::output::plain::one_line;
 use crate::output::table::Cell;
@@ -14,14 +15,16 @@ pub fn add_summary(head: &mut Table, replication: &Replication) {
         (Some(node), Some(to)) => {
             Cell::painted(format!("{node}, timeline {timeline}, switching over to {to}"), Paint::Warn)
         }
-        (Some(node), None) if replication.state == "serving" => format!("{node}, timeline {timeline}").into(),
+        (Some(node), None) if replication.state == ReplicationState::Serving => {
+            format!("{node}, timeline {timeline}").into()
+        }
         (Some(node), None) => {
             Cell::painted(format!("{node}, timeline {timeline}, not ready for clients"), Paint::Warn)
         }
         (None, _) => Cell::painted("none", Paint::Bad),
     };
     head.row(["primary".into(), primary]);
-    if replication.state == "serving" {
+    if replication.state == ReplicationState::Serving {
         let rule = match confirmed_by {
             0 => "not confirmed by a standby".to_owned(),
             1 => "confirmed by 1 standby".to_owned(),
@@ -39,7 +42,7 @@ pub fn add_summary(head: &mut Table, replication: &Replication) {
     let failover = match (replication.failover_paused, replication.can_fail_over) {
         (true, _) => Cell::painted("paused", Paint::Warn),
         (false, true) => "ready".into(),
-        (false, false) if replication.state == "serving" => {
+        (false, false) if replication.state == ReplicationState::Serving => {
             Cell::painted("not possible: too few standbys or voters are up and in sync", Paint::Warn)
         }
         (false, false) => return,
@@ -100,16 +103,22 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
 }
 
 fn paint(replica: &Replica) -> Paint {
-    match replica.state.as_str() {
-        "down" => Paint::Bad,
-        "primary" | "streaming" if !replica.stale => Paint::Good,
-        _ => Paint::Warn,
+    match replica.state {
+        ReplicaState::Down => Paint::Bad,
+        _ if replica.stale => Paint::Warn,
+        ReplicaState::Primary | ReplicaState::Streaming => Paint::Good,
+        ReplicaState::Starting
+        | ReplicaState::Detached
+        | ReplicaState::Copying
+        | ReplicaState::Connecting
+        | ReplicaState::Promoting
+        | ReplicaState::Unknown(_) => Paint::Warn,
     }
 }
 
 fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
     let warn = |text: String| Cell::painted(text, Paint::Warn);
-    let (pending, is_down) = (&replica.pending_restart, replica.state == "down");
+    let (pending, is_down) = (&replica.pending_restart, replica.state == ReplicaState::Down);
     let reported = replica
         .reported
         .as_deref()

@@ -1,6 +1,7 @@
 //! The progress of a disaster recovery as text.
 
 use muster_view::restore::RestoreStatus;
+use muster_view::state::{RestoreHostState, RestoreState};
 
 use crate::output::{Screen, Table, View};
 use crate::time_format;
@@ -10,9 +11,11 @@ impl View for RestoreStatus {
         let Some(source) = &self.source else { return "this cluster was never recovered\n".to_owned() };
         let text = |time: &Option<String>| time.clone().unwrap_or_default();
         let state = match self.state {
-            "held" => "held: no instance is placed or stopped".to_owned(),
-            "copy" => "rehearsal copy with its own cluster ID".to_owned(),
-            _ => format!("finished at {}", text(&self.finished)),
+            RestoreState::Held => "held: no instance is placed or stopped".to_owned(),
+            RestoreState::Copy => "rehearsal copy with its own cluster ID".to_owned(),
+            RestoreState::Finished | RestoreState::None | RestoreState::Unknown(_) => {
+                format!("finished at {}", text(&self.finished))
+            }
         };
         let head = format!(
             "state      {state}\nrecovered  {}, at revision {}\nsource     {source}: revision {}, last change at {}\n",
@@ -53,10 +56,10 @@ fn safety(status: &RestoreStatus) -> &'static str {
 }
 
 fn next_steps(status: &RestoreStatus) -> String {
-    if status.state != "held" {
+    if status.state != RestoreState::Held {
         return String::new();
     }
-    if status.hosts.iter().all(|host| host.status != "unknown") {
+    if status.hosts.iter().all(|host| host.status != RestoreHostState::Undetermined) {
         return "Next: musterctl recover finish\n".to_owned();
     }
     let wait = match status.wait_remaining_ms {
@@ -72,7 +75,7 @@ fn next_steps(status: &RestoreStatus) -> String {
     let replaced = status
         .hosts
         .iter()
-        .filter(|host| host.status == "unknown")
+        .filter(|host| host.status == RestoreHostState::Undetermined)
         .find(|host| host.addresses.iter().any(|address| status.addresses.contains(address)));
     let replaced = replaced.map_or_else(String::new, |host| {
         format!("{} is the previous installation at this address. If it no longer exists, name it with --confirm-off.\n", host.name)

@@ -1,6 +1,7 @@
 //! Rollout progress as text.
 
 use muster_view::rollout::Progress;
+use muster_view::state::RolloutState;
 
 use super::service::instances_table;
 use crate::output::table::Cell;
@@ -12,10 +13,12 @@ fn next_step(progress: &Progress) -> Option<String> {
         format!("musterctl service rollout resume {name}"),
         format!("musterctl service rollout revert {name}"),
     );
-    match progress.rollout.state.as_str() {
-        "paused" => Some(format!("to revert:   {revert}\nto continue: {resume}")),
-        "canary" => Some(format!("to update the rest: {resume}\nto revert:          {revert}")),
-        _ => None,
+    match progress.rollout.state {
+        RolloutState::Paused => Some(format!("to revert:   {revert}\nto continue: {resume}")),
+        RolloutState::Canary => Some(format!("to update the rest: {resume}\nto revert:          {revert}")),
+        RolloutState::Done | RolloutState::Running | RolloutState::Reverted | RolloutState::Unknown(_) => {
+            None
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::spec::file::ServiceFile;
 use muster_view::service::{Instance, Rollout, Service, ServiceDetail, ServiceList};
+use muster_view::state::{InstanceState, RolloutState, ServiceState};
 use serde::Serialize;
 
 use super::{endpoint, job, replication};
@@ -23,13 +24,13 @@ fn pid(instance: &Instance) -> String {
 
 /// Where it is, and why not elsewhere or more: for people.
 fn place(service: &Service, screen: &Screen) -> String {
-    let current = service.instances.iter().filter(|i| !i.superseded && i.state != "lost");
+    let current = service.instances.iter().filter(|i| !i.superseded && i.state != InstanceState::Lost);
     let nodes: BTreeSet<&str> = current.filter_map(|i| i.node.as_deref()).collect();
     let nodes: Vec<&str> = nodes.into_iter().collect();
     let primary = service.replication.as_ref().and_then(|replication| replication.primary.as_deref());
     let nodes = match nodes.as_slice() {
         all if primary.is_some() => roles(primary.unwrap_or_default(), all),
-        [] if service.state == "idle" => {
+        [] if service.state == ServiceState::Idle => {
             service.job.as_ref().map(|status| job::outlook(status, screen)).unwrap_or_default()
         }
         [] => String::new(),
@@ -73,8 +74,11 @@ fn since(service: &Service, now_ms: u64) -> String {
 
 fn count(service: &Service) -> Cell {
     let text = format!("{}/{}", service.running, service.wanted);
-    let paint =
-        if service.running < service.wanted && service.state != "queued" { Paint::Bad } else { Paint::Plain };
+    let paint = if service.running < service.wanted && service.state != ServiceState::Queued {
+        Paint::Bad
+    } else {
+        Paint::Plain
+    };
     Cell::painted(text, paint)
 }
 
@@ -218,7 +222,9 @@ impl View for ServiceDetail {
         if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
             replication::add_summary(&mut head, replicas);
         }
-        if let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") {
+        if let Some(rollout) =
+            service.rollout_status.as_ref().filter(|rollout| rollout.state != RolloutState::Done)
+        {
             head.row(["rollout".into(), rollout_text(rollout).into()]);
         }
         let revision = format!(

@@ -2,6 +2,7 @@
 
 use muster_view::node::Node;
 use muster_view::service::Service;
+use muster_view::state::ServiceState;
 use muster_view::status::{ClusterDetail, Quorum, Status, Voting};
 
 use super::node;
@@ -97,7 +98,7 @@ fn services_text(status: &Status, screen: &Screen) -> String {
 }
 
 fn fine_text(fine: &[&Service], screen: &Screen) -> String {
-    let stopped = fine.iter().filter(|service| service.state == "stopped").count();
+    let stopped = fine.iter().filter(|service| service.state == ServiceState::Stopped).count();
     let aside = if stopped == 0 { String::new() } else { format!(" ({stopped} of them stopped)") };
     let noun = if fine.len() == 1 { "service" } else { "services" };
     let title = format!("{} {noun} in desired state{aside}", fine.len());

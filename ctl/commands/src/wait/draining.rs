@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, InstanceState};
 use tokio::time::Instant;
 
 /// The longest time for which an instance of the service waits for its connections.
@@ -24,7 +25,8 @@ impl Draining {
         let named: BTreeSet<&str> = missing.iter().filter_map(|line| line.split([' ', ',']).next()).collect();
         let mut is_awaited = false;
         for service in status.services.iter().filter(|service| !service.ports.is_empty()) {
-            let stopping = service.instances.iter().filter(|instance| instance.state == "stopping");
+            let stopping =
+                service.instances.iter().filter(|instance| instance.state() == InstanceState::Stopping);
             for instance in stopping.filter(|instance| named.contains(instance.id.as_str())) {
                 let since = *self.first_seen.entry(instance.id.clone()).or_insert(now);
                 is_awaited |= now < since + limit(service);

@@ -2,6 +2,7 @@
 
 use muster_core::spec::ServiceSpec;
 use muster_proto::v1 as pb;
+use muster_view::state::{FileState, HasState};
 use tokio::time::{Instant, sleep};
 
 use super::{Verdict, pause_after};
@@ -58,9 +59,9 @@ fn evaluate(spec: &ServiceSpec, reply: &pb::ListFilesReply) -> Verdict {
     };
     let verdict = |file: &pb::FileStatus| {
         let place = format!("file {} of {} on {}", file.path, file.instance, file.node);
-        match file.state.as_str() {
-            "current" => Verdict::Done,
-            "failed" => Verdict::Over(Failure::Ended {
+        match file.state() {
+            FileState::Current => Verdict::Done,
+            FileState::Failed => Verdict::Over(Failure::Ended {
                 message: format!("{place} failed: {}", file.message),
                 hint: Some(format!(
                     "correct the file and apply it again, or run 'musterctl service rollback {0}'; \
@@ -69,7 +70,9 @@ fn evaluate(spec: &ServiceSpec, reply: &pb::ListFilesReply) -> Verdict {
                 )),
             }),
             _ if file.message.is_empty() => Verdict::Waiting(vec![place]),
-            _ => Verdict::Waiting(vec![format!("{place}: {}", file.message)]),
+            FileState::Pending | FileState::Unknown(_) => {
+                Verdict::Waiting(vec![format!("{place}: {}", file.message)])
+            }
         }
     };
     let unheard = |node| Verdict::Waiting(vec![format!("{node} to report the files of {}", spec.name)]);

@@ -1,6 +1,7 @@
 //! Wait conditions for nodes and for the cluster.
 
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, InstanceState, NodeState, ReplicationState, ServiceState};
 
 use super::Verdict;
 use crate::failure::Failure;
@@ -36,9 +37,10 @@ pub fn exclusive_services_on(status: &pb::ClusterStatus, nodes: &[String]) -> Ve
 /// Each of these services runs, unless it has been stopped or removed. A drain with a deadline may leave one unplaced.
 pub fn running_again(status: &pb::ClusterStatus, names: &[String], has_deadline: bool) -> Verdict {
     let is_down = |service: &&pb::ServiceStatus| {
-        let is_placed = service.instances.iter().any(|it| !it.node.is_empty() && it.state != "stopped");
+        let is_placed =
+            service.instances.iter().any(|it| !it.node.is_empty() && it.state() != InstanceState::Stopped);
         service.running == 0
-            && !matches!(service.state.as_str(), "stopped" | "ended")
+            && !matches!(service.state(), ServiceState::Stopped | ServiceState::Ended)
             && (is_placed || !has_deadline)
     };
     let down = status.services.iter().filter(|service| names.contains(&service.name)).filter(is_down);
@@ -55,7 +57,7 @@ pub fn stands_still(status: &pb::ClusterStatus, name: &str) -> bool {
     };
     // The instance of a promotable service is listed as blocked until another one has taken over.
     let is_switching = status.services.iter().flat_map(|service| &service.replication).any(|replication| {
-        (!replication.switchover_to.is_empty() || replication.state == "opening")
+        (!replication.switchover_to.is_empty() || replication.state() == ReplicationState::Opening)
             && replication.instances.iter().any(|replica| replica.node == name)
     });
     node.is_some_and(|node| node.maintenance || (!is_switching && node.drain.as_ref().is_some_and(is_stuck)))
@@ -66,14 +68,14 @@ fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) 
         status.services.iter().flat_map(|service| service.instances.iter().map(move |it| (service, it)));
     let mut left: Vec<String> = Vec::new();
     for (service, instance) in
-        instances.filter(|(_, instance)| instance.node == node && !is_over(&instance.state))
+        instances.filter(|(_, instance)| instance.node == node && !instance.state().is_over())
     {
         let blocked = drain.blocked.iter().find(|blocked| blocked.instance == instance.id);
         let run = service
             .job
             .as_ref()
             .and_then(|job| job.current.as_ref())
-            .filter(|_| instance.state != "stopping");
+            .filter(|_| instance.state() != InstanceState::Stopping);
         left.push(match (blocked, run) {
             (Some(blocked), _) => format!("{}, which is blocked: {}", instance.id, blocked.reason),
             (None, Some(run)) if drain.deadline_ms.is_some() => {
@@ -97,15 +99,10 @@ fn still_there(status: &pb::ClusterStatus, node: &str, drain: &pb::DrainStatus) 
     left
 }
 
-/// Whether an instance in this state runs no more.
-pub fn is_over(state: &str) -> bool {
-    matches!(state, "stopped" | "failed" | "lost")
-}
-
 /// The node is alive.
 pub fn alive(status: &pb::ClusterStatus, name: &str) -> Verdict {
     match find_node(status, name) {
-        Ok(node) if node.state == "alive" => Verdict::Done,
+        Ok(node) if node.state() == NodeState::Alive => Verdict::Done,
         Ok(node) => Verdict::Waiting(vec![format!("{name}, which is {}", node.state)]),
         Err(failure) => Verdict::Over(failure),
     }
@@ -114,7 +111,7 @@ pub fn alive(status: &pb::ClusterStatus, name: &str) -> Verdict {
 /// The node is not a member any more.
 pub fn gone(status: &pb::ClusterStatus, name: &str) -> Verdict {
     match find_node(status, name) {
-        Ok(node) if node.state != "left" => Verdict::Waiting(vec![format!("{name} to leave")]),
+        Ok(node) if node.state() != NodeState::Left => Verdict::Waiting(vec![format!("{name} to leave")]),
         Ok(_) | Err(_) => Verdict::Done,
     }
 }
@@ -226,9 +223,12 @@ mod tests {
     fn a_drain_that_can_not_name_what_is_left_says_how_much_it_is() {
         let drain = pb::DrainStatus { remaining: 2, ..Default::default() };
         let mut status = status(Some(drain));
-        status.services[0].instances.retain(|instance| is_over(&instance.state));
+        status.services[0].instances.retain(|instance| instance.state().is_over());
         let Verdict::Waiting(left) = drained(&status, "n1", true) else { panic!("it is not done") };
         assert_eq!(left, ["2 instances on n1"]);
-        assert_eq!(["stopped", "failed", "lost", "stopping"].map(is_over), [true, true, true, false]);
+        assert_eq!(
+            ["stopped", "failed", "lost", "stopping"].map(|state| InstanceState::from(state).is_over()),
+            [true, true, true, false]
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Decides when an operation on a promotable service has finished.
 
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, ReplicaRole, ReplicaState, ReplicationState};
 
 use super::Verdict;
 use crate::failure::Failure;
@@ -8,11 +9,15 @@ use crate::run::find_service;
 
 /// The conditions that a running promotable service does not meet yet.
 pub fn missing(name: &str, replication: &pb::ReplicationStatus) -> Vec<String> {
-    if replication.state != "serving" {
+    if replication.state() != ReplicationState::Serving {
         return vec![format!("a primary of {name}: {}", replication.obstacle)];
     }
     let mut missing = Vec::new();
-    for replica in replication.instances.iter().filter(|replica| replica.role != "primary") {
+    for replica in replication
+        .instances
+        .iter()
+        .filter(|replica| ReplicaRole::from(&*replica.role) != ReplicaRole::Primary)
+    {
         if replica.retiring {
             missing.push(format!("{} to be removed", place(replica)));
         } else if !is_ready(replica) {
@@ -35,7 +40,7 @@ pub fn switched(
     to: Option<&str>,
 ) -> Verdict {
     evaluate(status, name, |now| {
-        if now.state != "serving" {
+        if now.state() != ReplicationState::Serving {
             Verdict::Waiting(vec![format!("a primary of {name}: {}", now.obstacle)])
         } else if !now.switchover_to.is_empty() {
             Verdict::Waiting(vec![format!("the standby on {} to catch up", now.switchover_to)])
@@ -59,9 +64,11 @@ pub fn switched(
 
 /// The instance on `node` is the primary and accepts writes.
 pub fn promoted(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
-    evaluate(status, name, |now| match now.state.as_str() {
-        "serving" if now.primary == node => Verdict::Done,
-        "opening" if now.primary == node => Verdict::Waiting(vec![format!("the primary: {}", now.obstacle)]),
+    evaluate(status, name, |now| match now.state() {
+        ReplicationState::Serving if now.primary == node => Verdict::Done,
+        ReplicationState::Opening if now.primary == node => {
+            Verdict::Waiting(vec![format!("the primary: {}", now.obstacle)])
+        }
         _ if now.primary.is_empty() => ended(
             name,
             format!("the instance of service {name} on {node} stopped after its promotion: {}", now.obstacle),
@@ -74,7 +81,7 @@ pub fn promoted(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
 pub fn copied(status: &pb::ClusterStatus, name: &str, node: &str) -> Verdict {
     evaluate(status, name, |now| match now.instances.iter().find(|replica| replica.node == node) {
         Some(replica) if is_ready(replica) => Verdict::Done,
-        Some(replica) if replica.role == "primary" => {
+        Some(replica) if ReplicaRole::from(&*replica.role) == ReplicaRole::Primary => {
             ended(name, format!("{} has become the primary, so it is not copied", place(replica)))
         }
         Some(replica) => Verdict::Waiting(vec![progress(replica)]),
@@ -90,7 +97,11 @@ pub fn replaced(status: &pb::ClusterStatus, name: &str, old: &str) -> Verdict {
         }
         Some(_) => Verdict::Waiting(missing(name, now)),
         // Instances are listed in the order of their creation.
-        None => match now.instances.last().filter(|new| new.role != "primary" && !is_ready(new)) {
+        None => match now
+            .instances
+            .last()
+            .filter(|new| ReplicaRole::from(&*new.role) != ReplicaRole::Primary && !is_ready(new))
+        {
             Some(new) => Verdict::Waiting(vec![progress(new)]),
             None => Verdict::Done,
         },
@@ -101,7 +112,8 @@ pub fn replaced(status: &pb::ClusterStatus, name: &str, old: &str) -> Verdict {
 pub fn copy_progress(status: &pb::ClusterStatus, missing: &[String]) -> Vec<String> {
     let replicas =
         status.services.iter().flat_map(|service| &service.replication).flat_map(|all| &all.instances);
-    let copying = replicas.filter(|replica| replica.state == "copying" && replica.problem.is_empty());
+    let copying =
+        replicas.filter(|replica| replica.state() == ReplicaState::Copying && replica.problem.is_empty());
     copying.map(progress).filter(|line| missing.contains(line)).collect()
 }
 
@@ -126,7 +138,7 @@ fn ended(name: &str, message: String) -> Verdict {
 }
 
 fn is_ready(standby: &pb::ReplicaStatus) -> bool {
-    standby.state == "streaming" && standby.in_sync && !standby.reinit_pending && !standby.stale
+    standby.state() == ReplicaState::Streaming && standby.in_sync && !standby.reinit_pending && !standby.stale
 }
 
 fn place(replica: &pb::ReplicaStatus) -> String {

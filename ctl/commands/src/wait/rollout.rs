@@ -1,6 +1,7 @@
 //! Interprets the state of a rollout for commands that wait for a service to run.
 
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, RolloutState};
 
 use crate::failure::Failure;
 
@@ -8,29 +9,33 @@ use crate::failure::Failure;
 pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failure> {
     let rollout = service.rollout_status.as_ref()?;
     let (name, why) = (&service.name, &rollout.message);
-    let (message, hint) = match rollout.state.as_str() {
-        "paused" => (
+    let (message, hint) = match rollout.state() {
+        RolloutState::Paused => (
             format!("the rollout of {name} is paused: {why}"),
             format!(
                 "revert with 'musterctl service rollout revert {name}', or continue with 'rollout resume'"
             ),
         ),
         // What was taken back before is no news to who declares something else.
-        "reverted" if declared.is_some_and(|declared| service.revision > declared) => (
+        RolloutState::Reverted if declared.is_some_and(|declared| service.revision > declared) => (
             format!("{name} was reverted to its previous spec: {why}"),
             format!("'musterctl service history {name}' shows what happened"),
         ),
-        _ => return None,
+        RolloutState::Done
+        | RolloutState::Running
+        | RolloutState::Canary
+        | RolloutState::Reverted
+        | RolloutState::Unknown(_) => return None,
     };
     Some(Failure::Ended { message, hint: Some(hint) })
 }
 
 /// Whether the first new instances run and an operator is to look at them.
 pub fn awaits_approval(service: &pb::ServiceStatus) -> bool {
-    service.rollout_status.as_ref().is_some_and(|rollout| rollout.state == "canary")
+    service.rollout_status.as_ref().is_some_and(|rollout| rollout.state() == RolloutState::Canary)
 }
 
 /// Whether new instances must still show that they stay up.
 pub fn is_watched(service: &pb::ServiceStatus) -> bool {
-    service.rollout_status.as_ref().is_some_and(|rollout| rollout.state == "running")
+    service.rollout_status.as_ref().is_some_and(|rollout| rollout.state() == RolloutState::Running)
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, InstanceState, ServiceState};
 use tokio::time::Instant;
 
-use super::node::is_over;
 use super::{Verdict, draining, replication, rollout};
 use crate::failure::Failure;
 use crate::run::find_service;
@@ -102,7 +102,7 @@ impl Running {
             }
             missing.extend(self.missing_of(service));
             let is_pending = service.reason.starts_with(WAITING_FOR_HOSTS);
-            if service.state == "unplaced" && !service.reason.is_empty() && !is_pending {
+            if service.state() == ServiceState::Unplaced && !service.reason.is_empty() && !is_pending {
                 unplaced = Some(service);
             }
         }
@@ -128,7 +128,8 @@ impl Running {
 
     /// A job needs no instance. Only `wait` expects anything of it: that it is started and can run.
     fn missing_of_job(&self, job: &pb::ServiceStatus) -> Option<String> {
-        let is_ready = matches!(job.state.as_str(), "idle" | "queued" | "running");
+        let is_ready =
+            matches!(job.state(), ServiceState::Idle | ServiceState::Queued | ServiceState::Running);
         (self.patient && !is_ready)
             .then(|| format!("job {} ({}{})", job.name, job.state, after_colon(&job.reason)))
     }
@@ -136,7 +137,7 @@ impl Running {
     fn missing_of(&self, service: &pb::ServiceStatus) -> Vec<String> {
         let instances = &service.instances;
         let is_ending = service.wanted == 0 && !instances.is_empty() && instances.iter().all(|i| i.unwanted);
-        if self.may_be_stopped && (service.state == "stopped" || is_ending) {
+        if self.may_be_stopped && (service.state() == ServiceState::Stopped || is_ending) {
             return Vec::new();
         }
         let since = self.since.max(service.rollout);
@@ -146,7 +147,7 @@ impl Running {
             let is_outdated = instance.outdated || instance.generation < since;
             let place = place(instance);
             if instance.unwanted {
-                if self.alone && !is_over(&instance.state) {
+                if self.alone && !instance.state().is_over() {
                     missing.push(to_stop(instance));
                 }
             } else if instance.node.is_empty() {
@@ -155,10 +156,10 @@ impl Running {
                 missing.push(format!("{place} to be replaced ({})", state_of(instance)));
             } else if has_ended(instance) && !self.patient {
                 ended += 1;
-            } else if instance.state != "running" {
+            } else if instance.state() != InstanceState::Running {
                 // The replication status describes these states of a database more exactly.
                 if service.replication.is_none()
-                    || !["starting", "unhealthy"].contains(&instance.state.as_str())
+                    || !matches!(instance.state(), InstanceState::Starting | InstanceState::Unhealthy)
                 {
                     let why = after_colon(&instance.message);
                     missing.push(format!("{place}, which is {}{why}", instance.state));
@@ -172,14 +173,14 @@ impl Running {
         }
         // What was lost with its host stays listed until the host comes back; nobody waits for that.
         let is_old = |instance: &pb::InstanceStatus| {
-            instance.superseded && !instance.unwanted && !is_over(&instance.state)
+            instance.superseded && !instance.unwanted && !instance.state().is_over()
         };
         if missing.is_empty() && service.instances.iter().any(is_old) {
             missing.push(format!("the old instances of {} to stop", service.name));
         }
         let counts = service.running + ended >= service.wanted
             && (!self.healthy || service.healthy + ended >= service.wanted);
-        if missing.is_empty() && !(counts && (service.state == "running" || ended > 0)) {
+        if missing.is_empty() && !(counts && (service.state() == ServiceState::Running || ended > 0)) {
             let (running, wanted) = (service.running, service.wanted);
             let state = format!("{}, {running} of {wanted} running", service.state);
             missing.push(format!("{} ({state}{})", service.name, after_colon(&service.reason)));
@@ -195,25 +196,29 @@ impl Running {
         if draining::limit(service).is_zero() {
             return Vec::new();
         }
-        let stopping = service.instances.iter().filter(|i| i.superseded && i.state == "stopping");
+        let stopping =
+            service.instances.iter().filter(|i| i.superseded && i.state() == InstanceState::Stopping);
         stopping.filter(|instance| self.alone || !instance.unwanted).map(to_stop).collect()
     }
 }
 
 fn to_stop(instance: &pb::InstanceStatus) -> String {
-    let message = if instance.state == "stopping" { instance.message.as_str() } else { "" };
+    let message = if instance.state() == InstanceState::Stopping { instance.message.as_str() } else { "" };
     format!("{} to stop{}", place(instance), after_colon(message))
 }
 
 /// The state of an instance, with the step that a stopping one is at.
 pub(super) fn state_of(instance: &pb::InstanceStatus) -> String {
-    let message = if instance.state == "stopping" { instance.message.as_str() } else { "" };
+    let message = if instance.state() == InstanceState::Stopping { instance.message.as_str() } else { "" };
     format!("{}{}", instance.state, after_colon(message))
 }
 
 /// Whether all tasks of an instance have ended in order and are not started again.
 pub fn has_ended(instance: &pb::InstanceStatus) -> bool {
-    instance.state == "stopped" && !instance.node.is_empty() && !instance.unwanted && !instance.superseded
+    instance.state() == InstanceState::Stopped
+        && !instance.node.is_empty()
+        && !instance.unwanted
+        && !instance.superseded
 }
 
 /// No instance of the service runs.
@@ -225,7 +230,7 @@ pub fn stopped(status: &pb::ClusterStatus, name: &str) -> Verdict {
     let left = still_active(service);
     if !left.is_empty() {
         Verdict::Waiting(left)
-    } else if service.state == "stopped" {
+    } else if service.state() == ServiceState::Stopped {
         Verdict::Done
     } else {
         Verdict::Waiting(vec![format!("{name} to be stopped ({})", service.state)])
@@ -245,7 +250,8 @@ pub fn gone(status: &pb::ClusterStatus, name: &str) -> Verdict {
 
 fn still_active(service: &pb::ServiceStatus) -> Vec<String> {
     // A lost instance may still run on a host that is cut off.
-    let is_active = |i: &&pb::InstanceStatus| !matches!(i.state.as_str(), "stopped" | "failed");
+    let is_active =
+        |i: &&pb::InstanceStatus| !matches!(i.state(), InstanceState::Stopped | InstanceState::Failed);
     service.instances.iter().filter(is_active).map(|i| format!("{} ({})", place(i), state_of(i))).collect()
 }
 
@@ -279,7 +285,7 @@ pub fn moved(status: &pb::ClusterStatus, instance: &Instance, to: Option<&str>, 
         Verdict::Waiting(vec![format!("{}{why}", place(found))])
     } else if found.generation <= revision {
         Verdict::Waiting(vec![format!("{id}, which is {} on {}", found.state, found.node)])
-    } else if found.state != "running" {
+    } else if found.state() != InstanceState::Running {
         let state = format!("{} on {}{why}", found.state, found.node);
         Verdict::Waiting(vec![format!("{id} to run{target} (it is {state})")])
     } else if is_there {

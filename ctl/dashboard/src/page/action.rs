@@ -4,6 +4,7 @@
 
 use maud::{Markup, html};
 use muster_view::service::Service;
+use muster_view::state::{NodeRole, NodeState, ReplicaRole};
 
 use super::service::Spec;
 use crate::route::{Action, encode};
@@ -86,7 +87,11 @@ fn job(action: Action, name: &str, run: Option<&str>) -> Markup {
 
 fn move_fields(context: &Context<'_>, service: &Service) -> Markup {
     let instances = service.instances.iter().filter(|instance| !instance.superseded);
-    let nodes = context.status.nodes.iter().filter(|node| node.state == "alive" && node.role != "witness");
+    let nodes = context
+        .status
+        .nodes
+        .iter()
+        .filter(|node| node.state == NodeState::Alive && node.role != NodeRole::Witness);
     html! {
         label {
             "Instance"
@@ -108,8 +113,9 @@ fn move_fields(context: &Context<'_>, service: &Service) -> Markup {
 
 fn standbys(service: &Service) -> Markup {
     let replicas = service.replication.iter().flat_map(|replication| &replication.instances);
-    let nodes =
-        replicas.filter(|replica| replica.role == "standby").filter_map(|replica| replica.node.as_ref());
+    let nodes = replicas
+        .filter(|replica| replica.role == ReplicaRole::Standby)
+        .filter_map(|replica| replica.node.as_ref());
     html! {
         label {
             "New primary"

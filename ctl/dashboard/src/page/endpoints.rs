@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use muster_view::endpoint::{Endpoint, Port, address_port};
 use muster_view::service::Service;
+use muster_view::state::EndpointState;
 
 use crate::state::Tone;
 use crate::text::{duration, number};
@@ -42,11 +43,11 @@ fn port_property(port: &Port) -> Markup {
 }
 
 fn tone(endpoint: &Endpoint) -> Tone {
-    match endpoint.state.as_str() {
-        "ready" => Tone::Ok,
-        "starting" | "leaving" => Tone::Info,
-        "lost" | "no_address" => Tone::Bad,
-        _ => Tone::Warn,
+    match endpoint.state {
+        EndpointState::Ready => Tone::Ok,
+        EndpointState::Starting | EndpointState::Leaving => Tone::Info,
+        EndpointState::Lost | EndpointState::NoAddress => Tone::Bad,
+        EndpointState::Unhealthy | EndpointState::NotServing | EndpointState::Unknown(_) => Tone::Warn,
     }
 }
 
@@ -60,7 +61,7 @@ fn table(context: &Context<'_>, endpoints: &[Endpoint]) -> Markup {
             tr data-key={ (endpoint.instance) " " (endpoint.generation) } data-endpoint=(endpoint.instance)
                 data-readiness=(endpoint.state) {
                 td { b { (endpoint.instance) } @if let Some(role) = &endpoint.role { span.dim { " " (role) } } }
-                td { (pill((tone(endpoint), &endpoint.state.replace('_', " ")))) }
+                td { (pill((tone(endpoint), &endpoint.state.as_str().replace('_', " ")))) }
                 td.wide { (widget::node_link(&endpoint.node)) }
                 td {
                     @for (name, port) in &endpoint.ports {

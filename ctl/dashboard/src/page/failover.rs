@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 use muster_core::calendar::UtcTime;
-use muster_view::recoveries::{ABANDONED, IN_PROGRESS, RETURNED, Recovery, RecoveryList};
+use muster_view::recoveries::{Recovery, RecoveryList};
+use muster_view::state::RecoveryState;
 
 use crate::chart::{self, Scale};
 use crate::route::Page;
@@ -26,7 +27,7 @@ pub fn at_revision(list: &RecoveryList, revision: u64) -> Vec<&Recovery> {
 pub fn latest(context: &Context<'_>, list: &RecoveryList) -> Markup {
     let is_recent = |recovery: &&Recovery| {
         let ended_ms = recovery.began_ms.saturating_add(chart::elapsed(recovery));
-        recovery.state == IN_PROGRESS || context.now_ms.saturating_sub(ended_ms) <= SHOWN_FOR_MS
+        recovery.state == RecoveryState::InProgress || context.now_ms.saturating_sub(ended_ms) <= SHOWN_FOR_MS
     };
     let Some(revision) = list.recoveries.iter().filter(is_recent).map(|r| r.revision).max() else {
         return html! {};
@@ -58,8 +59,8 @@ pub fn timeline(
     lanes: &Markup,
 ) -> Markup {
     let Some(first) = all.first() else { return html! {} };
-    let count = |state: &str| all.iter().filter(|recovery| recovery.state == state).count();
-    let (open, abandoned) = (count(IN_PROGRESS), count(ABANDONED));
+    let count = |state: RecoveryState| all.iter().filter(|recovery| recovery.state == state).count();
+    let (open, abandoned) = (count(RecoveryState::InProgress), count(RecoveryState::Abandoned));
     let healthy = all.len() - open - abandoned;
     let missed = all.iter().filter(|recovery| recovery.rto_missed).count();
     let tone = if open + missed + abandoned > 0 { Tone::Warn } else { Tone::Ok };
@@ -150,14 +151,14 @@ pub fn lanes(context: &Context<'_>, recoveries: &[&Recovery]) -> Markup {
 
 fn result(recovery: &Recovery) -> String {
     let time = duration(chart::elapsed(recovery));
-    let progress = match recovery.state.as_str() {
-        ABANDONED => return "abandoned".to_owned(),
-        IN_PROGRESS if recovery.rto_missed => "overdue".to_owned(),
-        IN_PROGRESS if recovery.placed.is_none() => "not placed yet".to_owned(),
-        IN_PROGRESS => "starting".to_owned(),
+    let progress = match recovery.state {
+        RecoveryState::Abandoned => return "abandoned".to_owned(),
+        RecoveryState::InProgress if recovery.rto_missed => "overdue".to_owned(),
+        RecoveryState::InProgress if recovery.placed.is_none() => "not placed yet".to_owned(),
+        RecoveryState::InProgress => "starting".to_owned(),
         _ if recovery.rto_missed => format!("{time}, missed"),
-        RETURNED => format!("returned in {time}"),
-        _ => time,
+        RecoveryState::Returned => format!("returned in {time}"),
+        RecoveryState::Recovered | RecoveryState::Unknown(_) => time,
     };
     match recovery.rto_ms {
         Some(target) => format!("{progress} · target {}", duration(target)),

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use muster_view::job::{JobAttempt, JobHistory, JobHistoryEntry, JobRun, JobStatus};
 use muster_view::service::Service;
+use muster_view::state::{RunState, ServiceState};
 
 use crate::route::{Action, Page, Tab, encode};
 use crate::state::{self, Tone};
@@ -33,7 +34,7 @@ pub(super) fn next_tick(context: &Context<'_>, status: &JobStatus) -> Markup {
 pub(super) fn actions(context: &Context<'_>, service: &Service, status: &JobStatus, class: &str) -> Markup {
     html! {
         @if let Some(run) = &status.current { (cancel(context, &service.name, run, class)) " " }
-        @if service.state != "stopped" {
+        @if service.state != ServiceState::Stopped {
             (widget::action(context, Action::Run, &service.name, "Run", if class.is_empty() { "primary" } else { class }))
         }
     }
@@ -42,7 +43,7 @@ pub(super) fn actions(context: &Context<'_>, service: &Service, status: &JobStat
 fn cancel(context: &Context<'_>, job: &str, run: &JobRun, class: &str) -> Markup {
     let form = Page::Action(Action::Cancel).with("name", job).with("run", &run.id.to_string()).address();
     html! {
-        @if context.is_operator && matches!(run.state.as_str(), "queued" | "running") {
+        @if context.is_operator && matches!(run.state, RunState::Queued | RunState::Running) {
             button class=(class) type="button" data-key="cancel" data-action="cancel" data-form=(form) { "Cancel…" }
         }
     }

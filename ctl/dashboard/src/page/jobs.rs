@@ -15,7 +15,7 @@ pub fn render(context: &Context<'_>) -> Markup {
     let mut all = context.status.services.iter().filter(|service| service.job.is_some()).peekable();
     let has_jobs = all.peek().is_some();
     let matching = services::by_severity(
-        all.filter(|s| filter.matches_named(&s.name, &[&s.state, state::service(s).1])),
+        all.filter(|s| filter.matches_named(&s.name, &[s.state.as_str(), state::service(s).1])),
     );
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use muster_view::node::Node;
+use muster_view::state::{AgentState, NodeState};
 
 use crate::list::{self, Filter};
 use crate::route::{Action, Page};
@@ -68,13 +69,14 @@ pub(super) fn by_severity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Vec<&'a 
 }
 
 pub(super) fn role<'a>(context: &Context<'_>, node: &'a Node) -> &'a str {
-    if context.status.leader() == node.name { "leader" } else { &node.role }
+    if context.status.leader() == node.name { "leader" } else { node.role.as_str() }
 }
 
 /// The button that crashes or restarts a node of `muster dev`.
 pub(super) fn demo_button(context: &Context<'_>, node: &Node, class: &str) -> Markup {
     // Without a quorum, the state of a crashed node cannot change, so both buttons are offered.
-    let (is_up, is_known) = (node.state == "alive" && node.agent != "down", !context.status.cluster.stale);
+    let (is_up, is_known) =
+        (node.state == NodeState::Alive && node.agent != AgentState::Down, !context.status.cluster.stale);
     html! {
         @if context.is_demo {
             @if is_up { (widget::action(context, Action::Crash, &node.name, "Crash", class)) }

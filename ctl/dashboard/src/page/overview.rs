@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use muster_view::event::Event;
 use muster_view::recoveries::RecoveryList;
+use muster_view::state::NodeState;
 use muster_view::status::{Quorum, Status};
 
 use super::{events, failover, services, zones};
@@ -80,8 +81,8 @@ fn services_tile(status: &Status) -> Markup {
 }
 
 fn nodes_tile(status: &Status) -> Markup {
-    let members = || status.nodes.iter().filter(|node| node.state != "left");
-    let other = members().filter(|node| node.state != "alive");
+    let members = || status.nodes.iter().filter(|node| node.state != NodeState::Left);
+    let other = members().filter(|node| node.state != NodeState::Alive);
     let other: Vec<String> = other.map(|node| format!("{}: {}", node.name, node.state)).collect();
     let note = html! { @if other.is_empty() { "all hold a lease" } @else { (text::names(&other, 2)) } };
     let count = members().count();

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use muster_core::calendar::UtcTime;
-use muster_view::recoveries::{IN_PROGRESS, Recovery, RecoveryList};
+use muster_view::recoveries::{Recovery, RecoveryList};
+use muster_view::state::RecoveryState;
 
 use super::failover;
 use crate::chart::{self, Scale};
@@ -58,7 +59,7 @@ fn all(context: &Context<'_>, list: &RecoveryList) -> Markup {
 }
 
 fn tiles(recoveries: &[&Recovery]) -> Markup {
-    let open = recoveries.iter().filter(|recovery| recovery.state == IN_PROGRESS).count();
+    let open = recoveries.iter().filter(|recovery| recovery.state == RecoveryState::InProgress).count();
     let mut finished: Vec<&Recovery> = recoveries.iter().copied().filter(|r| r.healthy.is_some()).collect();
     finished.sort_by_key(|recovery| recovery.total_ms);
     let time = |recovery: Option<&&Recovery>| {
@@ -95,7 +96,7 @@ pub(super) fn targets_tile(recoveries: &[&Recovery]) -> Markup {
 
 pub(super) fn newest_first<'a>(recoveries: impl Iterator<Item = &'a Recovery>) -> Vec<&'a Recovery> {
     let mut sorted: Vec<&Recovery> = recoveries.collect();
-    sorted.sort_by_key(|r| (r.state != IN_PROGRESS, Reverse(r.revision), &r.instance));
+    sorted.sort_by_key(|r| (r.state != RecoveryState::InProgress, Reverse(r.revision), &r.instance));
     sorted
 }
 

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use muster_view::replication::{Replica, Replication};
+use muster_view::state::{ReplicaRole, ReplicaState, ReplicationState};
 
 use crate::state::Tone;
 use crate::text::{self, number};
@@ -21,7 +22,7 @@ pub fn card(replication: &Replication) -> Markup {
             @if let Some(to) = &replication.switchover_to {
                 (property("Switchover", &pill((Tone::Info, &format!("in progress, to {to}")))))
             }
-            @if replication.state == "serving" { (property("Commits", &commits(replication))) }
+            @if replication.state == ReplicationState::Serving { (property("Commits", &commits(replication))) }
             (property("Automatic failover", &pill(match (replication.failover_paused, replication.can_fail_over) {
                 (true, _) => (Tone::Warn, "paused"),
                 (false, true) => (Tone::Ok, "ready"),
@@ -52,11 +53,16 @@ fn commits(replication: &Replication) -> Markup {
 }
 
 fn row(replica: &Replica) -> Markup {
-    let tone = match replica.state.as_str() {
-        "down" => Tone::Bad,
+    let tone = match replica.state {
+        ReplicaState::Down => Tone::Bad,
         _ if replica.stale || replica.problem.is_some() => Tone::Warn,
-        "primary" | "streaming" => Tone::Ok,
-        _ => Tone::Info,
+        ReplicaState::Primary | ReplicaState::Streaming => Tone::Ok,
+        ReplicaState::Starting
+        | ReplicaState::Detached
+        | ReplicaState::Copying
+        | ReplicaState::Connecting
+        | ReplicaState::Promoting
+        | ReplicaState::Unknown(_) => Tone::Info,
     };
     let position = replica.position.as_ref();
     let lsn = position.and_then(|position| position.lsn.clone());
@@ -73,9 +79,9 @@ fn row(replica: &Replica) -> Markup {
     html! {
         tr data-key=(replica.instance) data-replica=(replica.instance) data-role=(replica.role) {
             td { b { (replica.instance) } }
-            td { @if replica.role == "primary" { b { "primary" } } @else { (replica.role) } }
+            td { @if replica.role == ReplicaRole::Primary { b { "primary" } } @else { (replica.role) } }
             td { (widget::path(replica.node.as_deref(), None)) }
-            td { (pill((tone, &replica.state))) }
+            td { (pill((tone, replica.state.as_str()))) }
             td.r { (lag.as_deref().unwrap_or("–")) }
             td.r.wide { code { (lsn.or(position.map(|position| number(position.offset))).unwrap_or_default()) } }
             td.wide { @if replica.in_sync { "yes" } @else { "no" } }

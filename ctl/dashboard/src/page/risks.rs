@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use muster_view::node::Node;
+use muster_view::state::{AgentState, NodeRole};
 use muster_view::status::Status;
 
 use super::what_if::{Loss, QUORUM_LOST, Simulation};
@@ -61,7 +62,8 @@ pub fn cases(status: &Status) -> Cases {
     alive.sort_by_key(|node| Reverse(node.instances));
     for node in alive {
         let loss = Loss { nodes: vec![node.name.clone()], ..Loss::default() };
-        let is_last_voter = status.cluster.quorum.margin == 0 && node.role == "voter" && node.agent == "up";
+        let is_last_voter =
+            status.cluster.quorum.margin == 0 && node.role == NodeRole::Voter && node.agent == AgentState::Up;
         if is_last_voter {
             cases.fatal.push(loss);
         } else if cases.simulated.len() < limit {

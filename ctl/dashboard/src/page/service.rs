@@ -8,6 +8,7 @@ use muster_view::event::Event;
 use muster_view::job::JobHistory;
 use muster_view::recoveries::{Recovery, RecoveryList};
 use muster_view::service::{Instance, Service};
+use muster_view::state::RolloutState;
 
 use super::{autoscaling, endpoints, events, failover, job, placement, recoveries, replication, services};
 use crate::route::{Action, Page, Tab, encode};
@@ -178,20 +179,21 @@ fn recovery_tiles(own: &[&Recovery], is_known: bool) -> Markup {
 }
 
 fn rollout(service: &Service) -> Markup {
-    let Some(rollout) = service.rollout_status.as_ref().filter(|rollout| rollout.state != "done") else {
-        return html! {};
-    };
-    let state = match rollout.state.as_str() {
-        "running" => (Tone::Info, "in progress"),
-        "canary" => (Tone::Info, "canary awaits approval"),
-        other => (Tone::Warn, other),
+    let Some(rollout) = &service.rollout_status else { return html! {} };
+    let state = match rollout.state {
+        RolloutState::Done => return html! {},
+        RolloutState::Running => (Tone::Info, "in progress"),
+        RolloutState::Canary => (Tone::Info, "canary awaits approval"),
+        RolloutState::Paused | RolloutState::Reverted | RolloutState::Unknown(_) => {
+            (Tone::Warn, rollout.state.as_str())
+        }
     };
     let total = rollout.updated.saturating_add(rollout.outdated);
     let progress = format!("{} of {} instances updated", number(rollout.updated), number(total));
     let content = html! {
         .progress { (widget::pill(state)) (chart::meter(rollout.updated, total, &progress)) }
         @if let Some(message) = &rollout.message { p.text { (message) } }
-        @if matches!(rollout.state.as_str(), "paused" | "canary") {
+        @if matches!(rollout.state, RolloutState::Paused | RolloutState::Canary) {
             (widget::command(&format!("musterctl service rollout resume {}", service.name)))
             (widget::command(&format!("musterctl service rollout revert {}", service.name)))
         }
@@ -222,7 +224,7 @@ pub(super) fn instances_card(context: &Context<'_>, instances: &[&Instance], is_
                         a href=(context.route.clone().with("instance", &instance.id).href()) { (instance.id) }
                     } @else { (widget::service_link(&instance.id)) }
                 } }
-                td { (widget::pill((state::instance(instance), &instance.state))) }
+                td { (widget::pill((state::instance(instance), instance.state.as_str()))) }
                 @if is_service { td { (widget::path(instance.node.as_deref(), None)) } }
                 td.dim.wide { @if instance.since.is_some() { (text::ago(instance.since_ms, context.now_ms)) } }
                 td.r.wide { (number(instance.restarts)) }

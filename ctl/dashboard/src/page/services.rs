@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use muster_view::recoveries::{ABANDONED, IN_PROGRESS, Recovery, RecoveryList};
+use muster_view::recoveries::{Recovery, RecoveryList};
 use muster_view::service::Service;
+use muster_view::state::{InstanceState, RecoveryState};
 
 use super::failover;
 use crate::list::{self, Filter};
@@ -86,7 +87,7 @@ pub(super) fn instance_cells(service: &Service) -> Markup {
 
 /// Links to the nodes on which a service's instances are placed, without those that were lost.
 pub(super) fn node_links(service: &Service) -> Markup {
-    let present = service.instances.iter().filter(|i| !i.superseded && i.state != "lost");
+    let present = service.instances.iter().filter(|i| !i.superseded && i.state != InstanceState::Lost);
     let mut nodes: Vec<&str> = present.filter_map(|instance| instance.node.as_deref()).collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -100,7 +101,7 @@ pub(super) fn node_links(service: &Service) -> Markup {
 fn recovery_link(recovery: &Recovery) -> Markup {
     html! {
         a.bad[recovery.rto_missed] href=(failover::href(recovery)) {
-            @match recovery.total_ms.filter(|_| ![IN_PROGRESS, ABANDONED].contains(&recovery.state.as_str())) {
+            @match recovery.total_ms.filter(|_| !matches!(recovery.state, RecoveryState::InProgress | RecoveryState::Abandoned)) {
                 Some(total) => {
                     (duration(total))
                     @if recovery.rto_missed { ", missed" }

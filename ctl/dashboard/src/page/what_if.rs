@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use muster_view::plan::{Item, Plan};
+use muster_view::state::PlanAction;
 
 use crate::list::{self, Filter};
 use crate::route::{Page, Route};
@@ -59,19 +60,23 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    fn instances(&self, action: &str) -> Vec<&str> {
-        self.plan.items.iter().filter(|item| item.action == action).map(subject).collect()
+    fn instances(&self, action: &PlanAction) -> Vec<&str> {
+        self.plan.items.iter().filter(|item| item.action == *action).map(subject).collect()
     }
 
     /// Orders results of the same severity: the numbers of unplaced, unreplaced and affected instances.
     pub(super) fn impact(&self) -> [usize; 3] {
-        [self.instances("unplaced").len(), self.instances("keep").len(), self.plan.items.len()]
+        [
+            self.instances(&PlanAction::Unplaced).len(),
+            self.instances(&PlanAction::Keep).len(),
+            self.plan.items.len(),
+        ]
     }
 
     /// The severity, and a sentence that describes it.
     pub(super) fn verdict(&self) -> (Tone, String) {
         // An instance that is kept on a lost node does not run.
-        let (unplaced, kept) = (self.instances("unplaced"), self.instances("keep"));
+        let (unplaced, kept) = (self.instances(&PlanAction::Unplaced), self.instances(&PlanAction::Keep));
         if self.quorum_lost {
             (Tone::Bad, QUORUM_LOST.to_owned())
         } else if !unplaced.is_empty() {
@@ -150,10 +155,17 @@ fn subject(item: &Item) -> &str {
 }
 
 fn tone(item: &Item) -> Tone {
-    match item.action.as_str() {
-        "unplaced" => Tone::Bad,
-        "stop" | "remove" | "keep" => Tone::Warn,
-        _ => Tone::Info,
+    match item.action {
+        PlanAction::Unplaced => Tone::Bad,
+        PlanAction::Stop | PlanAction::Remove | PlanAction::Keep => Tone::Warn,
+        PlanAction::Start
+        | PlanAction::Move
+        | PlanAction::Restart
+        | PlanAction::Replace
+        | PlanAction::Create
+        | PlanAction::Change
+        | PlanAction::Attention
+        | PlanAction::Unknown(_) => Tone::Info,
     }
 }
 
@@ -171,11 +183,11 @@ fn result(simulation: &Simulation) -> Markup {
         @for item in items.iter().take(MAX_ITEMS) {
             tr data-key=(subject(item)) data-instance=(subject(item)) data-state=(item.action) {
                 td { b { (widget::service_link(subject(item))) } }
-                td { (widget::pill((tone(item), &item.action))) }
+                td { (widget::pill((tone(item), item.action.as_str()))) }
                 td { (widget::path(item.node.as_deref(), item.to.as_deref())) }
                 td.dim.wrap {
                     (item.reason.as_deref().unwrap_or_default())
-                    @if item.action == "unplaced" { (refusals(item)) }
+                    @if item.action == PlanAction::Unplaced { (refusals(item)) }
                 }
             }
         }

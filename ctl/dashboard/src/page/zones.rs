@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use muster_view::node::Node;
 use muster_view::recoveries::RecoveryList;
 use muster_view::service::{Instance, Service};
+use muster_view::state::{InstanceState, NodeState};
 
 use super::nodes;
 use crate::route::Page;
@@ -25,12 +26,12 @@ struct Chip<'a> {
     tone: Tone,
     service: &'a Service,
     id: &'a str,
-    state: &'a str,
+    state: InstanceState,
 }
 
 pub fn card(context: &Context<'_>, recoveries: &RecoveryList) -> Markup {
     let mut zones: BTreeMap<Option<&str>, Vec<&Node>> = BTreeMap::new();
-    for node in nodes::by_severity(context.status.nodes.iter().filter(|node| node.state != "left")) {
+    for node in nodes::by_severity(context.status.nodes.iter().filter(|node| node.state != NodeState::Left)) {
         zones.entry(state::zone(node)).or_default().push(node);
     }
     let mut zones: Vec<(Option<&str>, Vec<&Node>)> = zones.into_iter().collect();
@@ -82,20 +83,20 @@ fn chips<'a>(
         for instance in &service.instances {
             let Instance { id, state, node, .. } = instance;
             if let Some(list) = node.as_deref().and_then(|node| chips.get_mut(node)) {
-                list.push(Chip { tone: state::instance(instance), service, id, state });
+                list.push(Chip { tone: state::instance(instance), service, id, state: state.clone() });
             }
         }
     }
     for recovery in &recoveries.recoveries {
         let lost_ms =
-            context.node(&recovery.from).filter(|n| n.state == "lost").and_then(|n| n.lost_since_ms);
+            context.node(&recovery.from).filter(|n| n.state == NodeState::Lost).and_then(|n| n.lost_since_ms);
         let detected_ms = recovery.began_ms.saturating_add(recovery.phases.detect_ms.unwrap_or(0));
         if lost_ms.is_some_and(|lost_ms| detected_ms >= lost_ms)
             && let Some(list) = chips.get_mut(recovery.from.as_str())
             && let Some(service) = context.service(&recovery.service)
             && list.iter().all(|chip| chip.id != recovery.instance)
         {
-            list.push(Chip { tone: Tone::Bad, service, id: &recovery.instance, state: "lost" });
+            list.push(Chip { tone: Tone::Bad, service, id: &recovery.instance, state: InstanceState::Lost });
         }
     }
     chips.values_mut().for_each(|list| list.sort_by_key(|chip| (chip.tone, chip.id)));
@@ -134,7 +135,7 @@ fn node_card(context: &Context<'_>, node: &Node, chips: &[Chip<'_>]) -> Markup {
 
 fn instance_chip(chip: &Chip<'_>) -> Markup {
     let is_exclusive = chip.service.mode == "exclusive";
-    let is_lost = chip.state == "lost";
+    let is_lost = chip.state == InstanceState::Lost;
     html! {
         li class={ "chip " (if is_lost { "gone" } else { chip.tone.class() }) } {
             @if is_exclusive { (widget::icon("lock", "")) }

@@ -19,7 +19,8 @@ use muster_view::endpoint::Endpoint;
 use muster_view::event::Event;
 use muster_view::job::JobHistory;
 use muster_view::plan::Plan;
-use muster_view::recoveries::{IN_PROGRESS, RecoveryList};
+use muster_view::recoveries::RecoveryList;
+use muster_view::state::RecoveryState;
 
 use super::cache::{Cache, Shared, Validity};
 use crate::Session;
@@ -95,8 +96,12 @@ impl Source<'_> {
 
     /// All recoveries that the cluster keeps.
     pub async fn recoveries(&self) -> Shared<RecoveryList> {
-        let is_open =
-            self.snapshot.recoveries.recoveries.iter().any(|recovery| recovery.state == IN_PROGRESS);
+        let is_open = self
+            .snapshot
+            .recoveries
+            .recoveries
+            .iter()
+            .any(|recovery| recovery.state == RecoveryState::InProgress);
         // The duration of a recovery in progress grows without a new revision.
         let validity =
             if is_open { Validity::exact(self.snapshot.time_ms, READ_MAX_AGE) } else { self.read_validity() };

@@ -8,7 +8,8 @@ use axum::body::Bytes;
 use muster_commands::time_format;
 use muster_proto::v1 as pb;
 use muster_view::event::Event;
-use muster_view::recoveries::{IN_PROGRESS, RecoveryList};
+use muster_view::recoveries::RecoveryList;
+use muster_view::state::RecoveryState;
 use muster_view::status::Status;
 use muster_view::watch::Tick;
 use tokio::time::Instant;
@@ -135,7 +136,8 @@ impl Snapshot {
 
     /// Returns the revision, if the events and recoveries cannot change without it.
     pub(super) fn settled_revision(&self) -> Option<u64> {
-        let is_recovering = self.recoveries.recoveries.iter().any(|recovery| recovery.state == IN_PROGRESS);
+        let is_recovering =
+            self.recoveries.recoveries.iter().any(|recovery| recovery.state == RecoveryState::InProgress);
         (self.history_is_current && !is_recovering).then_some(self.wire.revision)
     }
 

@@ -194,7 +194,7 @@ fn view(state: &State, now: Timestamp) -> v1::BackupsView {
     // After a failure the delay is known only to the leader's backup task.
     let next = next_due(state, now).filter(|_| backups.last_failure.is_none());
     v1::BackupsView {
-        state: condition::of(state, now).as_str().to_owned(),
+        state: condition::of(state, now).to_string(),
         schedule: backups.schedule.as_ref().map(|(schedule, _)| muster_wire::schedule_to_proto(schedule)),
         last_good: backups.last_good.as_deref().map(muster_wire::saved_backup_to_proto),
         last_failure: backups.last_failure.as_deref().map(muster_wire::failed_backup_to_proto),

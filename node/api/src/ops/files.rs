@@ -8,8 +8,9 @@ use muster_auth::api_error::ApiError;
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
-use muster_host::agent::files::FileState;
+use muster_host::agent::files::FileState as HostFileState;
 use muster_proto::v1;
+use muster_view::state::FileState;
 
 use super::{CallContext, OpResult, Operations, convert};
 
@@ -66,9 +67,9 @@ impl Operations {
     async fn local_files(&self, state: &State, service: &ServiceName) -> Vec<v1::FileStatus> {
         let files = self.handles.agent.files(state, service).await.into_iter().map(|file| {
             let (state, message) = match file.state {
-                FileState::Current => ("current", String::new()),
-                FileState::Pending(reason) => ("pending", reason),
-                FileState::Failed(reason) => ("failed", reason),
+                HostFileState::Current => (FileState::Current, String::new()),
+                HostFileState::Pending(reason) => (FileState::Pending, reason),
+                HostFileState::Failed(reason) => (FileState::Failed, reason),
             };
             v1::FileStatus {
                 node: self.handles.name.to_string(),
@@ -77,7 +78,7 @@ impl Operations {
                 task: file.id.task.to_string(),
                 path: file.path,
                 host_path: file.host_path.display().to_string(),
-                state: state.to_owned(),
+                state: state.to_string(),
                 message,
                 written_ms: file.written_ms,
             }

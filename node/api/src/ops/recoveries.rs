@@ -8,7 +8,7 @@ use muster_core::state::failover::FailoverRecord;
 use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
-use muster_view::recoveries::{ABANDONED, IN_PROGRESS, RECOVERED, RETURNED};
+use muster_view::state::{HasState, RecoveryState};
 
 use super::forward::CallKind;
 use super::view::cluster_problem;
@@ -72,7 +72,7 @@ fn matches(recovery: &v1::Recovery, request: &v1::ListRecoveriesRequest) -> bool
         recovery.healthy_ms.or(recovery.started_ms).or(recovery.placed_ms).unwrap_or(recovery.detected_ms);
     is_one_of(&request.services, &recovery.service)
         && (is_one_of(&request.nodes, &recovery.from) || is_one_of(&request.nodes, &recovery.to))
-        && (recovery.state == IN_PROGRESS || last_phase >= request.since_ms)
+        && (recovery.state() == RecoveryState::InProgress || last_phase >= request.since_ms)
         && (recovery.rto_missed || !request.missed_only)
         && (request.drill.is_none() || recovery.drill == request.drill)
 }
@@ -81,10 +81,10 @@ fn matches(recovery: &v1::Recovery, request: &v1::ListRecoveriesRequest) -> bool
 fn recovery(record: &FailoverRecord, open_at: Option<Timestamp>) -> v1::Recovery {
     let total = open_at.map(|now| now.since(record.began())).or(record.duration());
     let state = match (open_at, record.healthy, record.placed) {
-        (Some(_), _, _) => IN_PROGRESS,
-        (None, None, _) => ABANDONED,
-        (None, Some(_), None) => RETURNED,
-        (None, Some(_), Some(_)) => RECOVERED,
+        (Some(_), _, _) => RecoveryState::InProgress,
+        (None, None, _) => RecoveryState::Abandoned,
+        (None, Some(_), None) => RecoveryState::Returned,
+        (None, Some(_), Some(_)) => RecoveryState::Recovered,
     };
     let ms = |time: Option<Timestamp>| time.map(|time| time.0);
     v1::Recovery {
@@ -95,7 +95,7 @@ fn recovery(record: &FailoverRecord, open_at: Option<Timestamp>) -> v1::Recovery
         drill: record.drill.map(|revision| revision.0),
         from: record.from.to_string(),
         to: record.to.as_ref().map(ToString::to_string).unwrap_or_default(),
-        state: state.to_owned(),
+        state: state.to_string(),
         last_heartbeat_ms: ms(record.last_heartbeat),
         detected_ms: record.detected.0,
         placed_ms: ms(record.placed),

@@ -9,6 +9,7 @@ use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;
 use muster_proto::v1;
 use muster_text::quoted;
+use muster_view::state::{HasState, ReplicaState, ReplicationState};
 
 use super::Installation;
 use super::writer::Servers;
@@ -88,8 +89,12 @@ pub(super) fn primary_if_in_sync(status: &v1::ClusterStatus) -> Result<String, S
     let service =
         status.services.iter().find(|service| service.name == SERVICE).ok_or("it does not exist")?;
     let replication = service.replication.as_ref().ok_or("it has no replication status")?;
-    let standbys = replication.instances.iter().filter(|one| one.state == "streaming" && one.in_sync);
-    if replication.state == "serving" && replication.can_fail_over && standbys.count() == INSTANCES - 1 {
+    let standbys =
+        replication.instances.iter().filter(|one| one.state() == ReplicaState::Streaming && one.in_sync);
+    if replication.state() == ReplicationState::Serving
+        && replication.can_fail_over
+        && standbys.count() == INSTANCES - 1
+    {
         return Ok(replication.primary.clone());
     }
     Err(format!("it is {}: {}", service.state, service.reason))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use muster_core::id::{ClusterId, Incarnation};
 use muster_core::state::failover::FailoverRecord;
 use muster_core::time::Timestamp;
+use muster_view::state::RecoveryState;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
@@ -84,9 +85,9 @@ fn trace(source: &Source<'_>, record: &FailoverRecord) -> Vec<Span> {
 
 fn details(record: &FailoverRecord) -> Vec<KeyValue> {
     let state = match (record.healthy, record.placed) {
-        (None, _) => "abandoned",
-        (Some(_), None) => "returned",
-        (Some(_), Some(_)) => "recovered",
+        (None, _) => RecoveryState::Abandoned,
+        (Some(_), None) => RecoveryState::Returned,
+        (Some(_), Some(_)) => RecoveryState::Recovered,
     };
     let mut details = vec![
         number("muster.failover.revision", record.revision.0),

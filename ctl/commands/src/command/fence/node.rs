@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_core::state::fence::{FencePurpose, FenceResult};
 use muster_proto::v1 as pb;
 use muster_view::fence::{FenceDevice, FenceList};
+use muster_view::state::PlugState;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::fence::{FenceNodeArgs, UnfenceNodeArgs};
@@ -37,8 +38,8 @@ pub async fn fence_node(run: &mut Run, args: FenceNodeArgs) -> Result<Exit, Fail
     } else {
         // A device whose latest use failed comes last.
         let proven = list.devices.iter().filter(|device| device.proves_off(node));
-        let proven =
-            proven.min_by_key(|device| device.plug_of(node).is_some_and(|plug| plug.state != "tested"));
+        let proven = proven
+            .min_by_key(|device| device.plug_of(node).is_some_and(|plug| plug.state != PlugState::Tested));
         let name = args.device.as_deref().or(proven.map(|device| device.name.as_str()));
         switch_off(run, node, choose(&list, node, name)?).await?
     };

@@ -1,6 +1,7 @@
 //! The part of `node remove` that concerns instances which wait for a fence of the node.
 
 use muster_proto::v1 as pb;
+use muster_view::state::{HasState, NodeState};
 
 use super::node::confirm_off;
 use crate::exit::Exit;
@@ -61,7 +62,7 @@ pub async fn release_for_removal(run: &mut Run, node: &str, host_is_off: bool) -
 /// therefore not be confirmed as off.
 async fn held_by(run: &mut Run, node: &str) -> Result<Vec<String>, Failure> {
     let status = run.client.get_status(false).await?;
-    if !status.nodes.iter().any(|known| known.name == node && known.state == "lost") {
+    if !status.nodes.iter().any(|known| known.name == node && known.state() == NodeState::Lost) {
         return Ok(Vec::new());
     }
     let holds = match run.client.get_fencing(pb::GetFencingRequest::default()).await {

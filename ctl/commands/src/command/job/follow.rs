@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_proto::v1 as pb;
 use muster_view::event::LogLine;
 use muster_view::job::{JobRun, RequestedRun};
+use muster_view::state::RunState;
 use muster_wire::LogPositions;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,15 +86,22 @@ pub(super) async fn until_finished(run: &mut Run, mut requested: RequestedRun) -
 }
 
 fn conclude(out: Printer, RequestedRun { job, id, message, run }: RequestedRun) -> Result<Exit, Failure> {
-    let Some(run) = run.filter(|run| run.state != "succeeded") else {
+    let Some(run) = run.filter(|run| run.state != RunState::Succeeded) else {
         out.note(&one_line(&message));
         return Ok(Exit::Done);
     };
-    let code = match run.state.as_str() {
-        "timed_out" => TIMED_OUT,
-        "lost" => LOST,
-        "cancelled" => CANCELLED,
-        _ => run.exit_code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0).unwrap_or(1),
+    let code = match run.state {
+        RunState::TimedOut => TIMED_OUT,
+        RunState::Lost => LOST,
+        RunState::Cancelled => CANCELLED,
+        RunState::Queued
+        | RunState::Running
+        | RunState::Cancelling
+        | RunState::Succeeded
+        | RunState::Failed
+        | RunState::Unknown(_) => {
+            run.exit_code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0).unwrap_or(1)
+        }
     };
     let hint = format!("see 'musterctl job history {job}' and 'musterctl job logs {job} {id}'");
     Err(unsuccessful(one_line(&message).into_owned(), Some(hint), code))
@@ -124,7 +132,11 @@ async fn watch(
                     return Ok(());
                 }
                 // A run that is about to be placed has nothing to report.
-                if run.state == "queued" && run.message.is_none() { reported.clone() } else { progress(run) }
+                if run.state == RunState::Queued && run.message.is_none() {
+                    reported.clone()
+                } else {
+                    progress(run)
+                }
             }
             Err(failure) if failure.is_unanswered() && answered.elapsed() < MAX_OUTAGE => {
                 format!("waiting for the cluster to respond ({failure})")
@@ -145,9 +157,9 @@ async fn watch(
 fn progress(run: &JobRun) -> String {
     let cause =
         |message: &Option<String>| message.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
-    match (run.state.as_str(), run.attempts.as_slice()) {
-        ("running", _) if run.message.is_some() => format!("starting{}", cause(&run.message)),
-        ("running", [.., before, last]) => format!(
+    match (&run.state, run.attempts.as_slice()) {
+        (RunState::Running, _) if run.message.is_some() => format!("starting{}", cause(&run.message)),
+        (RunState::Running, [.., before, last]) => format!(
             "attempt {} {} on {}{}; attempt {} is running on {}",
             before.number,
             verb(&before.state),
@@ -156,8 +168,8 @@ fn progress(run: &JobRun) -> String {
             last.number,
             last.node
         ),
-        ("running", [only]) => format!("running on {}", only.node),
-        ("queued", _) => format!("waiting{}", cause(&run.message)),
+        (RunState::Running, [only]) => format!("running on {}", only.node),
+        (RunState::Queued, _) => format!("waiting{}", cause(&run.message)),
         (state, _) => format!("{state}{}", cause(&run.message)),
     }
 }
@@ -169,12 +181,17 @@ fn summary(job: &str, run: &JobRun) -> String {
     format!("run {} of job {job} {}{on}{after}{cause}", run.id, verb(&run.state))
 }
 
-fn verb(outcome: &str) -> &str {
+fn verb(outcome: &RunState) -> &str {
     match outcome {
-        "timed_out" => "timed out",
-        "lost" => "was lost",
-        "cancelled" => "was cancelled",
-        other => other,
+        RunState::TimedOut => "timed out",
+        RunState::Lost => "was lost",
+        RunState::Cancelled => "was cancelled",
+        RunState::Queued
+        | RunState::Running
+        | RunState::Cancelling
+        | RunState::Succeeded
+        | RunState::Failed
+        | RunState::Unknown(_) => outcome.as_str(),
     }
 }
 

@@ -8,6 +8,7 @@ use muster_proto::v1 as pb;
 use muster_view::change::{Change, changes};
 use muster_view::files::FileList;
 use muster_view::plan::Plan;
+use muster_view::state::PlanAction;
 
 use super::specs;
 use crate::command::Run;
@@ -34,7 +35,7 @@ pub async fn add_changes<'a>(
     let with_files = declared.filter(|spec| spec.files().next().is_some());
     let with_files: BTreeMap<&str, &ServiceSpec> =
         with_files.map(|spec| (spec.name.as_str(), spec)).collect();
-    for item in plan.items.iter_mut().filter(|item| item.action == "change") {
+    for item in plan.items.iter_mut().filter(|item| item.action == PlanAction::Change) {
         let Some(after) = item.service.as_deref().and_then(|name| with_files.get(name)) else { continue };
         let (view, _) = specs::fetch(run, after.name.as_str()).await?;
         // The plan is valid even if this version cannot read the stored spec.

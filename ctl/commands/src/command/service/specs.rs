@@ -5,6 +5,7 @@ use muster_core::spec::file::{ServiceEntry, ServiceFile};
 use muster_core::state::features;
 use muster_proto::v1 as pb;
 use muster_view::service::{Service, ServiceDetail};
+use muster_view::state::{HasState, ServiceState};
 
 use crate::command::{Run, each_once, find_service, listed};
 use crate::exit::Exit;
@@ -116,7 +117,8 @@ pub async fn export(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     } else {
         fetch_all(run, &each_once(names)).await?.0
     };
-    let is_stopped = |view: &&pb::ServiceView| view.status.as_ref().is_some_and(|s| s.state == "stopped");
+    let is_stopped =
+        |view: &&pb::ServiceView| view.status.as_ref().is_some_and(|s| s.state() == ServiceState::Stopped);
     let stopped = views.iter().filter(is_stopped).filter_map(|view| Some(view.spec.as_ref()?.name.clone()));
     let stopped: Vec<String> = stopped.collect();
     let specs = views.into_iter().map(complete_spec);

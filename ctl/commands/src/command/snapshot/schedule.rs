@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_view::state::{BackupState, HasState};
 use tokio::time::{Instant, sleep};
 
 use super::public_keys;
@@ -41,7 +42,7 @@ pub(super) async fn schedule(run: &mut Run, args: ScheduleArgs) -> Result<(), Fa
             _ if view.schedule.is_none() => {
                 reply.warnings.push("the schedule has been removed again".to_owned())
             }
-            _ if view.state == "held" => {
+            _ if view.state() == BackupState::Held => {
                 reply.warnings.push("no backup is written before 'musterctl recover finish'".to_owned());
             }
             Some(last) => {
@@ -61,7 +62,7 @@ async fn first_result(run: &mut Run) -> Result<pb::BackupsView, Failure> {
     loop {
         let view = run.client.get_backups(pb::GetBackupsRequest { stale: false }).await?;
         let has_result = view.last_scheduled_ms > 0 || view.last_failure.is_some();
-        if has_result || view.schedule.is_none() || view.state == "held" {
+        if has_result || view.schedule.is_none() || view.state() == BackupState::Held {
             return Ok(view);
         }
         if Instant::now() + 2 * POLL >= run.client.deadline() {

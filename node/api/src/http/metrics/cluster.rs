@@ -1,6 +1,7 @@
 //! Metrics about the quorum, nodes, services and problems, from this node's view of the cluster.
 
 use muster_proto::v1::ClusterStatus;
+use muster_view::state::{HasState, NodeState};
 
 use super::family::Gauge;
 use super::{count, float};
@@ -34,9 +35,9 @@ fn problems(status: &ClusterStatus) {
 
 fn nodes(status: &ClusterStatus) {
     let by_state = Gauge::new("muster_nodes", "Nodes by state.");
-    for state in ["joining", "alive", "suspect", "lost"] {
-        let matching = status.nodes.iter().filter(|node| node.state == state);
-        by_state.set_for(&[("state", state)], count(matching.count()));
+    for state in [NodeState::Joining, NodeState::Alive, NodeState::Suspect, NodeState::Lost] {
+        let matching = status.nodes.iter().filter(|node| node.state() == state);
+        by_state.set_for(&[("state", state.as_str())], count(matching.count()));
     }
     let instances = Gauge::new("muster_node_instances", "Instances placed on a node.");
     let memory = Gauge::new("muster_node_memory_used_bytes", "Memory reserved on a node.");

@@ -3,6 +3,7 @@
 use muster_core::state::State;
 use muster_core::state::job::{RunOutcome, SkipReason};
 use muster_proto::v1::ClusterStatus;
+use muster_view::state::{HasState, RunState, ServiceState};
 
 use super::family::{Counter, Gauge};
 use super::{flag, float};
@@ -23,11 +24,12 @@ pub(super) fn record(status: &ClusterStatus, state: &State) {
     for service in &status.services {
         let Some(job) = &service.job else { continue };
         let labels = [("service", service.name.as_str())];
-        running.set_for(&labels, flag(job.current.as_ref().is_some_and(|run| run.state != "queued")));
+        running
+            .set_for(&labels, flag(job.current.as_ref().is_some_and(|run| run.state() != RunState::Queued)));
         queued.set_for(&labels, job.queued);
-        unplaced.set_for(&labels, flag(service.state == "unplaced"));
-        let has_failed = job.last.as_ref().is_some_and(|run| run.state != RunOutcome::Succeeded.as_str());
-        failed.set_for(&labels, flag(has_failed && service.state != "stopped"));
+        unplaced.set_for(&labels, flag(service.state() == ServiceState::Unplaced));
+        let has_failed = job.last.as_ref().is_some_and(|run| run.state() != RunState::Succeeded);
+        failed.set_for(&labels, flag(has_failed && service.state() != ServiceState::Stopped));
         let took = job.last.as_ref().and_then(|run| Some(run.ended_ms?.saturating_sub(run.started_ms?)));
         for (gauge, ms) in [(&success, job.last_success_ms), (&duration, took), (&next, job.next_tick_ms)] {
             if let Some(ms) = ms {

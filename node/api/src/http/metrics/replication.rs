@@ -1,6 +1,7 @@
 //! Metrics about promotable services. A stopped service has no series.
 
 use muster_proto::v1;
+use muster_view::state::{HasState, ReplicaRole, ReplicaState, ReplicationState};
 
 use super::family::Gauge;
 use super::{flag, float};
@@ -13,7 +14,7 @@ pub(super) fn record(status: &v1::ClusterStatus) {
         set(
             "muster_replication_has_primary",
             "1 if clients may be sent to a primary of the service.",
-            flag(replication.state == "serving"),
+            flag(replication.state() == ReplicationState::Serving),
         );
         set(
             "muster_replication_timeline",
@@ -55,11 +56,15 @@ pub(super) fn record(status: &v1::ClusterStatus) {
 fn record_replica(service: &str, replica: &v1::ReplicaStatus) {
     let labels = [("service", service), ("node", replica.node.as_str())];
     let set = |name, help, value: f64| Gauge::new(name, help).set_for(&labels, value);
-    set("muster_replica_is_primary", "1 if the instance is the primary.", flag(replica.role == "primary"));
+    set(
+        "muster_replica_is_primary",
+        "1 if the instance is the primary.",
+        flag(ReplicaRole::from(&*replica.role) == ReplicaRole::Primary),
+    );
     set(
         "muster_replica_streaming",
         "1 if the instance is known to replicate from the primary.",
-        flag(replica.state == "streaming" && !replica.stale),
+        flag(replica.state() == ReplicaState::Streaming && !replica.stale),
     );
     set("muster_replica_in_sync", "1 if the instance's data counts in elections.", flag(replica.in_sync));
     set(

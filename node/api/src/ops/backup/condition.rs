@@ -7,6 +7,7 @@ use muster_core::scheduler::span;
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
+use muster_view::state::BackupState;
 
 use crate::ops::view::cluster_problem;
 
@@ -15,57 +16,24 @@ pub const FIRST_RETRY: Duration = Duration::from_secs(5);
 /// Added to two intervals before a backup is stale, so that an election does not matter under a short interval.
 const STALE_GRACE: Duration = Duration::from_secs(60);
 
-/// The condition of a cluster's backups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
-    /// There is no schedule, and no backup was ever recorded.
-    None,
-    /// There is a backup, but no schedule.
-    Manual,
-    /// The schedule waits for the end of a disaster recovery.
-    Held,
-    /// The latest scheduled attempt failed.
-    Failing,
-    /// There was no backup for two intervals.
-    Stale,
-    /// The current schedule has no result yet.
-    Pending,
-    /// The schedule works.
-    Ok,
-}
-
-impl Condition {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Manual => "manual",
-            Self::Held => "held",
-            Self::Failing => "failing",
-            Self::Stale => "stale",
-            Self::Pending => "pending",
-            Self::Ok => "ok",
-        }
-    }
-}
-
-pub(super) fn of(state: &State, now: Timestamp) -> Condition {
+pub(super) fn of(state: &State, now: Timestamp) -> BackupState {
     let backups = &state.backups;
     let last_good = backups.last_good.as_ref().map(|last| last.time);
     let Some((schedule, since)) = &backups.schedule else {
-        return if last_good.is_some() { Condition::Manual } else { Condition::None };
+        return if last_good.is_some() { BackupState::Manual } else { BackupState::None };
     };
     let recovered = state.restore.as_ref().and_then(|restore| restore.finished);
     let counted_from = [last_good, recovered].into_iter().flatten().fold(*since, Timestamp::max);
     if state.is_held() {
-        Condition::Held
+        BackupState::Held
     } else if backups.last_failure.is_some() {
-        Condition::Failing
+        BackupState::Failing
     } else if age(counted_from, now) > schedule.every.saturating_mul(2).saturating_add(STALE_GRACE) {
-        Condition::Stale
+        BackupState::Stale
     } else if backups.last_scheduled.is_none() {
-        Condition::Pending
+        BackupState::Pending
     } else {
-        Condition::Ok
+        BackupState::Ok
     }
 }
 
@@ -93,10 +61,10 @@ pub(in crate::ops) fn problems(state: &State, now: Timestamp) -> Vec<v1::Problem
         None => "there is no good backup".to_owned(),
     };
     let message = match (of(state, now), &backups.last_failure, &backups.schedule) {
-        (Condition::Failing, Some(failure), _) => {
+        (BackupState::Failing, Some(failure), _) => {
             format!("the scheduled backup failed on {} ({}): {}", failure.node, last_good(), failure.message)
         }
-        (Condition::Stale, _, Some((schedule, _))) => format!(
+        (BackupState::Stale, _, Some((schedule, _))) => format!(
             "backups are scheduled every {}, but {}; see 'musterctl snapshot status' and the leader's log",
             span(schedule.every),
             last_good()
@@ -148,7 +116,7 @@ mod tests {
         change(state, at, BackupCommand::Saved(Arc::new(saved)));
     }
 
-    fn seen(state: &State, at: u64) -> (Condition, usize, Option<u64>) {
+    fn seen(state: &State, at: u64) -> (BackupState, usize, Option<u64>) {
         let now = Timestamp(at);
         (of(state, now), problems(state, now).len(), next_due(state, now).map(|due| due.0))
     }
@@ -156,21 +124,21 @@ mod tests {
     #[test]
     fn a_cluster_without_a_schedule_has_no_problem() {
         let mut state = muster_fixtures::newest();
-        assert_eq!(seen(&state, 1000 * HOUR), (Condition::None, 0, None));
+        assert_eq!(seen(&state, 1000 * HOUR), (BackupState::None, 0, None));
         save(&mut state, HOUR, false);
-        assert_eq!(seen(&state, 1000 * HOUR), (Condition::Manual, 0, None));
+        assert_eq!(seen(&state, 1000 * HOUR), (BackupState::Manual, 0, None));
     }
 
     #[test]
     fn a_schedule_is_stale_after_two_missed_intervals() {
         let mut state = muster_fixtures::newest();
         schedule_hourly(&mut state, 10 * HOUR);
-        assert_eq!(seen(&state, 10 * HOUR), (Condition::Pending, 0, Some(10 * HOUR)));
-        assert_eq!(seen(&state, 13 * HOUR), (Condition::Stale, 1, Some(13 * HOUR)));
+        assert_eq!(seen(&state, 10 * HOUR), (BackupState::Pending, 0, Some(10 * HOUR)));
+        assert_eq!(seen(&state, 13 * HOUR), (BackupState::Stale, 1, Some(13 * HOUR)));
         save(&mut state, 13 * HOUR, true);
-        assert_eq!(seen(&state, 13 * HOUR), (Condition::Ok, 0, Some(14 * HOUR)));
-        assert_eq!(seen(&state, 15 * HOUR + 60_000).0, Condition::Ok);
-        assert_eq!(seen(&state, 15 * HOUR + 60_001).0, Condition::Stale);
+        assert_eq!(seen(&state, 13 * HOUR), (BackupState::Ok, 0, Some(14 * HOUR)));
+        assert_eq!(seen(&state, 15 * HOUR + 60_000).0, BackupState::Ok);
+        assert_eq!(seen(&state, 15 * HOUR + 60_001).0, BackupState::Stale);
         assert_eq!(seen(&state, HOUR).2, Some(HOUR), "the clock was set back");
     }
 
@@ -182,8 +150,8 @@ mod tests {
         let failed = FailedBackup { time: Timestamp(HOUR), node, message };
         change(&mut state, HOUR, BackupCommand::Failed(Arc::new(failed)));
         save(&mut state, HOUR, false);
-        assert_eq!(seen(&state, HOUR), (Condition::Failing, 1, Some(HOUR + 5000)));
+        assert_eq!(seen(&state, HOUR), (BackupState::Failing, 1, Some(HOUR + 5000)));
         save(&mut state, 2 * HOUR, true);
-        assert_eq!(seen(&state, 2 * HOUR), (Condition::Ok, 0, Some(3 * HOUR)));
+        assert_eq!(seen(&state, 2 * HOUR), (BackupState::Ok, 0, Some(3 * HOUR)));
     }
 }

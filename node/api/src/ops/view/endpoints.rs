@@ -4,6 +4,7 @@ use muster_core::spec::{PortSpec, ServedBy, ServiceSpec};
 use muster_core::state::State;
 use muster_core::state::endpoint::Endpoint;
 use muster_proto::v1;
+use muster_view::state::EndpointState;
 
 /// All endpoints of a service, ready or not.
 pub(in crate::ops) fn service_endpoints(state: &State, spec: &ServiceSpec) -> v1::ServiceEndpoints {
@@ -36,6 +37,6 @@ fn endpoint(endpoint: &Endpoint<'_>) -> v1::Endpoint {
         ports: served.map(|port| (port.name.clone(), port.port.into())).collect(),
         role: role.to_owned(),
         ready: endpoint.is_ready(),
-        state: endpoint.readiness.as_str().to_owned(),
+        state: EndpointState::from(endpoint.readiness).to_string(),
     }
 }

@@ -12,6 +12,7 @@ use muster_core::state::service::Service;
 use muster_core::state::slot::InstanceState;
 use muster_proto::v1;
 use muster_proto::v1::job_history_entry::{Entry, Skipped, Unknown};
+use muster_view::state::{HasState, RolloutState, RunState, ServiceState};
 
 use super::problems::cluster_problem;
 use super::{View, count};
@@ -33,10 +34,10 @@ impl View<'_> {
         self.explain_missing(vec![&mut status]);
         let of_run = |run: &Run| {
             let mut shown = run_status(run, 0);
-            match job.current().filter(|_| shown.state == "queued") {
+            match job.current().filter(|_| shown.state() == RunState::Queued) {
                 Some(first) if first.id == run.id => shown.message.clone_from(&status.reason),
                 Some(first) => shown.message = format!("run {} has not finished", first.id),
-                None if shown.state == "running" && status.state == "starting" => {
+                None if shown.state() == RunState::Running && status.state() == ServiceState::Starting => {
                     shown.message.clone_from(&status.reason);
                 }
                 None => {}
@@ -61,25 +62,26 @@ impl View<'_> {
     pub(super) fn consider_job(&self, service: &Service, job: &Job, status: &mut v1::ServiceStatus) {
         status.job = Some(Box::new(job_status(service, job)));
         // Each attempt starts with the spec of its time, so there is no rollout.
-        status.rollout_status = Some(v1::RolloutStatus { state: "done".to_owned(), ..Default::default() });
-        if !service.wanted || status.state == "down" {
+        status.rollout_status =
+            Some(v1::RolloutStatus { state: RolloutState::Done.to_string(), ..Default::default() });
+        if !service.wanted || status.state() == ServiceState::Down {
             return;
         }
         let state = match job.current() {
-            None => "idle",
+            None => ServiceState::Idle,
             Some(run) if run.open_attempt().is_some() => {
                 if let Some(obstacle) = self.obstacle(&service.spec.name) {
                     (status.wanted, status.running, status.healthy) = (1, 0, 0);
-                    (status.state, status.reason) = ("starting".to_owned(), obstacle);
+                    (status.state, status.reason) = (ServiceState::Starting.to_string(), obstacle);
                     return;
                 }
                 (status.wanted, status.running, status.healthy) = (1, 1, 1);
-                "running"
+                ServiceState::Running
             }
-            Some(run) if self.waited(job, run) < UNPLACED_AFTER => "queued",
-            Some(_) => "unplaced",
+            Some(run) if self.waited(job, run) < UNPLACED_AFTER => ServiceState::Queued,
+            Some(_) => ServiceState::Unplaced,
         };
-        state.clone_into(&mut status.state);
+        status.state = state.to_string();
         status.reason.clear();
     }
 
@@ -171,14 +173,14 @@ fn entry(entry: &HistoryEntry) -> Entry {
 fn run_status(run: &Run, omitted: usize) -> v1::RunStatus {
     let result = run.end.as_ref().map(|end| &end.result);
     let state = match (result, &run.cancelled, run.open_attempt()) {
-        (Some(result), ..) => result.outcome.as_str(),
-        (None, Some(_), _) => "cancelling",
-        (None, None, Some(_)) => "running",
-        (None, None, None) => "queued",
+        (Some(result), ..) => RunState::from(result.outcome),
+        (None, Some(_), _) => RunState::Cancelling,
+        (None, None, Some(_)) => RunState::Running,
+        (None, None, None) => RunState::Queued,
     };
     v1::RunStatus {
         id: run.id.0,
-        state: state.to_owned(),
+        state: state.to_string(),
         tick_ms: run.tick.map(|tick| tick.at.0),
         queued_ms: run.queued.0,
         started_ms: run.attempts.first().map(|attempt| attempt.started.0),
@@ -195,7 +197,7 @@ fn attempt_status((number, attempt): (u32, &Attempt)) -> v1::AttemptStatus {
         number,
         node: attempt.node.to_string(),
         generation: attempt.generation.0,
-        state: result.map_or("running", |result| result.outcome.as_str()).to_owned(),
+        state: result.map_or(RunState::Running, |result| result.outcome.into()).to_string(),
         started_ms: attempt.started.0,
         ended_ms: attempt.end.as_ref().map(|end| end.at.0),
         exit_code: result.and_then(|result| result.exit_code),

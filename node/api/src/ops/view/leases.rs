@@ -10,31 +10,13 @@ use muster_core::state::node::Node;
 use muster_core::state::session::{Contact, Session};
 use muster_core::time::closing_age_ms;
 use muster_proto::v1;
+use muster_view::state::{LeaseState, LinkState};
 
 use super::View;
 use super::problems::cluster_problem;
 
 /// The maximum number of nodes that one problem names.
 const NODES_NAMED: usize = 10;
-
-/// Whether a guard holds the lease that the cluster's settings ask for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LeaseState {
-    Current,
-    Pending,
-    /// It does not, and cannot until it is upgraded.
-    OldGuard,
-}
-
-impl LeaseState {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Current => "current",
-            Self::Pending => "pending",
-            Self::OldGuard => "old-guard",
-        }
-    }
-}
 
 /// A guard without epochs keeps the timing with which its session was opened.
 pub(super) fn timing_in_use(session: &Session, health: Option<&SessionHealth>) -> LeaseTiming {
@@ -107,7 +89,7 @@ impl View<'_> {
         ];
         let pending = remedies.into_iter().filter_map(|(wanted, remedy)| {
             let sessions = self.state.sessions.values().filter(|session| !awaits_confirmation(session));
-            let sessions = sessions.filter(|session| self.lease_state(session) == Some(wanted));
+            let sessions = sessions.filter(|session| self.lease_state(session).as_ref() == Some(&wanted));
             let names: Vec<String> = sessions.map(|session| self.state.name_of(session.node)).collect();
             let more = names.len().checked_sub(NODES_NAMED + 1).map(|more| format!(" and {} more", more + 1));
             let named = names.get(..NODES_NAMED).unwrap_or(&names).join(", ") + &more.unwrap_or_default();
@@ -134,14 +116,14 @@ impl View<'_> {
         for voter in voters.filter(|voter| voter.description.addresses.len() > 1) {
             links.extend(voter.socket_addresses().into_iter().map(|address| {
                 let state = match down {
-                    Some(down) if down.contains(&address) => "down",
-                    Some(_) if self.live_status.voters_alive.contains(&voter.id) => "up",
-                    Some(_) | None => "unknown",
+                    Some(down) if down.contains(&address) => LinkState::Down,
+                    Some(_) if self.live_status.voters_alive.contains(&voter.id) => LinkState::Up,
+                    Some(_) | None => LinkState::Undetermined,
                 };
                 v1::LinkStatus {
                     voter: voter.name.to_string(),
                     address: address.to_string(),
-                    state: state.to_owned(),
+                    state: state.to_string(),
                 }
             }));
         }

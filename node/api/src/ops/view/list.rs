@@ -9,6 +9,7 @@ use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_core::state::image::is_pulling;
 use muster_core::state::service::{Former, Service};
 use muster_proto::v1;
+use muster_view::state::{HasState, ServiceState};
 
 use super::{Page, View, count};
 use crate::ops::planner;
@@ -60,8 +61,10 @@ impl View<'_> {
     /// Fills in why instances have no place. The scheduler is asked once for all, and only when something lacks a
     /// place; when that is so for many services, the cause is not to be found in each of them.
     pub(super) fn explain_missing(&self, mut services: Vec<&mut v1::ServiceStatus>) {
-        let lacks =
-            |s: &v1::ServiceStatus| s.state == "unplaced" || (s.state == "degraded" && s.reason.is_empty());
+        let lacks = |s: &v1::ServiceStatus| {
+            s.state() == ServiceState::Unplaced
+                || (s.state() == ServiceState::Degraded && s.reason.is_empty())
+        };
         match services.iter().filter(|s| lacks(s)).count() {
             1..=EXPLAINED_MAX => {
                 let reasons = planner::unplaced(self.state, self.live_status.now);

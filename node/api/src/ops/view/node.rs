@@ -10,6 +10,7 @@ use muster_core::scheduler;
 use muster_core::state::node::{LostCause, Node};
 use muster_core::state::session::{Contact, Session};
 use muster_proto::v1;
+use muster_view::state::{AgentState, NodeRole, NodeState};
 
 use super::{View, leases};
 
@@ -31,13 +32,13 @@ impl View<'_> {
         v1::NodeStatus {
             name: node.name.to_string(),
             id: node.id.to_string(),
-            role: self.role(node).to_owned(),
-            state: self.state_of(node, health).to_owned(),
+            role: self.role(node).to_string(),
+            state: self.state_of(node, health).to_string(),
             session: node.session.map(|id| id.0),
             cordoned: node.cordoned,
             maintenance: node.maintenance,
             drain: self.drain(node),
-            agent: session.map_or("unknown", |s| agent_of(s, health)).to_owned(),
+            agent: session.map_or(AgentState::Undetermined, |s| agent_of(s, health)).to_string(),
             labels: self.labels.get(&node.id).cloned().unwrap_or_default().into_iter().collect(),
             addresses: node.description.addresses.clone(),
             service_addresses: node.service_addresses().iter().map(ToString::to_string).collect(),
@@ -57,7 +58,7 @@ impl View<'_> {
             vote_pin: state.voting.pins.get(&node.id).map(|pin| pin.as_str().to_owned()).unwrap_or_default(),
             lease_state: session
                 .and_then(|session| self.lease_state(session))
-                .map(|state| state.as_str().to_owned())
+                .map(|state| state.to_string())
                 .unwrap_or_default(),
             links: self.links(node),
             watchdog: session
@@ -69,29 +70,31 @@ impl View<'_> {
     /// Whether a node has a session, but its agent is not responding.
     pub(super) fn is_agent_down(&self, node: NodeId) -> bool {
         let session = self.state.session_of(node);
-        session.is_some_and(|session| agent_of(session, self.live_status.healths.get(&session.id)) == "down")
+        session.is_some_and(|session| {
+            agent_of(session, self.live_status.healths.get(&session.id)) == AgentState::Down
+        })
     }
 
     /// Without a quorum the leases say nothing about a voter; whether it answers does.
-    fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> &'static str {
+    fn state_of(&self, node: &Node, health: Option<&SessionHealth>) -> NodeState {
         if !self.lacks_quorum || node.session.is_none() || !self.state.membership.contains(node.id) {
             let is_overdue = self.state.session_of(node.id).is_some_and(|it| it.contact != Contact::Heard);
-            if is_overdue { "suspect" } else { state_of(node, health) }
+            if is_overdue { NodeState::Suspect } else { state_of(node, health) }
         } else if self.live_status.voters_alive.contains(&node.id) {
-            "alive"
+            NodeState::Alive
         } else {
-            "suspect"
+            NodeState::Suspect
         }
     }
 
     /// What the node is in the control plane now.
-    fn role(&self, node: &Node) -> &'static str {
+    fn role(&self, node: &Node) -> NodeRole {
         let votes = self.state.membership.contains(node.id);
         match node.role {
-            Role::Witness => "witness",
-            Role::Auto | Role::Worker if votes => "voter",
-            Role::Auto | Role::Worker if self.state.standbys.contains(&node.id) => "standby",
-            Role::Auto | Role::Worker => "worker",
+            Role::Witness => NodeRole::Witness,
+            Role::Auto | Role::Worker if votes => NodeRole::Voter,
+            Role::Auto | Role::Worker if self.state.standbys.contains(&node.id) => NodeRole::Standby,
+            Role::Auto | Role::Worker => NodeRole::Worker,
         }
     }
 
@@ -110,28 +113,28 @@ impl View<'_> {
     }
 }
 
-fn state_of(node: &Node, health: Option<&SessionHealth>) -> &'static str {
+fn state_of(node: &Node, health: Option<&SessionHealth>) -> NodeState {
     match (node.session, node.lost) {
-        (Some(_), _) if health.is_some_and(|h| h.overdue) => "suspect",
-        (Some(_), _) => "alive",
-        (None, Some(lost)) if lost.cause == LostCause::Joining => "joining",
-        (None, _) => "lost",
+        (Some(_), _) if health.is_some_and(|h| h.overdue) => NodeState::Suspect,
+        (Some(_), _) => NodeState::Alive,
+        (None, Some(lost)) if lost.cause == LostCause::Joining => NodeState::Joining,
+        (None, _) => NodeState::Lost,
     }
 }
 
-fn agent_of(session: &Session, health: Option<&SessionHealth>) -> &'static str {
+fn agent_of(session: &Session, health: Option<&SessionHealth>) -> AgentState {
     let limit = Duration::from_millis(u64::from(leases::timing_in_use(session, health).heartbeat_ms))
         * AGENT_DOWN_HEARTBEATS;
     match health {
-        _ if session.agent_gone.is_some() => "down",
+        _ if session.agent_gone.is_some() => AgentState::Down,
         // What an overdue session's agent does is not known.
-        Some(health) if health.overdue || health.lease_age.is_none() => "unknown",
+        Some(health) if health.overdue || health.lease_age.is_none() => AgentState::Undetermined,
         Some(health) => match health.agent {
-            AgentHeard::Absent(time) if time > limit => "down",
-            AgentHeard::Absent(_) | AgentHeard::Present => "up",
-            AgentHeard::Nothing => "unknown",
+            AgentHeard::Absent(time) if time > limit => AgentState::Down,
+            AgentHeard::Absent(_) | AgentHeard::Present => AgentState::Up,
+            AgentHeard::Nothing => AgentState::Undetermined,
         },
-        None => "unknown",
+        None => AgentState::Undetermined,
     }
 }
 

@@ -10,6 +10,7 @@ use muster_core::promotion::{Member, MemberId, Phase, Position};
 use muster_core::spec::{Driver, ServiceSpec};
 use muster_core::state::service::Service;
 use muster_proto::v1;
+use muster_view::state::{ReplicaRole, ReplicaState, ReplicationState};
 
 use super::View;
 
@@ -67,11 +68,11 @@ impl<'a> View<'a> {
         let replica = |(id, member)| self.replica(&service.spec, &assessment, primary, id, member);
         Some(v1::ReplicationStatus {
             state: match primary {
-                Some(_) if is_serving => "serving",
-                Some(_) if !is_stopping => "opening",
-                Some(_) | None => "electing",
+                Some(_) if is_serving => ReplicationState::Serving,
+                Some(_) if !is_stopping => ReplicationState::Opening,
+                Some(_) | None => ReplicationState::Electing,
             }
-            .to_owned(),
+            .to_string(),
             primary: node_of(primary.filter(|_| !is_stopping)),
             timeline: set.timeline,
             confirmed_by: assessment.confirmed_by(),
@@ -116,14 +117,16 @@ impl<'a> View<'a> {
             instance: format!("{}/{id}", spec.name),
             node: self.optional_name(member.node),
             role: match report {
-                Some(_) if primary == Some(id) => "primary",
-                Some(_) => "standby",
-                None => "unknown",
+                Some(_) if primary == Some(id) => ReplicaRole::Primary,
+                Some(_) => ReplicaRole::Standby,
+                None => ReplicaRole::Undetermined,
             }
-            .to_owned(),
+            .to_string(),
             state: report
-                .map_or(if is_first_start { "starting" } else { "down" }, |report| report.activity.as_str())
-                .to_owned(),
+                .map_or(if is_first_start { ReplicaState::Starting } else { ReplicaState::Down }, |report| {
+                    report.activity.into()
+                })
+                .to_string(),
             position: member.report.position.filter(|at| is_verified && at.has_offset()).map(position),
             lag: set.lag(context, id).filter(|_| {
                 primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id)

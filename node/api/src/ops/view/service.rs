@@ -10,6 +10,9 @@ use muster_core::state::service::{Halt, Service};
 use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
+use muster_view::state::{
+    HasState, InstanceState as ShownState, ReplicationState, RolloutState, ServiceState,
+};
 
 use super::{View, count, endpoints};
 
@@ -43,10 +46,17 @@ impl View<'_> {
             wanted: count(wanted),
             running: count(running),
             healthy: count(healthy),
-            state: tally.state().to_owned(),
+            state: tally.state().to_string(),
             reason: match tally.state() {
-                "running" | "ended" => String::new(),
-                _ => self.reason(service, &slots),
+                ServiceState::Running | ServiceState::Ended => String::new(),
+                ServiceState::Degraded
+                | ServiceState::Starting
+                | ServiceState::Down
+                | ServiceState::Stopped
+                | ServiceState::Unplaced
+                | ServiceState::Idle
+                | ServiceState::Queued
+                | ServiceState::Unknown(_) => self.reason(service, &slots),
             },
             revision: service.declared.0,
             instances: slots.iter().flat_map(|(id, slot)| self.instances(service, id, slot)).collect(),
@@ -72,13 +82,14 @@ impl View<'_> {
         let (Some(replication), Some(set)) = (&status.replication, self.state.replica_sets.get(name)) else {
             return;
         };
-        if replication.state != "serving" {
+        if replication.state() != ReplicationState::Serving {
             let is_first = set.forks.len() <= usize::from(set.primary().is_some());
-            let is_starting = (is_first || replication.state == "opening") && status.state != "degraded";
-            status.state = if is_starting { "starting" } else { "down" }.to_owned();
+            let is_starting = (is_first || replication.state() == ReplicationState::Opening)
+                && status.state() != ServiceState::Degraded;
+            status.state = if is_starting { ServiceState::Starting } else { ServiceState::Down }.to_string();
             status.reason = format!("no primary: {}", replication.obstacle);
         } else if replication.commits_blocked {
-            "degraded".clone_into(&mut status.state);
+            status.state = ServiceState::Degraded.to_string();
             "commits are blocked: too few standbys replicate from the primary".clone_into(&mut status.reason);
         }
     }
@@ -134,7 +145,7 @@ impl View<'_> {
         let of = |p: &Placement| v1::InstanceStatus {
             id: id.to_string(),
             node: self.state.name_of(p.node),
-            state: is_over(p).map_or_else(|| shown_state(p), |_| InstanceState::Lost).as_str().to_owned(),
+            state: is_over(p).map_or_else(|| shown_state(p), |_| ShownState::Lost).to_string(),
             generation: p.generation.0,
             since_ms: leaving_since(service, p).unwrap_or(p.observed.since).0,
             restarts: p.observed.restarts,
@@ -152,7 +163,7 @@ impl View<'_> {
         let failure = slot.failures.last();
         vec![v1::InstanceStatus {
             id: id.to_string(),
-            state: if failure.is_some() { "failed" } else { "stopped" }.to_owned(),
+            state: if failure.is_some() { ShownState::Failed } else { ShownState::Stopped }.to_string(),
             since_ms: slot.vacant_since.or(failure.map(|f| f.at)).unwrap_or_default().0,
             message: failure.map(|f| f.message.clone()).unwrap_or_default(),
             unwanted: !wants,
@@ -212,18 +223,18 @@ struct Tally {
 }
 
 impl Tally {
-    fn state(&self) -> &'static str {
+    fn state(&self) -> ServiceState {
         match (self.is_wanted, self.left) {
-            (false, false) => "stopped",
+            (false, false) => ServiceState::Stopped,
             // It is on its way out.
-            (false, true) => "degraded",
-            (true, false) => "unplaced",
+            (false, true) => ServiceState::Degraded,
+            (true, false) => ServiceState::Unplaced,
             (true, true) if self.healthy + self.ended >= self.wanted => {
-                if self.healthy == 0 && self.ended > 0 { "ended" } else { "running" }
+                if self.healthy == 0 && self.ended > 0 { ServiceState::Ended } else { ServiceState::Running }
             }
-            (true, true) if self.is_down => "down",
-            (true, true) if self.coming => "starting",
-            (true, true) => "degraded",
+            (true, true) if self.is_down => ServiceState::Down,
+            (true, true) if self.coming => ServiceState::Starting,
+            (true, true) => ServiceState::Degraded,
         }
     }
 }
@@ -266,19 +277,19 @@ fn rollout(service: &Service, slots: &[(&SlotId, &Slot)], now: Timestamp) -> v1:
             && !p.has_run_for(service.spec.update.min_healthy, now)
     };
     let (state, message) = match &service.progress.halt {
-        Some(Halt::Paused(why)) => ("paused", why.to_string()),
-        Some(Halt::Reverted(why)) => ("reverted", why.to_string()),
+        Some(Halt::Paused(why)) => (RolloutState::Paused, why.to_string()),
+        Some(Halt::Reverted(why)) => (RolloutState::Reverted, why.to_string()),
         None if outdated.is_empty() && !updated.iter().any(is_on_trial) => {
             let is_draining = slots.iter().any(|(_, slot)| has_predecessor(service, slot));
-            (if is_draining { "running" } else { "done" }, String::new())
+            (if is_draining { RolloutState::Running } else { RolloutState::Done }, String::new())
         }
         None if !updated.iter().any(is_on_trial) && service.waits_after(updated.len()) => {
-            ("canary", String::new())
+            (RolloutState::Canary, String::new())
         }
-        None => ("running", String::new()),
+        None => (RolloutState::Running, String::new()),
     };
     v1::RolloutStatus {
-        state: state.to_owned(),
+        state: state.to_string(),
         message,
         updated: count(updated.len()),
         outdated: count(outdated.len()),
@@ -310,11 +321,11 @@ fn is_in_trouble(placement: &Placement) -> bool {
 }
 
 /// What its agent said last, unless an operator or the plan has said something since.
-fn shown_state(placement: &Placement) -> InstanceState {
+fn shown_state(placement: &Placement) -> ShownState {
     match (placement.phase, placement.observed.state) {
-        (Phase::Orphaned { .. }, _) => InstanceState::Lost,
-        (Phase::Revoking { .. }, InstanceState::Failed) => InstanceState::Failed,
-        (Phase::Revoking { .. }, _) => InstanceState::Stopping,
-        (Phase::Active, state) => state,
+        (Phase::Orphaned { .. }, _) => ShownState::Lost,
+        (Phase::Revoking { .. }, InstanceState::Failed) => ShownState::Failed,
+        (Phase::Revoking { .. }, _) => ShownState::Stopping,
+        (Phase::Active, state) => state.into(),
     }
 }

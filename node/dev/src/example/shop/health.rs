@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use muster_proto::v1::{ClusterStatus, NodeStatus, ServiceStatus};
+use muster_view::state::{
+    AgentState, HasState, InstanceState, NodeRole, NodeState, ReplicaRole, ReplicationState, ServiceState,
+};
 
 /// The service with the virtual IP.
 pub(super) const EDGE: &str = "edge";
@@ -16,10 +19,18 @@ const VOTERS: usize = 3;
 
 /// Succeeds if everything runs and any one zone may fail. The error is the first obstacle.
 pub(super) fn check(status: &ClusterStatus) -> Result<(), String> {
-    if let Some(node) = status.nodes.iter().find(|node| node.state != "alive" || node.agent != "up") {
+    if let Some(node) = status
+        .nodes
+        .iter()
+        .find(|node| node.state() != NodeState::Alive || AgentState::from(&*node.agent) != AgentState::Up)
+    {
         return Err(format!("{} is {}, and its agent is {}", node.name, node.state, node.agent));
     }
-    let voters = status.nodes.iter().filter(|node| node.role == "voter").map(|node| node.name.clone());
+    let voters = status
+        .nodes
+        .iter()
+        .filter(|node| NodeRole::from(&*node.role) == NodeRole::Voter)
+        .map(|node| node.name.clone());
     if zones_of(status, &voters.collect::<Vec<_>>()) < VOTERS {
         return Err("a zone has no voter".to_owned());
     }
@@ -28,12 +39,15 @@ pub(super) fn check(status: &ClusterStatus) -> Result<(), String> {
     }
     for (name, zones) in SERVICES.into_iter().rev() {
         let service = service(status, name).ok_or_else(|| format!("{name} does not exist"))?;
-        if service.state != "running" || service.healthy < service.wanted {
+        if service.state() != ServiceState::Running || service.healthy < service.wanted {
             return Err(format!("{name} has {} of {} healthy instances", service.healthy, service.wanted));
         }
         if let Some(replication) = &service.replication {
-            let is_in_sync = replication.instances.iter().all(|one| one.role == "primary" || one.in_sync);
-            if replication.state != "serving" || !replication.can_fail_over || !is_in_sync {
+            let is_in_sync = replication
+                .instances
+                .iter()
+                .all(|one| ReplicaRole::from(&*one.role) == ReplicaRole::Primary || one.in_sync);
+            if replication.state() != ReplicationState::Serving || !replication.can_fail_over || !is_in_sync {
                 return Err(format!("the standbys of {name} are not in sync"));
             }
         }
@@ -46,14 +60,18 @@ pub(super) fn check(status: &ClusterStatus) -> Result<(), String> {
 
 /// Succeeds once the cluster has declared these hosts lost.
 pub(super) fn are_lost(status: &ClusterStatus, hosts: &[String]) -> Result<(), String> {
-    let remaining = status.nodes.iter().find(|node| hosts.contains(&node.name) && node.state != "lost");
+    let remaining =
+        status.nodes.iter().find(|node| hosts.contains(&node.name) && node.state() != NodeState::Lost);
     remaining.map_or(Ok(()), |node| Err(format!("{} is {}", node.name, node.state)))
 }
 
 /// The nodes of a service's running instances.
 pub(super) fn nodes_of(status: &ClusterStatus, name: &str) -> Vec<String> {
     let instances = service(status, name).into_iter().flat_map(|service| &service.instances);
-    instances.filter(|instance| instance.state == "running").map(|instance| instance.node.clone()).collect()
+    instances
+        .filter(|instance| instance.state() == InstanceState::Running)
+        .map(|instance| instance.node.clone())
+        .collect()
 }
 
 /// The node of a promotable service's primary.

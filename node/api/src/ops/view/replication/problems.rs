@@ -2,6 +2,7 @@
 
 use muster_core::problem::kind;
 use muster_proto::v1;
+use muster_view::state::{HasState, ReplicationState};
 
 /// The problems of a service that should run.
 pub(in crate::ops::view) fn problems(
@@ -20,7 +21,8 @@ fn problem(kind: &str, service: &str, message: String) -> v1::Problem {
 
 fn of_service(name: &str, replication: &v1::ReplicationStatus, has_voter_margin: bool) -> Vec<v1::Problem> {
     let v1::ReplicationStatus { confirmed_by, declared_confirmed_by: declared, obstacle, .. } = replication;
-    let (is_serving, see) = (replication.state == "serving", format!("see 'musterctl service show {name}'"));
+    let (is_serving, see) =
+        (replication.state() == ReplicationState::Serving, format!("see 'musterctl service show {name}'"));
     let mut found = Vec::new();
     if !is_serving {
         found.push(problem(kind::NO_PRIMARY, name, format!("service {name} has no primary: {obstacle}")));

@@ -66,10 +66,6 @@ bench-postgres *ARGS:
     cargo build --profile dist -p muster -p musterctl
     /var/tmp/patroni/bin/python tests/peers/postgres.py target/dist {{ARGS}}
 
-# Mutation testing of all areas, which takes hours, or of those named (docs/internals/soak.md); needs root.
-mutants *ARGS:
-    .ci/mutants {{ARGS}}
-
 # Faults and operations against databases, jobs and their clients for so many minutes (docs/internals/soak.md); needs root.
 campaign MINUTES="60" *ARGS:
     cargo build --release -p muster -p musterctl

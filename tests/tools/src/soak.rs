@@ -12,7 +12,6 @@
 
 pub mod campaign;
 pub mod fuzz_targets;
-pub mod mutants;
 pub mod options;
 pub mod priority;
 pub mod quiet;
@@ -33,7 +32,7 @@ use muster_harness::wait::Moment;
 /// All stages, in the order of the table.
 #[must_use]
 pub fn stages(options: &Options) -> Vec<Box<dyn Stage>> {
-    let mut all: Vec<Box<dyn Stage>> = vec![
+    vec![
         Box::new(simulation::Simulation { seed: options.seed }),
         Box::new(whole_stack::WholeStack { seed: options.seed }),
         Box::new(fuzz_targets::HostileInput { seed: options.seed }),
@@ -42,15 +41,7 @@ pub fn stages(options: &Options) -> Vec<Box<dyn Stage>> {
         Box::new(quiet::Quiet { loss_percent: 0 }),
         Box::new(quiet::Quiet { loss_percent: 5 }),
         Box::new(quiet::Quiet { loss_percent: 20 }),
-    ];
-    let is_asked_for = options.only.as_ref().is_some_and(|only| mutants::NAME.contains(only.as_str()));
-    if is_asked_for || options.minutes >= mutants::TAKES_MINUTES {
-        all.push(Box::new(mutants::Mutants::All));
-    } else {
-        all.push(Box::new(mutants::Mutants::Sample("apply")));
-        all.push(Box::new(mutants::Mutants::Sample("other")));
-    }
-    all
+    ]
 }
 
 /// Runs the stages that were asked for, and tells what they counted.

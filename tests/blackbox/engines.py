@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cluster import run
 from hosts import Namespace, require_namespaces
-from support import binary, require_tool, wait_for
+from support import binary, missing, require_tool, wait_for
 
 IMAGE = "localhost/test:1"
 # Both engines accept a registry without TLS at this address of their network namespace.
@@ -41,6 +41,12 @@ umount /run/devices
 """
 # Besides their data directories, the engines write to these.
 _PRIVATE_DIRECTORIES = ("/etc/docker", "/opt/containerd", "/var/lib/cni", "/var/lib/containers")
+
+
+def require_nested_pid_namespaces() -> None:
+    """Skips the test unless the kernel supports `pid_namespace = "nested"`."""
+    if tuple(map(int, os.uname().release.split("-")[0].split(".")[:2])) < (6, 11):
+        missing("nested PID namespaces need Linux 6.11")
 
 
 @contextlib.contextmanager

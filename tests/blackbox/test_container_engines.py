@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from cluster import Node, environment, run
-from engines import IMAGE, REGISTRY, engines, private_mounts
+from engines import IMAGE, REGISTRY, engines, private_mounts, require_nested_pid_namespaces
 from hosts import Hosts
 from support import TIMEOUT, arguments_of, binary, kill_all, process_tree, require_tool, wait_for
 
@@ -230,8 +230,8 @@ def test_a_command_ends_with_the_agent_and_with_its_task(site: Site, engine: str
 @both_engines
 @pytest.mark.parametrize("namespace", ["nested", "engine"])
 def test_a_command_ends_with_its_client_in_another_pid_namespace(site: Site, engine: str, namespace: str) -> None:
-    if namespace == "nested" and tuple(map(int, os.uname().release.split(".")[:2])) < (6, 11):
-        pytest.skip("nested PID namespaces need Linux 6.11")
+    if namespace == "nested":
+        require_nested_pid_namespaces()
     name = f"{engine}-{namespace}"
     text = service(name, engine, extra=f'pid_namespace = "{namespace}"')
     site.hosts.apply(text.replace('mode = "exclusive"', 'mode = "replicated"\ncount = 1'))

@@ -11,17 +11,21 @@ from pathlib import Path
 import pytest
 
 from cluster import run
-from engines import IMAGE, engines, private_mounts
+from engines import IMAGE, engines, private_mounts, require_nested_pid_namespaces
 from hosts import Hosts
 from support import arguments_of, binary, is_running, require_tool, send_signal, wait_for
 
 BOTH = pytest.mark.parametrize("engine", ["podman", "docker"])
 ONE_SHORT = pytest.mark.parametrize("engine", ["podman", pytest.param("docker", marks=pytest.mark.long)])
-HAS_NESTING = tuple(map(int, os.uname().release.split("-")[0].split(".")[:2])) >= (6, 11)
-NESTING = pytest.mark.skipif(not HAS_NESTING, reason="nested PID namespaces need Linux 6.11")
+NESTING = pytest.mark.usefixtures("nesting")
 # The host's programs, for s6 and tini.
 HOST_PROGRAMS = "volumes = " + json.dumps([f"{d}:{d}:ro" for d in ("/usr", "/lib", "/lib64") if Path(d).is_dir()])
 ENGINE_PROGRAMS = ("podman", "conmon", "dockerd", "containerd")
+
+
+@pytest.fixture
+def nesting() -> None:
+    require_nested_pid_namespaces()
 
 
 class Site:

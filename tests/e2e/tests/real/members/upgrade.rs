@@ -48,13 +48,12 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
     trials
 }
 
-/// Released binaries cannot be installed like other prerequisites, so their absence is no failure even with
-/// `MUSTER_REQUIRE_ALL=1`. Setting `MUSTER_RELEASED` makes them required.
+/// A case that reports the missing release as a missing prerequisite.
 fn skipped(name: &str) -> Trial {
     Trial::ignorable_test(name, || {
         let reason =
             "no released binaries: ../shared/released does not exist, and MUSTER_RELEASED is not set";
-        eprintln!("SKIPPED: {reason}");
+        muster_test_support::skip(reason)?;
         Ok(Completion::ignored_with(reason))
     })
 }

@@ -29,23 +29,24 @@ use crate::stage::{Played, Stage};
 const QUIET: Duration = Duration::from_millis(500);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
+    let untimed = stage.untimed();
     let cases = vec![
         stage.shared("drivers::exec", |cluster| play(cluster, &exec::Process)),
         stage.shared("drivers::ocf", |cluster| play(cluster, &ocf::Agent)),
         stage.needing(&ocf::PROGRAMS).shared("drivers::ocf_redis", ocf::redis),
         stage.shared("drivers::unit", |cluster| play(cluster, &unit::Unit)),
-        stage.shared("drivers::unit_that_is_missing", unit::is_missing),
+        untimed.shared("drivers::unit_that_is_missing", unit::is_missing),
         stage.needing(&["/usr/bin/python3"]).shared("drivers::unit_that_is_slow", unit::is_slow),
-        stage.needing(&unit::PROGRAMS).shared("drivers::units_of_debian", unit::of_debian),
-        stage.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
+        untimed.needing(&unit::PROGRAMS).shared("drivers::units_of_debian", unit::of_debian),
+        untimed.needing(&[unit::RABBITMQ]).shared("drivers::unit_of_rabbitmq", unit::of_rabbitmq),
         stage.shared("drivers::container_podman", |cluster| container::lives(cluster, Brand::Podman)),
         stage.shared("drivers::container_podman_in_time", |c| container::ends_in_time(c, Brand::Podman)),
         stage.shared("drivers::container_podman_company", |c| container::keeps_company(c, Brand::Podman)),
         stage.shared("drivers::container_podman_hangs", |c| container::engine_hangs(c, Brand::Podman)),
-        stage.shared("drivers::container_podman_options", |c| {
+        untimed.shared("drivers::container_podman_options", |c| {
             container::with(Brand::Podman, c, container::options::apply)
         }),
-        stage.shared("drivers::container_docker_options", |c| {
+        untimed.shared("drivers::container_docker_options", |c| {
             container::with(Brand::Docker, c, container::options::apply)
         }),
         stage.shared("drivers::container_docker", |cluster| container::lives(cluster, Brand::Docker)),
@@ -67,10 +68,10 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::mounts_are_taken_back", |c| {
             container::with(Brand::Podman, c, mounts::are_taken_back)
         }),
-        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_podman", |c| {
+        untimed.needing(&[registry::PROGRAM]).shared("drivers::registry_podman", |c| {
             container::with(Brand::Podman, c, registry::is_asked_beforehand)
         }),
-        stage.needing(&[registry::PROGRAM]).shared("drivers::registry_docker", |c| {
+        untimed.needing(&[registry::PROGRAM]).shared("drivers::registry_docker", |c| {
             container::with(Brand::Docker, c, registry::is_asked_beforehand)
         }),
         stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
@@ -80,7 +81,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),
         stage.shared("drivers::vip_of_somebody_else", vip::is_taken),
     ];
-    cases.into_iter().chain(container::restarts::trials(stage)).collect()
+    cases.into_iter().chain(container::restarts::trials(&untimed)).collect()
 }
 
 /// One start of a task, as seen from outside.

@@ -1,6 +1,6 @@
 //! Real agents, guards and servers on hosts made of network namespaces; see `muster_harness`.
 //!
-//! Cases with hosts of their own run beside each other, those on the shared cluster after them and one by one.
+//! Cases with hosts of their own run beside each other, and those on the two shared clusters one by one; see `stage`.
 //! `MUSTER_REQUIRE_ALL=1` makes it a failure when they can't run here, or when a filter leaves none.
 
 mod addresses;
@@ -39,7 +39,7 @@ use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
 use muster_harness::binaries;
-use stage::{BESIDE, Stage};
+use stage::{BESIDE, Stage, UNTIMED};
 
 /// So many cases at most, of those that run beside each other.
 const AT_ONCE: usize = 3;
@@ -59,29 +59,33 @@ fn main() -> ExitCode {
         drivers::trials,
         planned::trials,
         quorum::trials,
-        logs::trials,
-        calls::trials,
         replicated::trials,
         servers::trials,
         members::trials,
         addresses::trials,
-        mistakes::trials,
-        trust::trials,
         dev::trials,
-        backup::trials,
         drills::trials,
         fence::trials,
         pause::trials,
         recover::trials,
         voters::trials,
         watchdog::trials,
-        secrets::trials,
+    ];
+    let untimed = [
         postgres::trials,
         postgres_features::trials,
         roles::trials,
+        backup::trials,
+        secrets::trials,
+        trust::trials,
+        mistakes::trials,
+        logs::trials,
+        calls::trials,
     ];
-    let mut trials: Vec<Trial> = trials.iter().flat_map(|of| of(&stage)).collect();
-    trials.sort_by_key(|trial| trial.kind() != BESIDE);
+    let untimed = untimed.iter().flat_map(|of| of(&stage.untimed()));
+    let mut trials: Vec<Trial> = untimed.chain(trials.iter().flat_map(|of| of(&stage))).collect();
+    // The cases on the first shared cluster have no kind, and come last.
+    trials.sort_by_key(|trial| (trial.kind() != BESIDE, trial.kind() != UNTIMED));
     let conclusion = libtest_mimic::run(&arguments, trials);
     stage.close();
     binaries::end(&arguments, &conclusion)

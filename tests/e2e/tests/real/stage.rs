@@ -1,7 +1,8 @@
-//! Where cases are played: a cluster that is handed from case to case while it stays whole, or hosts of their own.
+//! Where cases run: on one of two clusters that pass from case to case while they stay healthy, or on hosts of their own.
 //!
-//! Those of their own are played beside each other: they mostly wait. What happens to the shared cluster is judged in
-//! milliseconds, so nothing else goes on meanwhile.
+//! Cases with hosts of their own run beside each other, because they mostly wait. Cases on the first shared cluster are
+//! judged in milliseconds, so nothing else runs meanwhile. The second shared cluster takes the cases that assert no time
+//! limit; see [`Stage::untimed`].
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -14,22 +15,26 @@ use muster_harness::{Cluster, HarnessError};
 const LOG_LINES: usize = 40;
 /// What stands between the logs of a failed case and its reason.
 const REASON: &str = "--- why it failed\n";
-/// Hosts of the shared cluster.
+/// Hosts of a shared cluster.
 const HOSTS: usize = 3;
 
 /// The kind of the cases that are played beside each other.
 pub const BESIDE: &str = "beside";
+/// The kind of the cases that assert no time limit. `.ci/run` selects them with the filter `[untimed]`.
+pub const UNTIMED: &str = "untimed";
 
 /// What a case returns.
 pub type Played = Result<(), HarnessError>;
 
-/// Written by whoever plays on the shared cluster, and read by the others.
+/// Written by the case on the first shared cluster, and read by all others. It is locked before a cluster is.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// The shared cluster, if one is there.
+/// The shared clusters, each of which is started by the first case that needs it.
 #[derive(Clone)]
 pub struct Stage {
-    shared: Arc<Mutex<Option<Cluster>>>,
+    first: Arc<Mutex<Option<Cluster>>>,
+    second: Arc<Mutex<Option<Cluster>>>,
+    is_untimed: bool,
     obstacle: Option<String>,
     /// Of the cases that failed, each with its name.
     reasons: Arc<Mutex<Vec<String>>>,
@@ -37,7 +42,19 @@ pub struct Stage {
 
 impl Stage {
     pub fn new(obstacle: Option<String>) -> Self {
-        Self { shared: Arc::default(), obstacle, reasons: Arc::default() }
+        Self {
+            first: Arc::default(),
+            second: Arc::default(),
+            is_untimed: false,
+            obstacle,
+            reasons: Arc::default(),
+        }
+    }
+
+    /// The same for cases that assert no time limit and use nothing of the machine outside their hosts' namespaces. They
+    /// may run beside other test programs.
+    pub fn untimed(&self) -> Self {
+        Self { is_untimed: true, ..self.clone() }
     }
 
     /// The same for cases that need these programs of the machine.
@@ -47,21 +64,20 @@ impl Stage {
         Self { obstacle: self.obstacle.clone().or(missing), ..self.clone() }
     }
 
-    /// A case on the shared cluster. It must leave it whole; one that fails takes it along.
+    /// A case on a shared cluster. It must leave the cluster healthy; after a failure, the next case gets a new one.
     pub fn shared(&self, name: &str, case: fn(&mut Cluster) -> Played) -> Trial {
-        let (shared, called) = (Arc::clone(&self.shared), name.to_owned());
+        let (first, second, called) = (Arc::clone(&self.first), Arc::clone(&self.second), name.to_owned());
+        if self.is_untimed {
+            let trial = self.trial(name, move || {
+                let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+                play_shared(&called, &second, case)
+            });
+            return trial.with_kind(UNTIMED);
+        }
         self.trial(name, move || {
             let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
-            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            timed(&called, || {
-                let mut cluster = match shared.take() {
-                    Some(cluster) => cluster,
-                    None => Cluster::start(HOSTS)?,
-                };
-                play(&mut cluster, case)?;
-                *shared = Some(cluster);
-                Ok(())
-            })
+            stop(&second);
+            play_shared(&called, &first, case)
         })
     }
 
@@ -84,7 +100,7 @@ impl Stage {
             let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
             timed(&called, case)
         });
-        trial.with_kind(BESIDE)
+        trial.with_kind(if self.is_untimed { UNTIMED } else { BESIDE })
     }
 
     fn trial(&self, name: &str, case: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
@@ -103,13 +119,35 @@ impl Stage {
         })
     }
 
-    /// Ends the shared cluster, and says once more why cases failed: the logs of one hide the reason of the one before.
+    /// Ends the shared clusters, and says once more why cases failed: the logs of one hide the reason of the one before.
     pub fn close(&self) {
-        drop(self.shared.lock().unwrap_or_else(PoisonError::into_inner).take());
+        stop(&self.first);
+        stop(&self.second);
         for reason in self.reasons.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             println!("FAILED {reason}\n");
         }
     }
+}
+
+fn stop(shared: &Mutex<Option<Cluster>>) {
+    drop(shared.lock().unwrap_or_else(PoisonError::into_inner).take());
+}
+
+fn play_shared(
+    name: &str,
+    shared: &Mutex<Option<Cluster>>,
+    case: fn(&mut Cluster) -> Played,
+) -> Result<(), Failed> {
+    let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    timed(name, || {
+        let mut cluster = match shared.take() {
+            Some(cluster) => cluster,
+            None => Cluster::start(HOSTS)?,
+        };
+        play(&mut cluster, case)?;
+        *shared = Some(cluster);
+        Ok(())
+    })
 }
 
 fn timed(name: &str, case: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {

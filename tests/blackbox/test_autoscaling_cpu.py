@@ -14,8 +14,6 @@ from cluster import Cluster, environment, run, service_file
 from support import background, binary, missing, require_tool, wait_for
 from test_autoscaling import BURNER, metrics, scale
 
-pytestmark = pytest.mark.long
-
 CLONE_NEWNS = 0x20000
 IMAGE = "localhost/burner:1"
 # The default limits may exceed the machine's, and locks in shared memory would be shared with other tests.
@@ -92,6 +90,7 @@ def podman_with_busybox(directory: Path):
         yield
 
 
+@pytest.mark.long
 def test_a_container_is_measured(tmp_path):
     (tmp_path / "shared").mkdir()
     burn = "(i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done)"

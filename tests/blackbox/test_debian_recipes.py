@@ -1,17 +1,20 @@
-"""Runs the commands of docs/how-to/debian-packages.md on a Debian host with systemd and the shipped units."""
+"""Tests the recipes of docs/how-to/debian-packages.md.
+
+The short tests use the packages that are installed on this machine. The long tests run all commands of the page on a
+Debian host with systemd and the shipped units.
+"""
 
 import re
 import shlex
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from cluster import run
-from support import REPOSITORY, binary, wait_for
+from cluster import Cluster, run
+from support import REPOSITORY, binary, missing, require_tool, wait_for
 from systemd_host import ROOT, booted, shell
-
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("servers")]
 
 PAGE = (REPOSITORY / "docs/how-to/debian-packages.md").read_text()
 MASK, SERVICES, LOGROTATE, RESTART = re.findall(r"```(?:sh|toml)\n(.*?)```", PAGE, re.DOTALL)
@@ -25,7 +28,32 @@ for path in "/ /usr /usr/lib /etc /tmp /sys/fs/cgroup /var/lib/redis /var/lib/my
     flags & os.ST_NOEXEC and print(path, "noexec")"""
 # systemd 252 exempts ExecPaths from ProtectSystem, and writable paths from NoExecPaths.
 STRICTER = {"redis-server": {"/usr/lib ro", "/tmp noexec", "/var/lib/redis noexec"}}
+IGNORED = {"mariadb.service": "TasksMax", "redis-server.service": "RemoveIPC"}
 UPGRADE = "cd /var/cache/apt/archives; DEBIAN_FRONTEND=noninteractive dpkg -i nginx* haproxy* mariadb-server* redis-*"
+
+
+def ignored_settings(printed: str) -> dict[str, str]:
+    return dict(re.findall(r"(\S+) runs without these settings: (.*)", printed))
+
+
+def test_the_services_are_valid_for_the_installed_units() -> None:
+    for program in (*PROGRAMS, "systemd-analyze"):
+        require_tool(program)
+    assert re.findall(r'name = "(.+\.service)"', SERVICES) == re.findall(r"\S+\.service", MASK)
+    with Cluster(nodes=1) as cluster:
+        done = cluster.run("service", "validate", "-f", "-", input=SERVICES)
+    assert ignored_settings(done.stdout + done.stderr) == IGNORED
+
+
+def test_the_logrotate_recipe_changes_the_installed_files(tmp_path: Path) -> None:
+    added = {"nginx": "musterctl service signal nginx USR1", "mariadb": "mariadb-admin $EXTRAPARAM ping"}
+    for name in added:
+        if not (installed := Path("/etc/logrotate.d", name)).is_file():
+            missing(f"{installed} is not installed")
+        shutil.copy(installed, tmp_path)
+    run("sh", "-ec", LOGROTATE.replace("/etc/logrotate.d", str(tmp_path)))
+    for name, command in added.items():
+        assert command in (tmp_path / name).read_text()
 
 
 def assert_serving() -> None:
@@ -73,6 +101,8 @@ def restrictions(program: str) -> set[str]:
     return set(printed.splitlines())
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_the_servers_answer_and_reload() -> None:
     assert_serving()
     wait_for(lambda: "GET / HTTP" in shell("journalctl -t haproxy"), "HAProxy's request log in the journal")
@@ -87,23 +117,28 @@ def test_the_servers_answer_and_reload() -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_a_server_has_the_restrictions_that_it_had_under_systemd(program: str, servers: dict[str, set[str]]) -> None:
     assert restrictions(program) == servers[program] | STRICTER.get(program, set())
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_redis_is_confined() -> None:
     assert "CapBnd:\t0000000000000000" in shell("cat /proc/$(pgrep -xo redis-server)/status")
     assert {"NoNewPrivs:\t1", "filtered", "/ ro", "/ noexec", "private /tmp"} <= restrictions("redis-server")
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_only_these_settings_are_ignored() -> None:
     printed = shell(f"printf %s {shlex.quote(SERVICES)} | musterctl service validate -f - 2>&1")
-    assert dict(re.findall(r"(\S+) runs without these settings: (.*)", printed)) == {
-        "mariadb.service": "TasksMax",
-        "redis-server.service": "RemoveIPC",
-    }
+    assert ignored_settings(printed) == IGNORED
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_the_mask_keeps_systemd_from_starting_a_copy_and_its_status_names_muster() -> None:
     assert "is masked" in shell("! systemctl start nginx 2>&1")
     notice = "Muster started nginx.service as nginx/"
@@ -111,6 +146,8 @@ def test_the_mask_keeps_systemd_from_starting_a_copy_and_its_status_names_muster
     assert notice in shell("journalctl -u nginx")
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_logs_are_rotated() -> None:
     # Debian runs logrotate in a sandbox, from which musterctl has to work.
     drop_in = "[Service]\nExecStart=\nExecStart=/usr/sbin/logrotate --force /etc/logrotate.conf\n"
@@ -127,6 +164,8 @@ def test_logs_are_rotated() -> None:
     shell("musterctl --yes service stop mariadb; systemctl start logrotate; musterctl service start mariadb")
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_a_package_upgrade_is_reported_and_takes_effect_at_the_restart() -> None:
     def programs() -> list[str]:
         return [shell(f"readlink /proc/$(pgrep -xo {name})/exe").strip() for name in PROGRAMS]
@@ -145,6 +184,8 @@ def test_a_package_upgrade_is_reported_and_takes_effect_at_the_restart() -> None
     wait_for(lambda: not reported(), "check to report nothing")
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_a_package_upgrade_starts_nothing_on_a_host_that_does_not_run_the_servers() -> None:
     shell("for name in nginx haproxy mariadb redis; do musterctl --yes service stop $name; done")
     shell(UPGRADE)
@@ -153,6 +194,8 @@ def test_a_package_upgrade_starts_nothing_on_a_host_that_does_not_run_the_server
     assert_serving()
 
 
+@pytest.mark.long
+@pytest.mark.usefixtures("servers")
 def test_a_drop_in_of_the_guard_lets_an_init_script_find_its_daemon() -> None:
     match = "--pidfile /run/legacy.pid --exec /usr/bin/sleep"
     unit = f"""[Service]

@@ -113,7 +113,6 @@ def drain_a_container(directory: Path, control_group: Path | None) -> None:
             assert "draining" not in last_stop()
 
 
-@pytest.mark.long
 def test_the_connections_of_a_container_are_counted(tmp_path: Path, control_group: Path | None) -> None:
     for tool in ("podman", "runc", "busybox", "setpriv"):
         require_tool(tool)

@@ -2,6 +2,7 @@
 
 import os
 import time
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +46,21 @@ PRIVATE_CRON = """\
 mount --bind "$0" /etc/cron.d && mount --bind /dev/null /etc/crontab && mount --bind "$1" /etc/environment &&
 mount -t tmpfs none /var/spool/cron && mkdir /var/spool/cron/crontabs && mount -t tmpfs none /run && exec "$2" -f
 """
+
+
+def test_an_imported_job_runs_with_the_variables_and_the_input_of_its_line(tmp_path: Path) -> None:
+    if os.geteuid() != 0:
+        missing("the jobs of a system crontab need root")
+    table, out = tmp_path / "cron.d/shop", tmp_path / "out"
+    table.parent.mkdir()
+    table.write_text(f'GREETING = a  b\n0 0 29 2 * root (echo "$GREETING" 100\\%; cat) > {out}%one%two\n')
+    services = run(binary("musterctl"), "service", "import", table).stdout
+    with Cluster(nodes=1) as cluster:
+        cluster.apply(services)
+        [job] = cluster.ctl("job", "list")["jobs"]
+        cluster.ctl("job", "run", job["name"])
+        wait_for(lambda: cluster.ctl("job", "list")["jobs"][0]["last"]["state"] == "succeeded", "the run")
+    assert out.read_text() == "a  b 100%\none\ntwo\n"
 
 
 @pytest.mark.long

@@ -12,14 +12,11 @@ verify:
 # Runs the long forms of the tests and the tests of the tools; needs root and the packages that .ci/run installs.
 test-long:
     .ci/long-forms all
-    just real-long
     cargo test --workspace --all-features --lib --bins
 
 # The long forms of the tests with real processes: upgrades, voter changes, pauses, backups, recovery, drills, fencing and databases.
 real-long:
-    for cases in members::upgrade voters:: pause:: backup:: recover:: drills:: fence:: watchdog:: postgres roles::; do \
-        MUSTER_LONG=1 cargo test --workspace --test real "$cases" || exit; \
-    done
+    .ci/long-forms real-upgrade real-control real-recovery real-fencing real-postgres real-roles
 
 # Lints and tests that drive the built programs with real clients (tests/blackbox/README.md).
 blackbox:
@@ -48,7 +45,7 @@ fix:
 tour:
     cargo run --release -p muster -- dev --tour
 
-# Advisories, licenses, sources and forbidden crates, as CI judges them: with cargo-deny, which is built when it is missing.
+# Advisories, licenses, sources and forbidden crates, as CI judges them: with cargo-deny, which is installed if it is missing.
 deny:
     .ci/deny
 

@@ -182,7 +182,8 @@ fn of_loss(status: &Status, worst: pb::PlanReply) -> Vec<Item> {
         // That no voter may fail is said already, and it is the cause of all the rest.
         return Vec::new();
     }
-    let homeless = worst.items.into_iter().filter(|item| item.action == PlanAction::Unplaced);
+    let homeless =
+        worst.items.into_iter().filter(|item| PlanAction::from(item.action.as_str()) == PlanAction::Unplaced);
     let known = [kind::NO_PRIMARY, kind::COMMITS_BLOCKED, kind::CANNOT_FAIL_OVER, kind::FAILOVER_PAUSED];
     let is_promotable =
         |name: &str| status.services.iter().any(|s| s.name == name && s.replication.is_some());

@@ -129,7 +129,8 @@ pub async fn simulate(run: &mut Run, args: SimulateArgs) -> Result<Exit, Failure
         stale: run.stale,
     };
     let plan = run.client.simulate(request).await?;
-    let is_outage = plan.quorum_lost || plan.items.iter().any(|item| item.action == PlanAction::Unplaced);
+    let is_outage = plan.quorum_lost
+        || plan.items.iter().any(|item| PlanAction::from(item.action.as_str()) == PlanAction::Unplaced);
     run.out.show(&Plan::from(plan))?;
     Ok(if is_outage { Exit::Attention } else { Exit::Done })
 }

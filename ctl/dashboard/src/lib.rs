@@ -5,6 +5,10 @@
 //!
 //! **Architecture invariant:** this crate does no I/O and reads no clock. Its markup has no scripts and no `style` attributes,
 //! and every fragment is sent through [`text::finish`].
+//!
+//! # Where to make a change
+//!
+//! - A page: its markup in `page/`, its address in `route.rs`; styles and scripts are in `assets/`.
 
 #![forbid(unsafe_code)]
 

@@ -2,6 +2,12 @@
 //! every call is authorized and audited by an agent like a call of `musterctl`.
 //!
 //! A front end authenticates each request, and inserts a [`Session`] as a request extension.
+//!
+//! # Where to make a change
+//!
+//! - Dashboard logins: `Host`, `Origin` and headers in `browser.rs`; those of `musterctl ui` in `local/`.
+//! - The data of a dashboard page: `dashboard/`.
+//! - The polling of the status: `feed/`; server-sent events are in `streams/`.
 
 #![forbid(unsafe_code)]
 

@@ -25,7 +25,7 @@ pub const MAX_LISTED: usize = 2 * MAX_VOTERS;
 pub struct SessionIdentity {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its incarnation. A datagram of another incarnation is dropped (R12).
+    /// Its incarnation. A datagram of another incarnation is dropped (R17).
     pub incarnation: Incarnation,
     /// The node whose guard holds the session.
     pub node: NodeId,

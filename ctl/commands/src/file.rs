@@ -87,7 +87,6 @@ fn told(wrong: &ParseError) -> String {
 
 impl FileError {
     /// The status to end with: a file that is wrong, or is not there.
-    #[expect(clippy::unused_self, reason = "every kind of wrong file has the same status")]
     pub fn exit(&self) -> Exit {
         Exit::BadFile
     }

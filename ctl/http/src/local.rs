@@ -35,7 +35,7 @@ use super::dashboard::{self, DashboardOptions};
 use super::error::ApiFailure;
 use super::feed::Feed;
 use super::{Connection, Session, Transport};
-use crate::{clock, time_format};
+use muster_commands::{clock, time_format};
 
 const NEW_LINK_HINT: &str = "press Enter in the terminal of 'musterctl ui' or 'muster dev' to get a new link";
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use muster_commands::failure::Failure;
 use muster_dashboard::LoadError;
 use tokio::time::Instant;
 
@@ -73,7 +74,7 @@ impl<T> Cache<T> {
         &self,
         key: String,
         validity: Validity,
-        compute: impl Future<Output = Result<T, LoadError>>,
+        compute: impl Future<Output = Result<T, Failure>>,
     ) -> Shared<T> {
         let slot = self.slot(key);
         let mut entry = slot.lock().await;
@@ -81,7 +82,9 @@ impl<T> Cache<T> {
             return Arc::clone(&entry.value);
         }
         let begin = Instant::now();
-        let value = Arc::new(compute.await);
+        let value = Arc::new(
+            compute.await.map_err(|failure| LoadError { message: failure.to_string(), hint: failure.hint() }),
+        );
         let (version, computed, cost) = (validity.version, Instant::now(), begin.elapsed());
         *entry = Some(Entry { value: Arc::clone(&value), version, computed, cost });
         value

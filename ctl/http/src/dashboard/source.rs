@@ -9,7 +9,6 @@ use muster_commands::command::job;
 use muster_commands::failure::Failure;
 use muster_core::spec::file::ServiceFile;
 use muster_core::state::features;
-use muster_dashboard::LoadError;
 use muster_dashboard::page::risks::{self, Cases, LARGE_CLUSTER_NODES};
 use muster_dashboard::page::service::Spec;
 use muster_dashboard::page::what_if::{Loss, Simulation};
@@ -62,12 +61,6 @@ pub(super) struct Source<'a> {
     pub caches: &'a Caches,
     pub session: &'a Session,
     pub snapshot: &'a Snapshot,
-}
-
-impl From<Failure> for LoadError {
-    fn from(failure: Failure) -> Self {
-        Self { message: failure.to_string(), hint: failure.hint() }
-    }
 }
 
 impl Source<'_> {
@@ -161,7 +154,7 @@ impl Source<'_> {
         let read = async {
             let names = vec![name.to_owned()];
             let request = pb::ListServicesRequest { names, stale: self.is_stale(), ..Default::default() };
-            Ok(to_spec(name, self.client(READ_LIMIT).list_services(request).await?)?)
+            to_spec(name, self.client(READ_LIMIT).list_services(request).await?)
         };
         self.caches.specs.get(name.to_owned(), self.read_validity(), read).await
     }
@@ -178,8 +171,7 @@ impl Source<'_> {
 
     /// The history of a job.
     pub async fn job(&self, name: &str) -> Shared<JobHistory> {
-        let read =
-            async { Ok(job::history(&mut self.client(READ_LIMIT), name, None, self.is_stale()).await?) };
+        let read = async { job::history(&mut self.client(READ_LIMIT), name, None, self.is_stale()).await };
         self.caches.jobs.get(name.to_owned(), self.read_validity(), read).await
     }
 
@@ -193,7 +185,7 @@ impl Source<'_> {
 
     /// The effect of one loss.
     pub async fn simulation(&self, loss: &Loss) -> Shared<Simulation> {
-        let read = async { Ok(self.simulate(&mut self.client(PLAN_LIMIT), loss).await?) };
+        let read = async { self.simulate(&mut self.client(PLAN_LIMIT), loss).await };
         self.caches.simulations.get(format!("{loss:?}"), self.plan_validity(), read).await
     }
 
@@ -206,7 +198,7 @@ impl Source<'_> {
             for loss in cases.simulated.iter().filter(|_| status.has_quorum()) {
                 match self.simulate(&mut client, loss).await {
                     Ok(simulation) => results.push(simulation),
-                    Err(failure) if results.is_empty() => return Err(failure.into()),
+                    Err(failure) if results.is_empty() => return Err(failure),
                     Err(_) => break,
                 }
             }

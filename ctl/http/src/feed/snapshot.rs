@@ -120,7 +120,7 @@ impl Snapshot {
     }
 
     /// Returns the event that brings a reader from version `sent` to this one. It is serialized once for all readers.
-    pub(in crate::http) fn frame_after(&self, sent: Option<u64>) -> Bytes {
+    pub(crate) fn frame_after(&self, sent: Option<u64>) -> Bytes {
         match self.difference.as_ref().filter(|_| sent.is_some_and(|sent| sent + 1 == self.version)) {
             Some(difference) => {
                 self.change_frame.get_or_init(|| frame("change", &difference.message(&self.wire)))

@@ -1,6 +1,6 @@
 //! The dashboard of `musterctl ui` and `muster dev`: a loopback server that calls the agents with the operator's credentials.
 
-pub(crate) mod agents;
+pub mod agents;
 mod logins;
 mod read_only;
 mod requests;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::agents::Agents;
-pub(crate) use self::logins::CODE_LIFETIME;
+pub use self::logins::CODE_LIFETIME;
 use self::logins::Logins;
 pub use self::requests::LinkRequests;
 use super::browser::login::{self, Login, LoginOptions};

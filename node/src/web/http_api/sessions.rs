@@ -48,18 +48,6 @@ impl Sessions {
         self.connection(self.authorizer.own_caller())
     }
 
-    /// Returns the session of a bearer token or login. The caller cancels its `ended` token after use.
-    ///
-    /// # Errors
-    /// The token is invalid, or the address has sent too many invalid tokens.
-    pub async fn of_token(&self, token: &str, remote: IpAddr) -> Result<Session, ApiError> {
-        let caller =
-            self.authorizer.authenticate(anonymous(Some(remote), ListenerKind::Users), Some(token)).await?;
-        let session = self.session(&caller)?;
-        tokio::spawn(watch(self.authorizer.clone(), caller.principal, session.ended.clone()));
-        Ok(session)
-    }
-
     /// Requires a bearer token for all routes, and gives the handlers a [`Session`] and a [`Caller`]. The listener
     /// inserts the client's [`SocketAddr`] as a request extension.
     pub fn protect(&self, routes: Router, listener_kind: ListenerKind) -> Router {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use muster_core::time::HostInstant;
 use nix::time::{ClockId, clock_gettime};
 
-/// Reads the two clocks that measure a lease (R3).
+/// Reads the two clocks that measure a lease (R3). Each can undercount: `CLOCK_BOOTTIME` can be slewed, and
+/// `CLOCK_MONOTONIC_RAW` stops during a suspend. The guard therefore uses the larger elapsed time.
 #[must_use]
 pub fn now() -> HostInstant {
     HostInstant {

@@ -8,24 +8,25 @@
 //!
 //! An exclusive task must be dead before the host's lease expires, because the cluster may then start it on another host. Killing
 //! therefore starts no later than the kill budget (K) before expiry. The shim holds a kernel timer for that purpose. At each lease
-//! renewal, the guard postpones the timer and writes its value to the *timer page*, which it shares with the init. If the renewals
-//! stop, the first of these mechanisms to act kills the task:
+//! renewal, the guard postpones the timer and writes its expiry time T to the *timer page*, which it shares with the init. The
+//! init's *kill time* is T − 5 ms. If the renewals stop, the first of these layers to act kills the task:
 //!
-//! 1. The guard, if it is running, marks the timer page as expired and sends [`ToInit::KillNow`]. It sends SIGKILL to an init that
-//!    has not exited 5 ms later.
-//! 2. The init wakes on its own [`Alarm`] 5 ms before the shim's timer and reads the page again. If the time has not been
-//!    postponed, it sends SIGKILL to every other process in the PID namespace, and only then reports [`FromInit::Lapsed`].
-//! 3. The shim's timer expires, and the kernel sends SIGKILL to the shim. The init dies with its parent (`PR_SET_PDEATHSIG`), and
-//!    the kernel kills a PID namespace when its PID 1 exits. The same chain runs if the guard crashes.
-//! 4. The health check process, if the task has one, kills the task 5 ms after the shim's timer. This covers the case in which the
-//!    kernel is throttling the real-time guard, shim and init ([`backstop`]).
+//! 1. At the kill time, the init wakes on its own [`Alarm`] and reads the page again. If T has not been postponed, it sends SIGKILL
+//!    to every other process in the PID namespace, and only then reports [`FromInit::Lapsed`].
+//! 2. At T, the kernel sends SIGKILL to the shim. The init dies with its parent (`PR_SET_PDEATHSIG`), and the kernel kills a PID
+//!    namespace when its PID 1 exits. The same chain runs if the guard crashes.
+//! 3. At T + 5 ms, the health check process kills the task, in case the kernel is throttling the real-time guard, shim and init
+//!    ([`backstop`]). Every task that can be bound to the lease has this process, even without health checks.
+//! 4. K before the lease expires, which may precede 3, the guard marks the timer page as expired and sends [`ToInit::KillNow`]. It
+//!    sends SIGKILL to an init that has not exited 5 ms after that message.
 //!
-//! Mechanisms 2 to 4 work even if the guard hangs. The init acts before the kernel timer because the chain of exits in 3 can block
-//! on locks that other processes hold. No mechanism sends the stop signal or allows a grace period. A command with a release signal
-//! has no PID namespace, and receives that signal before SIGKILL ([`Init::let_go`]). Once all exclusive tasks have exited and their
-//! clean-up has succeeded, the guard sends Fenced to the voters.
+//! Layers 1 to 3 work even if the guard hangs, but 2 and 3 rely on a PID namespace. The init acts before the kernel timer because
+//! the chain of exits in 2 can block on locks that other processes hold. No layer sends the stop signal or allows the task's grace
+//! period. However, a command with a release signal (a *holder*) has no PID namespace; it receives that signal, and the init waits
+//! up to a second for it to exit before SIGKILL ([`Init::let_go`]). If the init is killed first, the guard allows a second from
+//! then. Once all exclusive tasks have exited and their clean-up has succeeded, the guard sends `Fenced` to the voters.
 //!
-//! To meet its deadline, the init blocks only in `poll` while the task runs. It leaves disk I/O and routine forks, which take
+//! To kill on time, the init blocks only in `poll` while the task runs. It leaves disk I/O and routine forks, which take
 //! contended locks, to its helpers.
 
 mod alarm;
@@ -94,7 +95,7 @@ struct Init {
     life: OwnedFd,
     signals: SignalFd,
     alarm: Alarm,
-    /// The timer page, which holds the kill deadline. `None` until the guard sends it: older guards and shims without a timer have none.
+    /// The timer page, which sets the kill time. `None` until the guard sends it: older guards and shims without a timer have none.
     timer: Option<TimerView>,
     main: Option<Pid>,
     /// A pipe from the command's process, open until its exec. It delivers the error if the start fails, and EOF otherwise.
@@ -119,7 +120,7 @@ enum End {
     Exited(ExitHow),
     /// The guard ordered an immediate kill, or the init could not read the timer page or the result of the exec.
     Killed,
-    /// The kill deadline passed: the lease was not renewed in time, or the guard gave it up.
+    /// The kill time passed: the lease was not renewed in time, or the guard gave it up.
     Lapsed,
     /// The guard or the shim has exited, or the event loop failed.
     Abandoned,
@@ -262,10 +263,10 @@ impl Init {
     }
 
     /// Handles [`ToInit::Deadline`]: maps the timer page if one is attached, and notifies the health check process. A message
-    /// without a page means that the deadline has moved earlier; it only wakes the event loop, which reads the page in every
+    /// without a page means that the kill time has moved earlier; it only wakes the event loop, which reads the page in every
     /// iteration.
     ///
-    /// Returns `None` if no page is mapped afterwards. The task must not run then, because the init cannot enforce its deadline.
+    /// Returns `None` if no page is mapped afterwards. The task must not run then, because the init cannot enforce the lease.
     fn take_timer(&mut self, message: &Received) -> Option<()> {
         if let Some(file) = message.fds.first() {
             self.timer = TimerView::map(file).ok();
@@ -295,7 +296,7 @@ impl Init {
         }
         let (failure, failing) = pipe()?;
         if self.lease_is_over() {
-            // The forks above may have blocked until after the deadline.
+            // The forks above may have blocked until after the kill time.
             return Err(failed("start before the lease deadline")(Errno::ETIME));
         }
         let command = Command {
@@ -335,8 +336,8 @@ impl Init {
 
     /// Runs one iteration of the event loop. Returns the reason if the task has ended or must be killed.
     ///
-    /// The kill deadline is checked after every wake-up, before any other event. A renewal does not wake the init: the alarm fires
-    /// at the old deadline, the timer page shows a later one, and the next iteration sets the alarm again.
+    /// The kill time is checked after every wake-up, before any other event. A renewal does not wake the init: the alarm fires
+    /// at the old kill time, the timer page shows a later one, and the next iteration sets the alarm again.
     fn turn(&mut self) -> nix::Result<Option<End>> {
         self.alarm.set(self.next_look_ns())?;
         let signals = self.signals.as_fd().as_raw_fd();
@@ -372,7 +373,7 @@ impl Init {
         Ok(self.exited())
     }
 
-    /// Returns the next wake-up time on `CLOCK_BOOTTIME`: the kill deadline, or an earlier timeout.
+    /// Returns the next wake-up time on `CLOCK_BOOTTIME`: the kill time, or an earlier timeout.
     fn next_look_ns(&self) -> Option<u64> {
         let due_ns = [
             self.checks.due_ns(),
@@ -383,7 +384,7 @@ impl Init {
         due_ns.into_iter().flatten().min()
     }
 
-    /// Whether the kill deadline on the timer page has passed. Always false for a task that is not bound to the lease.
+    /// Whether the kill time from the timer page has passed. Always false for a task that is not bound to the lease.
     fn lease_is_over(&self) -> bool {
         let kill_at_ns = self.timer.as_ref().and_then(TimerView::init_kills_at_ns);
         kill_at_ns.is_some_and(|kill_at_ns| kill_at_ns <= clock::now().boottime_ns)

@@ -22,7 +22,7 @@
 //! The guard arms the shim's timer before a task is bound, and re-arms it at each renewal, or at each heartbeat if there was none.
 //! It publishes the timer's expiry time T to the inits in shared memory (`timer_page.rs`). To allow for clock slew, T precedes
 //! `deadline − K` by 22.6 % of the time that remains. A running guard keeps re-arming, so T converges on `deadline − K`; the tasks
-//! of a stalled guard are killed early. If renewals stop, these layers act in turn, and any one of them kills the task:
+//! of a stalled guard are killed early. If renewals stop, these layers act in turn. With a PID namespace, any one kills the task:
 //!
 //! | Time | Actor | Action | File |
 //! |---|---|---|---|
@@ -31,14 +31,35 @@
 //! | T + 5 ms | health check process | kills the namespace, in case real-time processes are throttled | `init/backstop.rs` |
 //! | `deadline − K` | guard | tells the inits to kill, and 5 ms later kills them, their cgroups and the shim | `guard/ending.rs` |
 //!
-//! The last two can occur in either order, and the guard acts earlier if it learns that another layer has. If the guard itself dies,
-//! the shims and inits die with it (`PR_SET_PDEATHSIG`). Without PID namespaces (enforcement `user`), the init and the guard must find
-//! and kill processes individually (`stray.rs`).
+//! The last two can occur in either order, and the guard acts earlier if it learns that another layer has. If the guard itself
+//! dies, the shims and inits die with it (`PR_SET_PDEATHSIG`).
+//!
+//! Without PID namespaces (enforcement `user`), the init or the guard must run, to find and kill processes individually
+//! (`stray.rs`): the kernel's timer does not reach all of them, and the health check process kills nothing. A *holder*, the task
+//! that holds a resource such as a mount, never has a PID namespace. It gets time to release the resource before SIGKILL, and can
+//! outlast the deadline (`init/stopping.rs`, `guard/tasks.rs`).
 //!
 //! Killing is irrevocable: late acks are ignored. Once all bound tasks have exited and their clean-up commands have succeeded
 //! (`guard/clean_up.rs`), the guard sends `Fenced` (`guard/session.rs`), which lets the cluster reassign them without further
 //! waiting. After a crash, the next guard does this (`guard/crash_recovery.rs`). An optional hardware watchdog resets the host if a
 //! task that it covers cannot be killed or cleaned up (`guard/watchdog.rs`, R22).
+//!
+//! # Clocks and VM pauses
+//!
+//! The guard measures the lease on `CLOCK_BOOTTIME`, which counts a suspend but can be slewed, and on `CLOCK_MONOTONIC_RAW`, which
+//! is never slewed but stops during a suspend. It uses the larger elapsed time (R3). The kill timers use only `CLOCK_BOOTTIME`.
+//!
+//! The guest's clocks are assumed to advance across a VM pause. If the lease expires meanwhile, its tasks still run after the
+//! resume until a process that kills them is scheduled, normally within milliseconds. If the clocks stop, the guard cannot see the
+//! pause, and the tasks can run for the rest of the lease while their replacements run elsewhere. The guarantee excludes both cases
+//! (R12).
+//!
+//! # Running without the agent
+//!
+//! If the agent dies, the guard keeps renewing the lease and the tasks keep running; its heartbeats report the absence. After 60 s,
+//! if another host is eligible and the cluster is not paused (R16), the controller may request a *release* of the session in the
+//! acks. If the agent is still absent, the guard stops the bound tasks gracefully, gives up the lease and, after their clean-up,
+//! sends `Fenced` (`guard/ending.rs`). Other tasks keep running.
 
 pub mod account;
 pub mod client;

@@ -11,8 +11,8 @@ use crate::report::report;
 
 /// The environment variable that names systemd's notification socket.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
-/// The watchdog timeout after which systemd kills a silent guard, in microseconds. It exceeds a typical VM pause. A longer lease
-/// raises it; see [`WatchdogPing::outlast`].
+/// The watchdog timeout after which systemd kills a silent guard, in microseconds. It exceeds the time for which a hypervisor
+/// typically pauses a VM. A longer lease raises it; see [`WatchdogPing::outlast`].
 const SILENCE_US: u64 = 60_000_000;
 /// The interval between watchdog pings, in nanoseconds.
 const PING_INTERVAL_NS: u64 = 20_000_000_000;
@@ -66,8 +66,8 @@ impl WatchdogPing {
         self.is_wanted.then_some(self.next_ns)
     }
 
-    /// Keeps systemd's timeout above the remaining lease, so that a stall during a pause stops no task early. The timeout is
-    /// raised at once and lowered with the next regular ping.
+    /// Keeps systemd's timeout above the remaining lease, so that a stalled guard stops no task early during the long lease of
+    /// a cluster pause (LEASES.md R16). The timeout is raised at once and lowered with the next regular ping.
     pub(crate) fn outlast(&mut self, lease: Duration) {
         let lease_us = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
         let steps = lease_us.saturating_add(PING_INTERVAL_NS / 1000).div_ceil(SILENCE_US);

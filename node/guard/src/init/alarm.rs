@@ -1,8 +1,11 @@
-//! An absolute timer that wakes an init at its deadline.
+//! An absolute timer that wakes an init at its kill time.
 //!
 //! A `poll` timeout is not sufficient. It uses `CLOCK_MONOTONIC`, which stops while the host is suspended, and a wait that is
 //! interrupted, for example by the cgroup freezer, restarts with its remaining time. A task could then run for up to one lease
 //! duration after the host resumes. An absolute `CLOCK_BOOTTIME` timer fires immediately on resume.
+//!
+//! After a VM pause, that holds only if the guest's clock has advanced across the pause. In either case, the task can run until
+//! the init is scheduled (LEASES.md R12).
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;

@@ -1,9 +1,12 @@
-//! Kills a task at its deadline from a process of ordinary priority (LEASES.md R4).
+//! Kills a task from a process of ordinary priority if its init has missed the kill time (LEASES.md R4).
 //!
 //! The guard, the shim and the init have real-time priority, and Linux stops all such processes on a CPU once they have used
 //! 95 % of its time. If a virtual machine is paused while one of them runs, the whole pause counts as their CPU time. After the
 //! resume they cannot run for 5 % of the pause, not even to exit on SIGKILL, while the task can. The process that runs the
 //! task's health checks is in the task's scheduling class, so it can run whenever the task can.
+//!
+//! This assumes that the guest's `CLOCK_BOOTTIME` advances across the pause; otherwise the kill is late by the length of the
+//! pause. Even if it advances, the task runs after the resume until this process is scheduled (R12).
 
 use std::os::fd::OwnedFd;
 
@@ -15,10 +18,11 @@ use crate::clock;
 use crate::launch::Isolation;
 use crate::timer_page::{INIT_KILLS_WITHIN_NS, TimerView};
 
-/// The delay after the init's own time. The shim's timer has then expired as well, so this never shortens a lease.
+/// The delay after the init's kill time, which is 5 ms before the shim's timer. The backstop thus acts 5 ms after that timer,
+/// and never shortens a lease.
 const DELAY_NS: u64 = 2 * INIT_KILLS_WITHIN_NS;
 
-/// The health check process's view of the task's kill deadline.
+/// The health check process's view of the task's kill time.
 pub(super) struct Backstop {
     timer: TimerView,
     alarm: Alarm,
@@ -37,13 +41,13 @@ impl Backstop {
         self.timer.init_kills_at_ns().map(|at_ns| at_ns.saturating_add(DELAY_NS))
     }
 
-    /// Sets the alarm to the current deadline, and returns the descriptor that becomes readable then.
+    /// Sets the alarm to the kill time plus `DELAY_NS`, and returns the descriptor that becomes readable then.
     pub(super) fn arm(&mut self) -> nix::Result<i32> {
         self.alarm.set(self.due_ns())?;
         Ok(self.alarm.fd())
     }
 
-    /// Kills every process of the namespace except the init and the caller, if the deadline has passed. Returns whether it has.
+    /// Kills every process of the namespace except the init and the caller, if the backstop is due. Returns whether it is.
     pub(super) fn kill_if_due(&self) -> bool {
         // The clock is read first: a renewal between the two readings must not be missed.
         let now_ns = clock::now().boottime_ns;

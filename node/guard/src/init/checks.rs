@@ -3,13 +3,13 @@
 //! It runs health checks and operators' commands, receives the task's readiness notification, and keeps the task's file systems
 //! mounted. [`Checks`] is the init's handle to the process, and [`Runner`] is the process's event loop.
 //!
-//! The init must be able to kill the task as soon as its deadline passes, so it does not fork these commands itself. A fork takes a
+//! The init must be able to kill the task as soon as its kill time passes, so it does not fork these commands itself. A fork takes a
 //! lock on every mapped file, including libc, and the holder of such a lock may wait a long time for a CPU (`docs/decisions/0022`).
 //!
 //! The process is also the last resort at lease expiry (LEASES.md R4). It maps the same timer page as the init, and sends SIGKILL
-//! to the task's processes 10 ms after the init should have done so. It has ordinary priority, so it still runs when the kernel
-//! throttles the real-time guard, shim and init ([`super::backstop`]). This applies only to a task that has both this process and a
-//! PID namespace.
+//! to the task's processes 5 ms after the shim's timer, which is 10 ms after the init's kill time. It has ordinary priority, so it
+//! still runs when the kernel throttles the real-time guard, shim and init ([`super::backstop`]). Every task that can be bound to
+//! the lease has this process, even without health checks, but the backstop acts only in a PID namespace.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -53,7 +53,7 @@ pub(super) struct Checks {
     is_ready: bool,
     /// When to restart the process, if it exited while the task needs it.
     again_at_ns: Option<u64>,
-    /// The timer page with the task's kill deadline. Each new process receives it.
+    /// The timer page with the task's kill time. Each new process receives it.
     timer_page: Option<OwnedFd>,
 }
 
@@ -73,7 +73,7 @@ impl Checks {
         }
     }
 
-    /// Sends the process a new timer page. With `None`, wakes it because the deadline on the current page has moved earlier.
+    /// Sends the process a new timer page. With `None`, wakes it because the kill time on the current page has moved earlier.
     pub(super) fn note_deadline(&mut self, page: Option<&OwnedFd>) {
         if let Some(page) = page {
             self.timer_page = page.try_clone().ok();
@@ -89,7 +89,7 @@ impl Checks {
     }
 
     /// Whether the task needs the process even without checks: to receive its readiness notification, to keep its mounts busy,
-    /// or as the backstop of its deadline.
+    /// or as the backstop at lease expiry.
     pub(super) fn are_needed_by(&self, launch: &Launch) -> bool {
         (launch.spec.notify && !self.is_ready) || !launch.spec.mounts.is_empty() || self.timer_page.is_some()
     }

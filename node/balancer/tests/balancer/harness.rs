@@ -11,7 +11,7 @@ use muster_balancer::control::Client;
 use muster_balancer::report::{Counters, Report};
 use muster_balancer::server::{Options, Server};
 use muster_balancer::table::{Admission, Backend, Port, Table, Version};
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 
 /// Only a failing test waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -115,6 +115,8 @@ pub fn ready(address: SocketAddr) -> Backend {
 /// A server whose connections the test accepts itself.
 pub fn listen() -> (TcpListener, Backend) {
     let listener = TcpListener::bind((own_ip(), 0)).expect("a free port");
+    // Linux applies this timeout to `accept`.
+    SockRef::from(&listener).set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
     let backend = ready(listener.local_addr().expect("an address"));
     (listener, backend)
 }

@@ -124,15 +124,19 @@ fn the_connections_of_an_exclusive_instance_end_with_its_session_or_its_role() {
 
 #[test]
 fn the_connections_of_a_lost_instance_end_only_when_a_connect_fails() {
-    let (balancer, (listener, backend)) = (Balancer::start(), listen());
-    balancer.route(&[backend]);
+    let (balancer, (listener, reachable), (other_listener, unreachable)) =
+        (Balancer::start(), listen(), listen());
+    balancer.route(&[reachable]);
     let (stream, mut server) = (balancer.connect(), accept(&listener));
+    balancer.route(&[Backend { admission: Admission::Closed, ..reachable }, unreachable]);
+    let (other_stream, _other_server) = (balancer.connect(), accept(&other_listener));
+    drop(other_listener);
+
+    // A server does not see a probe. Both instances are probed in the same turn, so the reset shows that it has happened.
+    balancer.set(Table { sessions: [].into(), ..balancer.table(&[]) });
+    assert!(is_reset(&other_stream));
     server.write_all(b"a").unwrap();
     assert_eq!(name_of(&stream), b'a');
-    balancer.set(Table { sessions: [].into(), ..balancer.table(&[]) });
-    assert!(read_byte(&accept(&listener)).is_err(), "a probe sends nothing");
-    server.write_all(b"b").unwrap();
-    assert_eq!(name_of(&stream), b'b');
     drop(listener);
     assert!(is_reset(&stream));
 }

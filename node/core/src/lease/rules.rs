@@ -10,7 +10,9 @@ use crate::time::{self, HostInstant};
 
 /// The rules of the protocol. Each default is the sound choice.
 pub trait Rules: Copy + Debug + Default + Send + Sync + 'static {
-    /// Parameters: W = ⌈TTL·(1+ρ)/(1−ρ)⌉ + m, in milliseconds.
+    /// The closing age W in milliseconds: how long a voter waits after its last ack before it promises to close a session.
+    /// W = ⌈TTL·(1+ρ)/(1−ρ)⌉ + m, where ρ is the largest rate error of a clock (1 %) and m is a fixed margin (10 ms). The
+    /// host's clock may be slow while the voter's is fast, so ρ appears twice (LEASES.md, Parameters).
     #[must_use]
     fn closing_age_ms(ttl_ms: u32) -> u64 {
         time::closing_age_ms(ttl_ms)

@@ -1,4 +1,7 @@
 //! The lease terms of an open session after a timing change or a pause (LEASES.md R15, R16).
+//!
+//! A pause is a maintenance window that an operator starts with `musterctl cluster pause`. Until it expires, voters grant leases that
+//! last to its end, so tasks keep running while agents or the network are down, and nothing fails over.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,14 +5,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::some;
+use crate::state::{HasState, RaftState};
 
 /// `raft status`: the view of one agent.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Raft {
     /// The responding agent.
     pub node: String,
-    /// leader, follower, candidate, learner or worker.
-    pub state: String,
+    /// Its state in Raft.
+    pub state: RaftState,
     /// The leader, as known to this agent.
     pub leader: Option<String>,
     /// Raft term.
@@ -58,8 +59,8 @@ impl From<pb::RaftView> for Raft {
             matched_index: m.matched_index,
         };
         Self {
+            state: wire.state(),
             node: wire.node,
-            state: wire.state,
             leader: some(&wire.leader),
             term: wire.term,
             last_log_index: wire.last_log_index,

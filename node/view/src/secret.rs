@@ -4,6 +4,7 @@ use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::state::ApplyResult;
 use crate::{some, time};
 
 /// `secret create`, `secret set`.
@@ -11,8 +12,8 @@ use crate::{some, time};
 pub struct SecretPut {
     /// Secret name.
     pub name: String,
-    /// created or changed.
-    pub result: &'static str,
+    /// Whether the secret was created or changed.
+    pub result: ApplyResult,
     /// The revision that the operation created.
     pub revision: u64,
     /// The services that are restarted to use the new value.
@@ -20,8 +21,8 @@ pub struct SecretPut {
 }
 
 impl SecretPut {
-    /// `result`: created or changed.
-    pub fn new(name: &str, result: &'static str, revision: u64, restarted: Vec<String>) -> Self {
+    /// The result of storing the secret `name`.
+    pub fn new(name: &str, result: ApplyResult, revision: u64, restarted: Vec<String>) -> Self {
         Self { name: name.to_owned(), result, revision, restarted }
     }
 }

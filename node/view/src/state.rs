@@ -111,6 +111,16 @@ status_enums! {
         Left = "left",
     }
 
+    /// The state of an agent in Raft. A worker is not a Raft member.
+    enum RaftState in RaftView {
+        Leader = "leader",
+        Follower = "follower",
+        Candidate = "candidate",
+        Learner = "learner",
+        Worker = "worker",
+        Stopped = "stopped",
+    }
+
     /// The current role of a node in the control plane.
     enum NodeRole {
         Voter = "voter",

@@ -8,6 +8,7 @@ use muster_proto::v1 as pb;
 use muster_proto::v1::act_on_service_request::Act;
 use muster_view::outcome::Outcome;
 use muster_view::secret::{SecretList, SecretPut};
+use muster_view::state::ApplyResult;
 use zeroize::Zeroizing;
 
 use super::{Run, each_once, listed};
@@ -31,7 +32,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
     match verb {
         SecretVerb::Create { name, from_file } => {
             let put = put(run, &name, from_file.as_deref(), true).await?;
-            run.out.show(&SecretPut::new(&name, "created", put.revision, Vec::new()))?;
+            run.out.show(&SecretPut::new(&name, ApplyResult::Created, put.revision, Vec::new()))?;
         }
         SecretVerb::Set { name, from_file, create, restart, detach } => {
             let is_new = create && !exists(run, &name).await?;
@@ -45,7 +46,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
                 ));
             }
             let restarted = if restart { put.used_by } else { Vec::new() };
-            let result = if is_new { "created" } else { "changed" };
+            let result = if is_new { ApplyResult::Created } else { ApplyResult::Changed };
             run.out.show(&SecretPut::new(&name, result, put.revision, restarted.clone()))?;
             restart_services(run, &restarted, detach).await?;
         }

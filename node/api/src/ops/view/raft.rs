@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use muster_core::id::NodeId;
 use muster_core::state::{State, features};
 use muster_proto::v1;
+use muster_view::state::RaftState;
 
 use muster_cluster::raft::{RaftStatus, Role};
 
@@ -29,7 +30,7 @@ pub(crate) fn raft_view(state: &State, status: &RaftStatus, me: NodeId) -> v1::R
         applied_index: state.revision.0,
         snapshot_index: index(status.snapshot),
         members: members.collect(),
-        state: if outside { "worker" } else { role_name(status.role) }.to_owned(),
+        state: if outside { RaftState::Worker } else { state_of(status.role) }.to_string(),
         membership_id: state.membership.id.0,
         joint: status.voters.len() > 1,
         feature_level: features::HIGHEST,
@@ -45,12 +46,12 @@ fn matched(status: &RaftStatus, id: u64) -> Option<u64> {
     if id == status.id { status.last_log_index } else { status.matched.get(&id).copied().flatten() }
 }
 
-fn role_name(role: Role) -> &'static str {
+fn state_of(role: Role) -> RaftState {
     match role {
-        Role::Learner => "learner",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Leader => "leader",
-        Role::Stopped => "stopped",
+        Role::Learner => RaftState::Learner,
+        Role::Follower => RaftState::Follower,
+        Role::Candidate => RaftState::Candidate,
+        Role::Leader => RaftState::Leader,
+        Role::Stopped => RaftState::Stopped,
     }
 }

@@ -33,7 +33,7 @@ async fn a_task_waits_for_its_file_system_and_the_cluster_knows() {
 #[tokio::test(start_paused = true)]
 async fn a_check_that_times_out_is_retried_slowly_and_costs_no_failover_target_at_first() {
     let (world, agent) = World::with_session().await;
-    let path = HostPath::Unit("db.service".to_owned());
+    let path = HostPath::Mounted("/srv".to_owned());
     let mut spec = service("db", Mode::Exclusive, &["server"]);
     spec.tasks[0].needs = [path.clone()].into();
     world.cluster.declare(spec);
@@ -45,7 +45,7 @@ async fn a_check_that_times_out_is_retried_slowly_and_costs_no_failover_target_a
     let before = world.guard.looks();
     pass(35).await;
     assert_eq!(session().missing, [].into());
-    assert_eq!(agent.unresponsive_paths(), ["db.service".to_owned()].into());
+    assert_eq!(agent.unresponsive_paths(), ["/srv".to_owned()].into());
     assert!(world.guard.looks() - before <= 8, "at most one check every five seconds");
     pass(20).await;
     assert_eq!(session().missing, [path.timed_out()].into());

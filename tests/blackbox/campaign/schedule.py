@@ -92,6 +92,9 @@ Entry = tuple[list[Operation], Sequence[str]]
 
 
 def _can_follow(first: Operation, second: Operation, engine: str) -> bool:
+    # A process on a frozen disk cannot exit, so the shutdown would wait for its limit of 20 minutes.
+    if first.run in (faults.frozen_primary_disk, faults.frozen_standby_disk) and second.run is faults.shutdown:
+        return False
     is_allowed = first.use in (Use.ANY, Use.FIRST) and second.use in (Use.ANY, Use.SECOND)
     return is_allowed and engine in (second.engines or ENGINES)
 

@@ -86,8 +86,11 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     says(&cluster.host(&new)?.muster("join", &["--token", token.trim(), &first])?, 0, &["joined"])?;
     // Every agent comes back with what it has kept.
     for name in ["n1", "n2", "n3"] {
-        cluster.host(name)?.stop_agent()?;
-        cluster.host(name)?.start()?;
+        let host = cluster.host(name)?;
+        host.stop_agent()?;
+        host.start()?;
+        // With two agents down at once, the leases would expire.
+        wait::until(START_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
     }
     let status = || cluster.musterctl(&["wait", "cluster", "--for", "quorum", "--timeout", "20s"]);
     says(&status()?, 0, &[])?;

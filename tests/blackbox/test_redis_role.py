@@ -10,8 +10,8 @@ FULL = 69
 
 
 def test_every_query_of_a_full_server_reports_the_connection_limit(tmp_path_factory):
-    # The output of the client depends on how soon the server closes the connection. One query that is taken for a failure
-    # starts the time limit for an unresponsive server, which ends in a failover.
+    # The output of the client depends on how soon the server closes the connection. One query that counts as a
+    # failure starts the time limit for an unresponsive server, which ends in a failover.
     data = tmp_path_factory.mktemp("r")
     server = [require_tool("redis-server"), "--port", "0", "--unixsocket", "muster.sock", "--maxclients", "1"]
     variables = {**os.environ, "MUSTER_DATA": str(data), "REDIS_PASSWORD": "secret"}

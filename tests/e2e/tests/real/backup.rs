@@ -258,7 +258,7 @@ fn has_problem(cluster: &Cluster) -> Result<bool, HarnessError> {
 }
 
 fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {
-    let page = cluster.hosts()[1].get("/metrics").map_err(HarnessError::broken)?;
+    let page = wait::until(START_TIMEOUT, "the metrics", || cluster.hosts()[1].get("/metrics"))?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.ok_or_else(|| HarnessError::broken(format!("there is no metric {name}")))
 }

@@ -45,7 +45,7 @@ fn promoted_by_hand(scene: &mut Scene) -> Played {
         (!instance.in_sync && instance.json["position"].is_null() && instance.json["problem"].is_string())
             .then_some(())
     })?;
-    says(&scene.cluster.musterctl(&["check"])?, 1, &["could not fail over"])?;
+    says(&scene.cluster.musterctl(&["check"])?, 2, &["could not fail over"])?;
     scene.verify()?;
     scene.crash(&old)?;
     scene
@@ -203,7 +203,7 @@ pub fn hung_disk(cluster: &mut Cluster) -> Played {
     let start = Moment::now();
     frozen.set("--freeze")?;
     until_problem(&scene, &node, "completes no writes")?;
-    says(&scene.cluster.musterctl(&["check"])?, 1, &["completes no writes"])?;
+    says(&scene.cluster.musterctl(&["check"])?, 2, &["completes no writes"])?;
     scene.replaced(&node, "hung disk", start)?;
     drop(frozen);
     scene.settle().map(drop)

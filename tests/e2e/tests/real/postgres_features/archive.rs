@@ -42,7 +42,7 @@ pub fn restore(cluster: &mut Cluster) -> Played {
     let second = db.successor(cluster, &first)?;
     cluster.host(&first)?.start()?;
     until_archived(&archive, &unarchived)?;
-    let is_kept = "SELECT bool_and(pg_stat_file('pg_wal/' || left(name, 24), true) IS NOT NULL) \
+    let is_kept = "SELECT bool_and((pg_stat_file('pg_wal/' || left(name, 24), true)).size IS NOT NULL) \
                    FROM pg_ls_dir('pg_wal') name WHERE name LIKE '%.partial'";
     db.until_sql(cluster, &second, is_kept, "t")?;
 

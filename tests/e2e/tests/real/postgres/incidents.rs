@@ -45,6 +45,8 @@ fn promoted_by_hand(scene: &mut Scene) -> Played {
         (!instance.in_sync && instance.json["position"].is_null() && instance.json["problem"].is_string())
             .then_some(())
     })?;
+    // The standby was writable until Muster noticed the promotion, and must not be any longer.
+    scene.writer.excuse(&standby);
     says(&scene.cluster.musterctl(&["check"])?, 2, &["could not fail over"])?;
     scene.verify()?;
     scene.crash(&old)?;

@@ -116,6 +116,14 @@ impl Writer {
         Ok(acks)
     }
 
+    /// Exempts the time until now from [`Self::never_two`] for a node that the test itself has made writable.
+    pub fn excuse(&self, node: &str) {
+        let now = Moment::now();
+        for interval in lock(&self.shared.writable).iter_mut().filter(|interval| interval.node == node) {
+            interval.from = now;
+        }
+    }
+
     /// Fails if two nodes were ever writable at the same time.
     pub fn never_two(&self) -> Played {
         let all = lock(&self.shared.writable).clone();

@@ -21,11 +21,11 @@ verify:
     cargo clippy --workspace --all-targets --all-features -- -D warnings
     cargo test --workspace
 
-# Runs the long forms of the tests and the tests of the tools; needs root, qemu-system-x86, micromamba and the packages that .ci/run installs.
+# Runs the long forms of the tests and the tests of the tools, as a release requires; needs root and '.ci/install vm'.
 test-long:
     .ci/long-forms all
     just real-postgres
-    MUSTER_LONG=1 tests/blackbox/run test -m 'not long'
+    . .ci/env && MUSTER_REQUIRE_ALL=1 MUSTER_LONG=1 tests/blackbox/run test -m 'not long'
     MUSTER_LONG=1 cargo test --workspace --test balancer --test import --test firing --test schedule
     cargo test --workspace --all-features --lib --bins
 

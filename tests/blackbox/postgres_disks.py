@@ -43,6 +43,8 @@ class DiskHost(Host):
             self.heal()
         mounts = self.cluster.mounts
         steps = [f"mount --bind {self.disks / name} {mounts / name}" for name in DISKS if name not in self.unmounted]
+        if programs := self.cluster.programs:
+            steps.append(f"mount --bind -o ro {programs.parent} {BIN.parent}")
         steps += [
             f"mount -t tmpfs -o size=4M,uid=postgres none {mounts / 'small'}",
             "mount --make-rshared /",
@@ -83,12 +85,16 @@ class DiskHost(Host):
 
 
 class DiskHosts(Hosts):
-    """Three `DiskHost`s, and the means to observe their service `db`."""
+    """Three `DiskHost`s, and the means to observe their service `db`.
+
+    `programs` is the directory `bin` of another installation of PostgreSQL 15, which replaces Debian's on the hosts.
+    """
 
     nodes: Sequence[DiskHost]
 
-    def __init__(self) -> None:
+    def __init__(self, programs: Path | None = None) -> None:
         super().__init__(0)
+        self.programs = programs
         self.memory = Path(tempfile.mkdtemp(prefix="muster-test-", dir="/dev/shm"))
         self._cleanup.callback(shutil.rmtree, self.memory)
         self.mounts = self.dir / "mnt"

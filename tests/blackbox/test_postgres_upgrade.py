@@ -1,4 +1,7 @@
-"""Major upgrades of an adopted Debian cluster from PostgreSQL 15 to 18. The tests share a cluster and run in order."""
+"""Major upgrades of an adopted Debian cluster from PostgreSQL 15 to 18. The tests share a cluster and run in order.
+
+Both versions are pinned, because pg_upgrade can fail if Debian's minor release is later than that of version 18.
+"""
 
 import os
 from pathlib import Path
@@ -8,6 +11,7 @@ import pytest
 from postgres_disks import BIN, WORK, DiskHosts, make_directory
 from support import missing, require_tool, wait_for
 
+BIN_15 = os.environ.get("MUSTER_TEST_PG15", "")
 BIN_18 = os.environ.get("MUSTER_TEST_PG18", "")
 VERSION = "SELECT current_setting('server_version_num')::int / 10000"
 ROWS = "SELECT count(*) FROM ledger"
@@ -54,9 +58,10 @@ def link_programs(site):
 def site():
     """Adopts a cluster of `pg_createcluster`, which has no checksums, and its configuration in /etc/postgresql."""
     require_tool("pg_createcluster")
-    if not BIN_18:
-        missing("MUSTER_TEST_PG18 does not name the programs of PostgreSQL 18")
-    with DiskHosts() as site:
+    for major, programs in ((15, BIN_15), (18, BIN_18)):
+        if not programs or not Path(programs, "postgres").exists():
+            missing(f"MUSTER_TEST_PG{major} does not name the programs of PostgreSQL {major}")
+    with DiskHosts(Path(BIN_15)) as site:
         host, data = site.nodes[0], site.mounts / "data/15/main"
         make_directory(site.memory / "shared")
         make_directory(host.disks / "data/15")

@@ -63,7 +63,9 @@ def run_seed(options: argparse.Namespace, seed: int, deadline: float, story: Sto
             site = stack.enter_context(Site(options.deploy))
             takes_backup = any(plan.takes_backup for plan in plans(seed, options.only))
             logical_bin = os.environ.get("MUSTER_TEST_PG18") if seed % 2 == 0 and not takes_backup else None
-            world = stack.enter_context(contextlib.closing(World(site, story, logical_bin)))
+            upgrades = any(plan.upgrades for plan in plans(seed, options.only))
+            old_bin = os.environ.get("MUSTER_TEST_PG15") if upgrades else None
+            world = stack.enter_context(contextlib.closing(World(site, story, logical_bin, old_bin)))
             healing = stack.enter_context(contextlib.ExitStack())
             world.start()
             world.repeat(CheckMonitor(world).step, 2)

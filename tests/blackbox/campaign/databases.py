@@ -96,9 +96,10 @@ class Postgres(Database):
 
     name, port, published_port = "postgres", 5432, 15432
 
-    def __init__(self, site: Site, logical_bin: str | None) -> None:
+    def __init__(self, site: Site, logical_bin: str | None, old_bin: str | None) -> None:
         super().__init__(site)
         self.wal_level = "logical" if logical_bin else "replica"
+        self.old_bin = old_bin
         # A major upgrade changes these.
         self.bin, self.data_suffix = logical_bin, ""
         self.archive, self.repository = site.dir / "archive", site.dir / "repository"
@@ -116,7 +117,7 @@ class Postgres(Database):
 
     def _driver(self) -> str:
         archive, level = self.archive, self.wal_level
-        programs = f'bin = "{self.bin}"' if self.bin else "version = 15"
+        programs = f'bin = "{directory}"' if (directory := self.bin or self.old_bin) else "version = 15"
         return (
             f'[service.task.postgres]\n{programs}\ndata = "{self.data()}"\npassword = {{ secret = "replication" }}\n'
             f'hba = ["host all app,postgres 10.0.0.0/24 trust"]\nkeep_old_data = 1\n'

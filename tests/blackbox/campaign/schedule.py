@@ -112,6 +112,11 @@ class Plan:
         """Whether the round needs PostgreSQL 15, because Debian's pgBackRest refuses version 18."""
         return self.operations[0].run is disks.copy_from_backup
 
+    @property
+    def upgrades(self) -> bool:
+        """Whether the round is a major upgrade of PostgreSQL."""
+        return self.operations[0].run is upgrade.major_upgrade
+
     def __str__(self) -> str:
         first, *others = (operation.name for operation in self.operations)
         return "+".join([f"{first}:{self.engine}", *others])
@@ -169,6 +174,6 @@ def plans(seed: int, patterns: Sequence[str]) -> list[Plan]:
             seconds = [second for second in OPERATIONS if _can_follow(operations[0], second, engine)]
             operations = [*operations, *choices.sample(seconds, min(1, len(seconds)))]
         rounds.append(Plan(operations, engine, choices.getrandbits(32), choices.random() < HOST_LOSS_SHARE))
-    if any(plan.operations[0].run is upgrade.major_upgrade for plan in rounds):
+    if any(plan.upgrades for plan in rounds):
         rounds.sort(key=lambda plan: not plan.takes_backup)
     return rounds

@@ -29,12 +29,15 @@ OUTPUT_LIMIT = 600
 class World:
     """The state that the operations, the runbooks and the assertions share."""
 
-    def __init__(self, site: Site, story: Story, logical_bin: str | None) -> None:
-        """With `logical_bin`, PostgreSQL runs these programs and has a consumer of a failover slot."""
+    def __init__(self, site: Site, story: Story, logical_bin: str | None, old_bin: str | None) -> None:
+        """With `logical_bin`, PostgreSQL runs these programs and has a consumer of a failover slot.
+
+        Otherwise it runs version 15: the programs in `old_bin`, or else Debian's.
+        """
         self.site = site
         self.story = story
         self.fences = FenceDevices(site, story)
-        databases = (Postgres(site, logical_bin), MariaDb(site), Redis(site))
+        databases = (Postgres(site, logical_bin, old_bin), MariaDb(site), Redis(site))
         self.databases: dict[str, Database] = {each.name: each for each in databases}
         self.writers = {name: Writer(database, story) for name, database in self.databases.items()}
         self.consumer = Consumer(databases[0], self.writers["postgres"], story) if logical_bin else None

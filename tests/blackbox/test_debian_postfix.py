@@ -1,17 +1,20 @@
 """Tests the Postfix recipe of docs/how-to/debian-packages.md.
 
-h1 and h2 run the gateway, and share a loop device for its queue. h3 sends all mail, and is also its destination.
+The short tests use the Postfix of this machine. In the long tests, the Debian hosts h1 and h2 run the gateway, and
+share a loop device for its queue. h3 sends all mail, and is also its destination.
 """
 
 import os
 import re
 import shlex
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from cluster import Cluster, run
+from package_hosts import PackageHosts
 from support import REPOSITORY, wait_for
 from systemd_host import DIRECTORY, booted, hosts, install_muster, install_packages, shell
 
@@ -33,6 +36,23 @@ RECEIVER = "python3 -u -m smtpd --nosetuid --class DebuggingServer 10.0.0.25:25"
 def test_the_service_is_valid(service: str) -> None:
     with Cluster(nodes=1) as cluster:
         cluster.run("service", "validate", "-f", "-", input=service)
+
+
+def test_the_gateway_queues_a_message_and_relays_it_from_the_virtual_ip() -> None:
+    with PackageHosts(1, ["postmulti"]) as cluster:
+        [host], client, received = cluster.nodes, cluster.client, cluster.dir / "received.log"
+        defaults = (
+            "for name in main.cf.debian master.cf.dist; do cp /usr/share/postfix/$name /etc/postfix/${name%.*}; done"
+        )
+        host.shell(f"{defaults}\n{PREPARE}")
+        host.shell(f"printf %s {shlex.quote(LOCAL_SERVICE)} | musterctl service apply -f -")
+        client.run(sys.executable, "-c", SEND, "first", "user@example.com")
+        wait_for(lambda: re.search(r"^\w+ .* first@example\.com$", host.shell(LIST), re.MULTILINE), "the deferred mail")
+        client.ip("address add 10.0.0.25/24 dev eth0")
+        with client.background(RECEIVER.split(), received):
+            wait_for(lambda: client.run("ss", "-Hltn", "src", "10.0.0.25:25").stdout, "the receiver")
+            wait_for(lambda: "Mail queue is empty" in host.shell(f"{FLUSH}\n{LIST}"), "an empty queue", interval=0.5)
+        assert re.findall(r"(?:Subject|X-Peer): ([\w.]+)", received.read_text()) == ["first", "10.0.0.50"]
 
 
 def attach(device: str, host: str) -> None:

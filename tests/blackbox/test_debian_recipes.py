@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from cluster import Cluster, run
+from package_hosts import PackageHosts
 from support import REPOSITORY, missing, require_tool, wait_for
 from systemd_host import booted, install_muster, install_packages, shell
 
@@ -71,6 +72,19 @@ def test_the_logrotate_recipe_changes_the_installed_files(tmp_path: Path) -> Non
     run("sh", "-ec", script.replace("/etc/logrotate.d", str(tmp_path)))
     for name, command in added.items():
         assert command in (tmp_path / name).read_text()
+
+
+def test_the_installed_servers_start_from_their_units_and_answer() -> None:
+    units = ("nginx.service", "haproxy.service", "mariadb.service", "redis-server.service")
+    services = "\n\n".join(each for each in SERVICES.split("\n\n") if any(f'"{unit}"' in each for unit in units))
+    with PackageHosts(1, [*LOCAL_PROGRAMS, "curl"]) as cluster:
+        [host] = cluster.nodes
+        host.shell(f"printf %s {shlex.quote(FRONTEND)} >> /etc/haproxy/haproxy.cfg\n{MASK}")
+        host.shell(f"printf %s {shlex.quote(services)} | musterctl service apply -f -")
+        assert "Welcome to nginx" in host.shell("curl -sS http://127.0.0.1/index.nginx-debian.html")
+        assert host.shell("curl -sS http://127.0.0.1:8404/") == "balanced"
+        assert host.shell("mariadb -Ne 'select 6 * 7'") == "42\n"
+        assert host.shell("redis-cli save") == "OK\n"
 
 
 def assert_serving() -> None:

@@ -1,5 +1,6 @@
 """Tests docs/tutorials/rented-servers.md.
 
+The short test types the commands from the settings to the first row, with this machine's packages and without systemd.
 The long test types the page's commands on Debian hosts with systemd, the package and the page's firewall. The only
 difference is the CA: Pebble and a DNS server run on a fourth host, which is also the client. No host has a default
 route.
@@ -13,8 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from acme_ca import Ca
 from cluster import Cluster, run
-from support import BIN_DIR, REPOSITORY, background, require_tool, wait_for
+from package_hosts import PackageHosts
+from routes import fetch
+from support import BIN_DIR, REPOSITORY, background, missing, require_tool, wait_for
 from systemd_host import DIRECTORY, TAG, booted, hosts, shell
 
 PAGE = (REPOSITORY / "docs/tutorials/rented-servers.md").read_text()
@@ -48,6 +52,24 @@ def test_the_page_has_twenty_commands_and_valid_service_files():
     files = [command.split("\n", 1)[1].removesuffix("EOF\n") for command in (DATABASE, SITE)]
     with Cluster(nodes=1) as cluster:
         cluster.run("service", "validate", "-f", "-", input="\n".join(files))
+
+
+def test_the_site_gets_a_certificate_and_stores_a_row():
+    programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/psql", "/usr/bin/python3"]
+    with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca:
+        if run("/usr/bin/python3", "-c", "import psycopg2", check=False).returncode != 0:
+            missing("python3-psycopg2 is not installed")
+
+        def request(host, method="GET"):
+            return fetch(cluster, host.ip, "www.example.com", tls=ca.tls, method=method).body.decode()
+
+        first = cluster.nodes[0]
+        first.shell(SETTINGS + DATABASE + SITE + APPLY)
+        wait_for(lambda: all(request(host).startswith("likes: 0") for host in cluster.nodes), "all servers to serve")
+        assert request(first, "POST").startswith("likes: 1, served by n")
+        assert all(request(host).startswith("likes: 1") for host in cluster.nodes)
+        shown = set(SHOW[1].splitlines()) - {"..."}
+        wait_for(lambda: shown <= set(first.shell(SHOW[0]).splitlines()), "the database to be ready for a failover")
 
 
 def outside(host, *command):

@@ -11,7 +11,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
     ExportTraceServiceRequest,
     ExportTraceServiceResponse,
 )
-from opentelemetry.proto.trace.v1.trace_pb2 import Status
+from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
 from cluster import Cluster, service_file
 from receiver import Receiver, Reply
@@ -125,6 +125,7 @@ def assert_matches(trace: dict, record: dict) -> None:
     assert (len(root.trace_id), len(root.span_id), root.parent_span_id) == (16, 8, b"")
     assert len({span.span_id for span in trace.values()}) == len(trace)
     assert {span.parent_span_id for name, span in trace.items() if name != "failover"} == {root.span_id}
+    assert {span.kind for span in trace.values()} == {Span.SPAN_KIND_INTERNAL}
     details = ("revision", "cause", "state", "from", "to", "rto_ms", "rto_missed")
     assert attributes(root) == {
         "muster.service": record["service"],
@@ -132,6 +133,7 @@ def assert_matches(trace: dict, record: dict) -> None:
         **{f"muster.failover.{key}": record[key] for key in details if record[key] is not None},
     }
     assert root.status.code == (Status.STATUS_CODE_ERROR if record["rto_missed"] else Status.STATUS_CODE_UNSET)
+    assert ("rto" in root.status.message) == record["rto_missed"]
 
 
 def test_a_drill_is_exported_over_https_with_the_configured_headers(traced):
@@ -140,7 +142,9 @@ def test_a_drill_is_exported_over_https_with_the_configured_headers(traced):
     request = traced.collector.requests[-1]
     assert request.path == "/v1/traces"
     assert (request.headers["Content-Type"], request.headers["Authorization"]) == ("application/x-protobuf", CREDENTIAL)
-    assert attributes(ExportTraceServiceRequest.FromString(request.body).resource_spans[0].resource) == {
+    [resource] = ExportTraceServiceRequest.FromString(request.body).resource_spans
+    assert [each.scope.name for each in resource.scope_spans] == ["muster"]
+    assert attributes(resource.resource) == {
         "service.name": "muster",
         "muster.cluster.name": "test",
         "muster.cluster.id": traced.cluster.ctl("status")["cluster"]["id"],

@@ -4,6 +4,7 @@
 
 mod backlog;
 mod endpoint;
+mod otlp;
 mod spans;
 
 use std::time::Duration;

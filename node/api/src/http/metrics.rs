@@ -22,8 +22,8 @@ mod volumes;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use metrics_exporter_prometheus::PrometheusBuilder;
 
+use self::family::Page;
 use crate::handles::Handles;
 
 /// The text format that is written.
@@ -35,26 +35,24 @@ pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse 
     let route_list = crate::local_routes(&handles).await;
     let lease = handles.agent.status().await.lease;
     let state = handles.published.state.borrow().clone();
-    let recorder = PrometheusBuilder::new().build_recorder();
-    metrics::with_local_recorder(&recorder, || {
-        agent::record(&handles, &state);
-        leases::record(&handles, &state, lease.as_ref());
-        cluster::record(&status);
-        control::record(&state);
-        backup::record(&state);
-        fence::record(&state);
-        hooks::record(&state);
-        jobs::record(&status, &state);
-        autoscaling::record(&handles, &state);
-        balancer::record(&handles, &state);
-        dns::record(&handles, &state);
-        endpoints::record(&handles, &state);
-        replication::record(&status);
-        routes::record(&route_list);
-        routes::record_local(&handles.ingress.borrow());
-        volumes::record(&status);
-    });
-    ([(CONTENT_TYPE, TEXT_FORMAT)], recorder.handle().render() + &recoveries::render(&state) + &usage)
+    let page = Page::default();
+    agent::record(&page, &handles, &state);
+    leases::record(&page, &handles, &state, lease.as_ref());
+    cluster::record(&page, &status);
+    control::record(&page, &state);
+    backup::record(&page, &state);
+    fence::record(&page, &state);
+    hooks::record(&page, &state);
+    jobs::record(&page, &status, &state);
+    autoscaling::record(&page, &handles, &state);
+    balancer::record(&page, &handles, &state);
+    dns::record(&page, &handles, &state);
+    endpoints::record(&page, &handles, &state);
+    replication::record(&page, &status);
+    routes::record(&page, &route_list);
+    routes::record_local(&page, &handles.ingress.borrow());
+    volumes::record(&page, &status);
+    ([(CONTENT_TYPE, TEXT_FORMAT)], page.render() + &recoveries::render(&state) + &usage)
 }
 
 fn flag(is: bool) -> f64 {

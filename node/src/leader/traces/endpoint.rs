@@ -11,10 +11,9 @@ use muster_config::Traces;
 use muster_outbound::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use muster_outbound::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use muster_outbound::{Client, origin, parse_url};
-use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
-};
 use prost::Message;
+
+use super::otlp::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 
 /// The time limit of one request, which is the default of OpenTelemetry's exporters.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,13 +6,11 @@ use muster_core::id::{ClusterId, Incarnation};
 use muster_core::state::failover::FailoverRecord;
 use muster_core::time::Timestamp;
 use muster_view::state::RecoveryState;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::common::v1::any_value::Value;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
-use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
-use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
+
+use super::otlp::{
+    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans,
+    SPAN_KIND_INTERNAL, STATUS_CODE_ERROR, ScopeSpans, Span, Status, Value,
+};
 
 const TRACE_ID_BYTES: usize = 16;
 const SPAN_ID_BYTES: usize = 8;
@@ -32,15 +30,11 @@ pub(super) fn request(source: &Source<'_>, records: &[Arc<FailoverRecord>]) -> E
         text("muster.cluster.id", source.id),
     ];
     let scope_spans = ScopeSpans {
-        scope: Some(InstrumentationScope { name: "muster".to_owned(), ..Default::default() }),
+        scope: Some(InstrumentationScope { name: "muster".to_owned() }),
         spans: records.iter().flat_map(|record| trace(source, record)).collect(),
-        ..Default::default()
     };
-    let resource_spans = ResourceSpans {
-        resource: Some(Resource { attributes, ..Default::default() }),
-        scope_spans: vec![scope_spans],
-        ..Default::default()
-    };
+    let resource_spans =
+        ResourceSpans { resource: Some(Resource { attributes }), scope_spans: vec![scope_spans] };
     ExportTraceServiceRequest { resource_spans: vec![resource_spans] }
 }
 
@@ -59,7 +53,7 @@ fn trace(source: &Source<'_>, record: &FailoverRecord) -> Vec<Span> {
         trace_id: id("trace", TRACE_ID_BYTES),
         span_id: id(name, SPAN_ID_BYTES),
         name: name.to_owned(),
-        kind: SpanKind::Internal.into(),
+        kind: SPAN_KIND_INTERNAL,
         start_time_unix_nano: nanoseconds(start),
         // The cluster time may have been set back in between.
         end_time_unix_nano: nanoseconds(end).max(nanoseconds(start)),
@@ -69,7 +63,7 @@ fn trace(source: &Source<'_>, record: &FailoverRecord) -> Vec<Span> {
     let mut root = span("failover", record.began(), last_time(record));
     root.attributes.extend(details(record));
     root.status =
-        failure(record).map(|message| Status { message: message.to_owned(), code: StatusCode::Error.into() });
+        failure(record).map(|message| Status { message: message.to_owned(), code: STATUS_CODE_ERROR });
     let phases = [
         ("detect", record.last_heartbeat, Some(record.detected)),
         ("place", Some(record.detected), record.placed),
@@ -94,7 +88,7 @@ fn details(record: &FailoverRecord) -> Vec<KeyValue> {
         text("muster.failover.cause", record.cause.as_str()),
         text("muster.failover.state", state),
         text("muster.failover.from", &record.from),
-        attribute("muster.failover.rto_missed", Value::BoolValue(record.missed_rto())),
+        attribute("muster.failover.rto_missed", Value::Bool(record.missed_rto())),
     ];
     details.extend(record.to.as_ref().map(|to| text("muster.failover.to", to)));
     details.extend(record.rto.map(|rto| number("muster.failover.rto_ms", rto.as_millis())));
@@ -113,15 +107,15 @@ fn nanoseconds(time: Timestamp) -> u64 {
 }
 
 fn text(key: &str, value: impl ToString) -> KeyValue {
-    attribute(key, Value::StringValue(value.to_string()))
+    attribute(key, Value::String(value.to_string()))
 }
 
 fn number(key: &str, value: impl TryInto<i64>) -> KeyValue {
-    attribute(key, Value::IntValue(value.try_into().unwrap_or(i64::MAX)))
+    attribute(key, Value::Int(value.try_into().unwrap_or(i64::MAX)))
 }
 
 fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..Default::default() }
+    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
 #[cfg(test)]
@@ -174,7 +168,7 @@ pub(super) mod tests {
         let spans = trace(&SOURCE, &FailoverRecord { started: None, healthy: None, ..record() });
         let names: Vec<&str> = spans.iter().map(|span| span.name.as_str()).collect();
         assert_eq!(names, ["failover", "detect", "place"]);
-        assert_eq!(spans[0].status.as_ref().unwrap().code(), StatusCode::Error);
+        assert_eq!(spans[0].status.as_ref().unwrap().code, STATUS_CODE_ERROR);
         assert_eq!(spans[0].end_time_unix_nano, 11_000_000_000);
     }
 

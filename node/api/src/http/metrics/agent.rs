@@ -5,29 +5,27 @@ use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_tls::{Certificate, ReloadableCredentials};
 
-use super::family::{Counter, Gauge};
+use super::family::Page;
 use super::{flag, float};
 use crate::handles::Handles;
 
-pub(super) fn record(handles: &Handles, state: &State) {
-    identity(handles, state);
-    raft(handles);
-    certificates(handles);
-    counters(handles);
+pub(super) fn record(page: &Page, handles: &Handles, state: &State) {
+    identity(page, handles, state);
+    raft(page, handles);
+    certificates(page, handles);
+    counters(page, handles);
 }
 
-fn identity(handles: &Handles, state: &State) {
+fn identity(page: &Page, handles: &Handles, state: &State) {
     if let Some(cluster) = &state.cluster {
         let id = cluster.id.to_string();
-        Gauge::new("muster_agent_info", "Always 1; the labels identify this node and its cluster.").set_for(
+        page.gauge("muster_agent_info", "Always 1; the labels identify this node and its cluster.").set_for(
             &[("node", &*handles.name), ("cluster_name", cluster.name.as_str()), ("cluster_id", id.as_str())],
             1,
         );
     }
-    let build = Gauge::new(
-        "muster_build_info",
-        "Always 1; the labels hold the version of this host's agent and guard.",
-    );
+    let build = page
+        .gauge("muster_build_info", "Always 1; the labels hold the version of this host's agent and guard.");
     build.set_for(&[("component", "agent"), ("version", muster_guard::version::get())], 1);
     let guard = handles.agent.guard_view();
     if guard.boot.is_some() {
@@ -35,27 +33,27 @@ fn identity(handles: &Handles, state: &State) {
     }
 }
 
-fn raft(handles: &Handles) {
+fn raft(page: &Page, handles: &Handles) {
     let raft = handles.raft.status();
     let index = |at: Option<Position>| float(at.map_or(0, |at| at.index));
-    Gauge::new("muster_raft_term", "The current Raft term.").set(float(raft.term));
-    Gauge::new("muster_raft_applied_index", "Index of the last log entry applied by this node.")
+    page.gauge("muster_raft_term", "The current Raft term.").set(float(raft.term));
+    page.gauge("muster_raft_applied_index", "Index of the last log entry applied by this node.")
         .set(index(raft.applied));
-    Gauge::new("muster_raft_committed_index", "Index of the last committed log entry, as seen by this node.")
+    page.gauge("muster_raft_committed_index", "Index of the last committed log entry, as seen by this node.")
         .set(index(raft.committed));
-    Gauge::new("muster_raft_is_leader", "1 if this node is the leader.").set(flag(raft.role == Role::Leader));
-    Gauge::new(
+    page.gauge("muster_raft_is_leader", "1 if this node is the leader.").set(flag(raft.role == Role::Leader));
+    page.gauge(
         "muster_raft_has_leader",
         "1 if this node is in contact with a leader, or is the leader and has a quorum.",
     )
     .set(flag(raft.leader.is_some()));
-    Gauge::new("muster_raft_log_bytes", "Size of the Raft log on disk.").set(float(raft.log_bytes));
+    page.gauge("muster_raft_log_bytes", "Size of the Raft log on disk.").set(float(raft.log_bytes));
 }
 
-fn certificates(handles: &Handles) {
+fn certificates(page: &Page, handles: &Handles) {
     let Some(own) = handles.live.as_ref().map(ReloadableCredentials::credentials) else { return };
     let seconds = |stamp: Timestamp| float(stamp.0 / 1000);
-    let expiry = Gauge::new(
+    let expiry = page.gauge(
         "muster_certificate_end_timestamp_seconds",
         "Expiry time of this node's certificate, and the earliest expiry time of a trusted CA.",
     );
@@ -65,22 +63,22 @@ fn certificates(handles: &Handles) {
     }
 }
 
-fn counters(handles: &Handles) {
-    Counter::new("muster_history_dropped_events_total", "Events that the event history could not store.")
+fn counters(page: &Page, handles: &Handles) {
+    page.counter("muster_history_dropped_events_total", "Events that the event history could not store.")
         .set(handles.history.dropped());
-    Counter::new(
+    page.counter(
         "muster_audit_summed_calls_total",
         "Refused calls that the audit trail records only as a count, because there were too many.",
     )
     .set(handles.recorder.summed());
-    let refused = Counter::new("muster_refused_total", "Connections and calls that were refused, by reason.");
+    let refused = page.counter("muster_refused_total", "Connections and calls that were refused, by reason.");
     for (reason, count) in handles.rejections.counts() {
         refused.set_for(&[("reason", reason)], count);
     }
     let traces = handles.traces.borrow().clone();
-    Counter::new("muster_traces_exported_total", "Failover traces that the OTLP endpoint accepted.")
+    page.counter("muster_traces_exported_total", "Failover traces that the OTLP endpoint accepted.")
         .set(traces.exported);
-    Counter::new("muster_traces_dropped_total", "Failover traces that were given up.").set(traces.dropped);
-    Counter::new("muster_trace_export_failures_total", "Failed attempts to send failover traces.")
+    page.counter("muster_traces_dropped_total", "Failover traces that were given up.").set(traces.dropped);
+    page.counter("muster_trace_export_failures_total", "Failed attempts to send failover traces.")
         .set(traces.failures);
 }

@@ -2,24 +2,22 @@
 
 use muster_core::state::State;
 
-use super::family::Gauge;
+use super::family::Page;
 use super::{flag, float};
 use crate::autoscaler_status::unplaced;
 use crate::handles::Handles;
 
-pub(super) fn record(handles: &Handles, state: &State) {
-    let min = Gauge::new("muster_autoscaling_min", "Lowest count of an autoscaled service.");
-    let max = Gauge::new("muster_autoscaling_max", "Highest count of an autoscaled service.");
-    let target = Gauge::new("muster_autoscaling_target", "Desired load per instance.");
-    let paused = Gauge::new("muster_autoscaling_paused", "1 if a manual count has paused autoscaling.");
-    let without_node = Gauge::new(
-        "muster_autoscaling_unplaced",
-        "Instances of an autoscaled service that no node can take.",
-    );
-    let load = Gauge::new("muster_autoscaling_load", "Mean load per ready instance. Leader only.");
+pub(super) fn record(page: &Page, handles: &Handles, state: &State) {
+    let min = page.gauge("muster_autoscaling_min", "Lowest count of an autoscaled service.");
+    let max = page.gauge("muster_autoscaling_max", "Highest count of an autoscaled service.");
+    let target = page.gauge("muster_autoscaling_target", "Desired load per instance.");
+    let paused = page.gauge("muster_autoscaling_paused", "1 if a manual count has paused autoscaling.");
+    let without_node = page
+        .gauge("muster_autoscaling_unplaced", "Instances of an autoscaled service that no node can take.");
+    let load = page.gauge("muster_autoscaling_load", "Mean load per ready instance. Leader only.");
     let desired =
-        Gauge::new("muster_autoscaling_desired", "Count that the latest sample calls for. Leader only.");
-    let failing = Gauge::new("muster_autoscaling_failing", "1 if the load cannot be measured. Leader only.");
+        page.gauge("muster_autoscaling_desired", "Count that the latest sample calls for. Leader only.");
+    let failing = page.gauge("muster_autoscaling_failing", "1 if the load cannot be measured. Leader only.");
     let status = handles.autoscaler.borrow().clone();
     for (name, service) in &state.services {
         let Some(scale) = &service.spec.scale else { continue };

@@ -2,46 +2,46 @@
 
 use muster_core::state::State;
 
-use super::family::{Counter, Gauge};
+use super::family::Page;
 use super::{count, flag, float};
 use crate::balancer_status::PortStatus;
 use crate::handles::Handles;
 
-pub(super) fn record(handles: &Handles, _state: &State) {
+pub(super) fn record(page: &Page, handles: &Handles, _state: &State) {
     let status = handles.balancer.borrow().clone();
     if let Some(is_up) = status.is_up {
-        Gauge::new("muster_balancer_up", "1 if this node's load balancer is running and responds.")
+        page.gauge("muster_balancer_up", "1 if this node's load balancer is running and responds.")
             .set(flag(is_up));
     }
     if status.is_up.is_some() || status.retiring_processes > 0 {
-        Gauge::new(
+        page.gauge(
             "muster_balancer_retiring_processes",
             "Load balancer processes that only finish their connections, for example after an upgrade.",
         )
         .set(count(status.retiring_processes));
     }
     if let Some(limit) = status.connection_limit {
-        Gauge::new(
+        page.gauge(
             "muster_balancer_connection_limit",
             "The most connections that the load balancer accepts.",
         )
         .set(float(limit));
     }
-    record_gauges(&status.ports);
-    record_counters(&status.ports);
+    record_gauges(page, &status.ports);
+    record_counters(page, &status.ports);
 }
 
-fn record_gauges(ports: &[PortStatus]) {
+fn record_gauges(page: &Page, ports: &[PortStatus]) {
     let listening =
-        Gauge::new("muster_balancer_listening", "1 if a published port is open on all configured addresses.");
-    let ready = Gauge::new("muster_balancer_ready_instances", "Ready instances behind a published port.");
-    let aside = Gauge::new(
+        page.gauge("muster_balancer_listening", "1 if a published port is open on all configured addresses.");
+    let ready = page.gauge("muster_balancer_ready_instances", "Ready instances behind a published port.");
+    let aside = page.gauge(
         "muster_balancer_set_aside_instances",
         "Ready instances that the load balancer avoids after a failed connect.",
     );
-    let open = Gauge::new("muster_balancer_connections", "Open client connections of a published port.");
+    let open = page.gauge("muster_balancer_connections", "Open client connections of a published port.");
     let waiting =
-        Gauge::new("muster_balancer_waiting_connections", "Client connections that wait for an instance.");
+        page.gauge("muster_balancer_waiting_connections", "Client connections that wait for an instance.");
     for port in ports {
         let number = port.number.to_string();
         let labels = [("service", port.service.as_str()), ("port", number.as_str())];
@@ -53,20 +53,16 @@ fn record_gauges(ports: &[PortStatus]) {
     }
 }
 
-fn record_counters(ports: &[PortStatus]) {
+fn record_counters(page: &Page, ports: &[PortStatus]) {
     let accepted =
-        Counter::new("muster_balancer_accepted_total", "Client connections accepted on a published port.");
-    let resets = Counter::new(
-        "muster_balancer_resets_total",
-        "Client connections reset by the load balancer, by reason.",
-    );
-    let failures = Counter::new(
-        "muster_balancer_connect_failures_total",
-        "Connects to instances that failed or timed out.",
-    );
+        page.counter("muster_balancer_accepted_total", "Client connections accepted on a published port.");
+    let resets = page
+        .counter("muster_balancer_resets_total", "Client connections reset by the load balancer, by reason.");
+    let failures = page
+        .counter("muster_balancer_connect_failures_total", "Connects to instances that failed or timed out.");
     let received =
-        Counter::new("muster_balancer_received_bytes_total", "Bytes passed from clients to instances.");
-    let sent = Counter::new("muster_balancer_sent_bytes_total", "Bytes passed from instances to clients.");
+        page.counter("muster_balancer_received_bytes_total", "Bytes passed from clients to instances.");
+    let sent = page.counter("muster_balancer_sent_bytes_total", "Bytes passed from instances to clients.");
     for port in ports {
         let number = port.number.to_string();
         let labels = [("service", port.service.as_str()), ("port", number.as_str())];

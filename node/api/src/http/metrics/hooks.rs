@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use metrics::{describe_gauge, gauge};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
 
+use super::family::Page;
 use super::flag;
 
-pub(super) fn record(state: &State) {
-    describe_gauge!("muster_hook_failing", "1 if the latest delivery to a hook failed.");
-    describe_gauge!(
+pub(super) fn record(page: &Page, state: &State) {
+    let failing = page.gauge("muster_hook_failing", "1 if the latest delivery to a hook failed.");
+    let since = page.gauge(
         "muster_hook_failing_since_timestamp_seconds",
-        "Unix time since which deliveries to a hook have failed; 0 if it is not failing."
+        "Unix time since which deliveries to a hook have failed; 0 if it is not failing.",
     );
-    describe_gauge!(
+    let delivered = page.gauge(
         "muster_hook_last_delivery_timestamp_seconds",
-        "Unix time of the last successful delivery to a hook; 0 if there has never been one."
+        "Unix time of the last successful delivery to a hook; 0 if there has never been one.",
     );
     let seconds =
         |time: Option<Timestamp>| Duration::from_millis(time.map_or(0, |time| time.0)).as_secs_f64();
     for (name, hook) in &state.hooks {
-        let labels = [("hook", name.clone())];
+        let labels = [("hook", name.as_str())];
         let failing_since = hook.failure.as_ref().map(|failure| failure.since);
-        gauge!("muster_hook_failing", &labels).set(flag(failing_since.is_some()));
-        gauge!("muster_hook_failing_since_timestamp_seconds", &labels).set(seconds(failing_since));
-        gauge!("muster_hook_last_delivery_timestamp_seconds", &labels).set(seconds(hook.last_delivery));
+        failing.set_for(&labels, flag(failing_since.is_some()));
+        since.set_for(&labels, seconds(failing_since));
+        delivered.set_for(&labels, seconds(hook.last_delivery));
     }
 }

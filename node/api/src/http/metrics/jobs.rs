@@ -5,22 +5,20 @@ use muster_core::state::job::{RunOutcome, SkipReason};
 use muster_proto::v1::ClusterStatus;
 use muster_view::state::{HasState, RunState, ServiceState};
 
-use super::family::{Counter, Gauge};
+use super::family::Page;
 use super::{flag, float};
 
-pub(super) fn record(status: &ClusterStatus, state: &State) {
-    totals(state);
-    let running = Gauge::new("muster_job_running", "1 if a run of the job is in progress.");
-    let queued = Gauge::new("muster_job_queued", "Runs that wait for a node or for an earlier run.");
-    let unplaced = Gauge::new("muster_job_unplaced", "1 if no node can take the next run.");
-    let failed = Gauge::new(
-        "muster_job_failed",
-        "1 if the latest run of a started job failed, timed out or was lost.",
-    );
-    let success = Gauge::new("muster_job_last_success_timestamp_seconds", "When a run last succeeded.");
-    let duration = Gauge::new("muster_job_last_duration_seconds", "Duration of the latest finished run.");
+pub(super) fn record(page: &Page, status: &ClusterStatus, state: &State) {
+    totals(page, state);
+    let running = page.gauge("muster_job_running", "1 if a run of the job is in progress.");
+    let queued = page.gauge("muster_job_queued", "Runs that wait for a node or for an earlier run.");
+    let unplaced = page.gauge("muster_job_unplaced", "1 if no node can take the next run.");
+    let failed = page
+        .gauge("muster_job_failed", "1 if the latest run of a started job failed, timed out or was lost.");
+    let success = page.gauge("muster_job_last_success_timestamp_seconds", "When a run last succeeded.");
+    let duration = page.gauge("muster_job_last_duration_seconds", "Duration of the latest finished run.");
     let next =
-        Gauge::new("muster_job_next_tick_timestamp_seconds", "The next tick of a started job's schedule.");
+        page.gauge("muster_job_next_tick_timestamp_seconds", "The next tick of a started job's schedule.");
     for service in &status.services {
         let Some(job) = &service.job else { continue };
         let labels = [("service", service.name.as_str())];
@@ -39,10 +37,10 @@ pub(super) fn record(status: &ClusterStatus, state: &State) {
     }
 }
 
-fn totals(state: &State) {
-    let runs = Counter::new("muster_job_runs_total", "Finished runs of a job, by outcome.");
+fn totals(page: &Page, state: &State) {
+    let runs = page.counter("muster_job_runs_total", "Finished runs of a job, by outcome.");
     let skipped =
-        Counter::new("muster_job_skipped_ticks_total", "Ticks of a job that got no run, by reason.");
+        page.counter("muster_job_skipped_ticks_total", "Ticks of a job that got no run, by reason.");
     for (name, service) in &state.services {
         let Some(job) = &service.job else { continue };
         let label = ("service", name.as_str());

@@ -7,14 +7,14 @@ use muster_guard::datagram::Rejection;
 use muster_guard::protocol::LeaseStatus;
 
 use super::count;
-use super::family::{Counter, Gauge};
+use super::family::Page;
 use crate::handles::Handles;
 
 /// `guard` is `None` if the guard did not respond; its series are then absent.
-pub(super) fn record(handles: &Handles, state: &State, guard: Option<&LeaseStatus>) {
-    Gauge::new("muster_sessions", "Open sessions.").set(count(state.sessions.len()));
+pub(super) fn record(page: &Page, handles: &Handles, state: &State, guard: Option<&LeaseStatus>) {
+    page.gauge("muster_sessions", "Open sessions.").set(count(state.sessions.len()));
     if let Some(cluster) = &state.cluster {
-        Gauge::new("muster_lease_duration_seconds", "The configured duration of a lease.")
+        page.gauge("muster_lease_duration_seconds", "The configured duration of a lease.")
             .set(f64::from(cluster.timing.lease_ttl_ms) / 1000.0);
     }
     let healths = handles.healths.borrow().clone();
@@ -23,26 +23,26 @@ pub(super) fn record(handles: &Handles, state: &State, guard: Option<&LeaseStatu
             && !state.sessions.get(*id).is_some_and(|session| session.is_silent_with_long_lease(health))
     });
     if let Some(least) = known.map(|(_, health)| health.headroom).min() {
-        Gauge::new(
+        page.gauge(
             "muster_lease_headroom_min_seconds",
             "Smallest remaining time of any lease. Reported only by the leader.",
         )
         .set(least.as_secs_f64());
     }
-    heartbeats(handles, guard);
+    heartbeats(page, handles, guard);
 }
 
-fn heartbeats(handles: &Handles, guard: Option<&LeaseStatus>) {
+fn heartbeats(page: &Page, handles: &Handles, guard: Option<&LeaseStatus>) {
     let voter = handles.lease_voter.counters();
-    Counter::new("muster_heartbeats_answered_total", "Heartbeats acknowledged by this voter.")
+    page.counter("muster_heartbeats_answered_total", "Heartbeats acknowledged by this voter.")
         .set(voter.answered.load(Ordering::Relaxed));
-    Counter::new("muster_heartbeats_rejected_total", "Datagrams that failed verification.")
+    page.counter("muster_heartbeats_rejected_total", "Datagrams that failed verification.")
         .set(Rejection::ALL.iter().map(|kind| voter.rejected(*kind)).sum());
-    let rejected = Counter::new(
+    let rejected = page.counter(
         "muster_heartbeat_rejected_total",
         "Datagrams dropped without a response, by receiving side of the lease (label half) and reason.",
     );
-    let overflowed = Counter::new(
+    let overflowed = page.counter(
         "muster_heartbeat_overflowed_total",
         "Datagrams that the kernel dropped because a receive buffer was full.",
     );

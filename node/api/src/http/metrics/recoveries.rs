@@ -1,8 +1,9 @@
-//! Metrics about failovers. They come from the replicated state, so every agent reports the same values. The metrics library
-//! cannot be given the buckets of an existing histogram, so this module writes the text format itself.
+//! Metrics about failovers. They come from the replicated state, so every agent reports the same values.
 
 use muster_core::state::State;
 use muster_core::state::failover::{BUCKETS_MS, FailoverCause};
+
+use super::family::family;
 
 /// Returns the series in the text format.
 pub(super) fn render(state: &State) -> String {
@@ -47,17 +48,6 @@ pub(super) fn render(state: &State) -> String {
         ),
     ]
     .concat()
-}
-
-/// Formats one metric. Each sample is the text that follows the metric's name.
-pub(super) fn family(
-    name: &str,
-    kind: &str,
-    help: &str,
-    samples: impl IntoIterator<Item = String>,
-) -> String {
-    let samples: Vec<String> = samples.into_iter().map(|sample| format!("{name}{sample}\n")).collect();
-    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{}\n", samples.concat())
 }
 
 /// Formats milliseconds as seconds, without trailing zeros.

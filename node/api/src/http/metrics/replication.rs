@@ -3,14 +3,14 @@
 use muster_proto::v1;
 use muster_view::state::{HasState, ReplicaRole, ReplicaState, ReplicationState};
 
-use super::family::Gauge;
+use super::family::Page;
 use super::{flag, float};
 
-pub(super) fn record(status: &v1::ClusterStatus) {
+pub(super) fn record(page: &Page, status: &v1::ClusterStatus) {
     for service in status.services.iter().filter(|service| service.wanted > 0) {
         let Some(replication) = &service.replication else { continue };
         let labels = [("service", service.name.as_str())];
-        let set = |name, help, value: f64| Gauge::new(name, help).set_for(&labels, value);
+        let set = |name, help, value: f64| page.gauge(name, help).set_for(&labels, value);
         set(
             "muster_replication_has_primary",
             "1 if clients may be sent to a primary of the service.",
@@ -47,15 +47,15 @@ pub(super) fn record(status: &v1::ClusterStatus) {
             flag(replication.failover_paused),
         );
         for replica in replication.instances.iter().filter(|replica| !replica.node.is_empty()) {
-            record_replica(&service.name, replica);
+            record_replica(page, &service.name, replica);
         }
     }
 }
 
 /// A node has at most one instance of a service, so it identifies the series.
-fn record_replica(service: &str, replica: &v1::ReplicaStatus) {
+fn record_replica(page: &Page, service: &str, replica: &v1::ReplicaStatus) {
     let labels = [("service", service), ("node", replica.node.as_str())];
-    let set = |name, help, value: f64| Gauge::new(name, help).set_for(&labels, value);
+    let set = |name, help, value: f64| page.gauge(name, help).set_for(&labels, value);
     set(
         "muster_replica_is_primary",
         "1 if the instance is the primary.",

@@ -3,21 +3,21 @@
 use muster_proto::v1;
 use muster_view::state::{HasState, RouteState};
 
-use super::family::{Counter, Gauge};
+use super::family::Page;
 use super::{count, flag, float};
 use crate::ingress_status::IngressStatus;
 
 /// Records this node's HAProxy.
-pub(super) fn record_local(status: &IngressStatus) {
+pub(super) fn record_local(page: &Page, status: &IngressStatus) {
     let Some(is_up) = status.is_up else { return };
-    Gauge::new("muster_ingress_up", "1 if this node's HAProxy is running and responds.").set(flag(is_up));
-    Gauge::new(
+    page.gauge("muster_ingress_up", "1 if this node's HAProxy is running and responds.").set(flag(is_up));
+    page.gauge(
         "muster_ingress_retiring_processes",
         "HAProxy processes that only finish their connections after a reload.",
     )
     .set(count(status.retiring_processes));
     let responses =
-        Counter::new("muster_ingress_responses_total", "HTTP responses of a routed port, by status class.");
+        page.counter("muster_ingress_responses_total", "HTTP responses of a routed port, by status class.");
     for counts in &status.responses {
         for (class, total) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts.by_class) {
             responses
@@ -26,21 +26,21 @@ pub(super) fn record_local(status: &IngressStatus) {
     }
 }
 
-pub(super) fn record(list: &v1::ListRoutesReply) {
-    let ready = Gauge::new(
+pub(super) fn record(page: &Page, list: &v1::ListRoutesReply) {
+    let ready = page.gauge(
         "muster_route_ready",
         "1 if a route is known to be served; absent while its service is stopped.",
     );
-    let instances = Gauge::new("muster_route_ready_instances", "Ready instances behind a route.");
-    let start = Gauge::new(
+    let instances = page.gauge("muster_route_ready_instances", "Ready instances behind a route.");
+    let start = page.gauge(
         "muster_route_certificate_not_before_timestamp_seconds",
         "The start of the validity of a host's certificate.",
     );
-    let end = Gauge::new(
+    let end = page.gauge(
         "muster_route_certificate_not_after_timestamp_seconds",
         "The end of the validity of a host's certificate.",
     );
-    let failing = Gauge::new(
+    let failing = page.gauge(
         "muster_route_certificate_order_failing",
         "1 if the latest certificate order of a host failed.",
     );

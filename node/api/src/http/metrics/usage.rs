@@ -1,12 +1,13 @@
-//! Metrics about the measured usage of this host and its instances. An unknown value has no series. The metrics library has no
-//! fractional counters, so this module writes the text format itself. Names of nodes and services need no escaping.
+//! Metrics about the measured usage of this host and its instances. An unknown value has no series.
+//! Names of nodes and services need no escaping.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_proto::v1::MeasuredUsage;
 
-use super::recoveries::{family, seconds};
+use super::family::family;
+use super::recoveries::seconds;
 use crate::handles::Handles;
 
 /// The time limit for measuring, so that a hung container engine does not fail the scrape.

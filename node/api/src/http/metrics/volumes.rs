@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_view::state::{CopyRole, CopyState, HasState, VolumeSetState};
 
-use super::family::Gauge;
+use super::family::Page;
 use super::{count, flag, float};
 
 const COPY_STATES: [CopyState; 6] = [
@@ -15,22 +15,22 @@ const COPY_STATES: [CopyState; 6] = [
     CopyState::Undetermined,
 ];
 
-pub(super) fn record(status: &v1::ClusterStatus) {
+pub(super) fn record(page: &Page, status: &v1::ClusterStatus) {
     // A set without a port is only a pending import.
     for set in status.volume_sets.iter().filter(|set| set.port > 0) {
-        record_set(set);
-        set.volumes.iter().for_each(|volume| record_volume(&set.service, volume));
-        set.copies.iter().for_each(|copy| record_copy(&set.service, copy));
+        record_set(page, set);
+        set.volumes.iter().for_each(|volume| record_volume(page, &set.service, volume));
+        set.copies.iter().for_each(|copy| record_copy(page, &set.service, copy));
     }
-    let free = Gauge::new("muster_volume_pool_free_bytes", "Space for new copies in a node's pool.");
+    let free = page.gauge("muster_volume_pool_free_bytes", "Space for new copies in a node's pool.");
     for pool in status.volume_pools.iter().filter(|pool| !pool.stale && pool.error.is_empty()) {
         free.set_for(&[("node", pool.node.as_str())], float(pool.free_bytes));
     }
 }
 
-fn record_set(status: &v1::VolumeSetStatus) {
+fn record_set(page: &Page, status: &v1::VolumeSetStatus) {
     let labels = [("service", status.service.as_str())];
-    let set = |name, help, value: f64| Gauge::new(name, help).set_for(&labels, value);
+    let set = |name, help, value: f64| page.gauge(name, help).set_for(&labels, value);
     set(
         "muster_volume_current_copies",
         "Copies that a recent report shows to be current.",
@@ -55,9 +55,9 @@ fn record_set(status: &v1::VolumeSetStatus) {
     }
 }
 
-fn record_volume(service: &str, volume: &v1::VolumeStatus) {
+fn record_volume(page: &Page, service: &str, volume: &v1::VolumeStatus) {
     let labels = [("service", service), ("volume", volume.name.as_str())];
-    let set = |name, help, bytes: u64| Gauge::new(name, help).set_for(&labels, float(bytes));
+    let set = |name, help, bytes: u64| page.gauge(name, help).set_for(&labels, float(bytes));
     set("muster_volume_size_bytes", "The size of a volume.", volume.size_bytes);
     if let Some(usage) = &volume.usage {
         set("muster_volume_used_bytes", "Used space of a mounted volume.", usage.used_bytes);
@@ -69,14 +69,14 @@ fn record_volume(service: &str, volume: &v1::VolumeStatus) {
     }
 }
 
-fn record_copy(service: &str, copy: &v1::VolumeCopyStatus) {
+fn record_copy(page: &Page, service: &str, copy: &v1::VolumeCopyStatus) {
     let labels = [("service", service), ("node", copy.node.as_str())];
     let by_state =
-        Gauge::new("muster_volume_copy_state", "1 for the state of a copy, 0 for the other states.");
+        page.gauge("muster_volume_copy_state", "1 for the state of a copy, 0 for the other states.");
     for state in COPY_STATES {
         by_state.set_for(&[labels[0], labels[1], ("state", state.as_str())], flag(copy.state() == state));
     }
-    let set = |name, help, value: f64| Gauge::new(name, help).set_for(&labels, value);
+    let set = |name, help, value: f64| page.gauge(name, help).set_for(&labels, value);
     set(
         "muster_volume_copy_is_primary",
         "1 if the copy is known to be the primary.",
@@ -93,8 +93,6 @@ fn record_copy(service: &str, copy: &v1::VolumeCopyStatus) {
 
 #[cfg(test)]
 mod tests {
-    use metrics_exporter_prometheus::PrometheusBuilder;
-
     use super::*;
 
     #[test]
@@ -123,9 +121,9 @@ mod tests {
         };
         let volume_pools = vec![pool("n1", false), pool("n3", true)];
         let status = v1::ClusterStatus { volume_sets: vec![set], volume_pools, ..Default::default() };
-        let recorder = PrometheusBuilder::new().build_recorder();
-        metrics::with_local_recorder(&recorder, || record(&status));
-        let text = recorder.handle().render();
+        let page = Page::default();
+        record(&page, &status);
+        let text = page.render();
         for line in [
             r#"muster_volume_current_copies{service="git"} 1"#,
             r#"muster_volume_redundant{service="git"} 0"#,

@@ -211,9 +211,9 @@ class World:
 
     def add_databases(self):
         data = f"{self.hosts.dir}/databases/${{MUSTER_NODE}}"
-        commands = dict.fromkeys(("status", "position", "promote", "follow"), [self.program("refuse-silently")])
+        commands = dict.fromkeys(("status", "position", "promote", "follow"), [self.program("refuse")])
         task = {"exec": self.exec("role", SLEEP), "role": {"data": f"{data}-role", **commands}}
-        self.service("role", "status: 1", task, mode="promotable", count=1)
+        self.service("role", "refused", task, mode="promotable", count=1)
         postgres = {
             "bin": self.program("postgres"),
             "data": f"{data}-postgres",

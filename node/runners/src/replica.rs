@@ -56,6 +56,9 @@ pub enum Database {
         command: Vec<String>,
         /// The signal that stops the server.
         stop_signal: i32,
+        /// The environment variables that hold secrets.
+        #[serde(default)]
+        secret_variables: Vec<String>,
     },
 }
 
@@ -83,8 +86,9 @@ pub fn run() -> Result<(), Error> {
             Database::Postgres(spec) => {
                 supervisor::run(postgres::Postgres::new(&config, spec)?, &config, spec.keep_old_data).await
             }
-            Database::Role { role, command, stop_signal } => {
-                let backend = role::RoleCommands::new(&config, role, command, *stop_signal)?;
+            Database::Role { role, command, stop_signal, secret_variables } => {
+                let secrets = secret_variables.iter().filter_map(|name| std::env::var(name).ok()).collect();
+                let backend = role::RoleCommands::new(&config, role, command, *stop_signal, secrets)?;
                 supervisor::run(backend, &config, role.keep_old_data).await
             }
         }

@@ -46,10 +46,12 @@ pub(super) fn with_role(
     order: &StartOrder,
     muster: &Path,
 ) -> Result<guard::TaskSpec, Cause> {
+    let secrets = order.spec.driver.as_exec().into_iter().flat_map(|exec| exec.secrets.keys());
     let database = Database::Role {
         role: Box::new(role.clone()),
         command: std::mem::take(&mut task.argv),
         stop_signal: task.stop_signal.take().unwrap_or(Signal::SIGTERM as i32),
+        secret_variables: secrets.cloned().collect(),
     };
     under_runner(task, &role.data, database, order, muster)
 }

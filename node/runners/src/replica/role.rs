@@ -68,7 +68,7 @@ pub struct RoleCommands {
 }
 
 impl RoleCommands {
-    /// Starts nothing yet.
+    /// Starts nothing yet. `secrets` are removed from all that is quoted of the commands' output.
     ///
     /// # Errors
     /// [`Error::Fatal`] if the stop signal is unknown.
@@ -77,6 +77,7 @@ impl RoleCommands {
         role: &RoleSpec,
         command: &[String],
         stop_signal: i32,
+        secrets: Vec<String>,
     ) -> Result<Self, Error> {
         Ok(Self {
             server: Server::default(),
@@ -85,7 +86,7 @@ impl RoleCommands {
                 .map_err(|_| Error::Fatal(format!("the stop signal {stop_signal} is unknown")))?,
             stop_timeout: config.stop_timeout,
             data: config.data.clone(),
-            commands: Commands::new(role, &config.data),
+            commands: Commands::new(role, &config.data, secrets),
             applied: None,
             is_unfilled: false,
             copy_request: None,

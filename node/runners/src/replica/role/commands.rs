@@ -8,7 +8,7 @@ use muster_core::promotion::{Directive, Order};
 use muster_core::spec::RoleSpec;
 use tokio::process::Command;
 
-use super::output::printable;
+use super::output::{self, printable};
 use crate::replica::backend::Error;
 use crate::replica::process;
 
@@ -54,13 +54,22 @@ pub(super) enum Outcome {
 pub(super) struct Commands {
     role: RoleSpec,
     data: PathBuf,
+    /// The values of the task's secrets.
+    secrets: Vec<String>,
     /// The pause after the next command that is not ready.
     pause: Duration,
 }
 
 impl Commands {
-    pub fn new(role: &RoleSpec, data: &Path) -> Self {
-        Self { role: role.clone(), data: data.to_owned(), pause: Duration::ZERO }
+    pub fn new(role: &RoleSpec, data: &Path, secrets: Vec<String>) -> Self {
+        Self { role: role.clone(), data: data.to_owned(), secrets, pause: Duration::ZERO }
+    }
+
+    /// Removes the secrets from all text that can become a message, which every user of the cluster may read.
+    fn without_secrets(&self, result: process::Output) -> process::Output {
+        let redact = |text: &str| muster_template::redact(text, self.secrets.iter().map(String::as_str));
+        let (stdout, stderr) = (output::redacted(&result.stdout, redact), redact(&result.stderr));
+        process::Output { status: result.status, stdout, stderr }
     }
 
     /// Prepares a command, or the server's, with the variables that describe the directive.
@@ -88,6 +97,7 @@ impl Commands {
         };
         let output = process::run(&mut self.command(argv, directive, is_empty)?, limit).await;
         let output = output.map_err(|error| Error::Failed(format!("{verb}: {error}")))?;
+        let output = self.without_secrets(output);
         let reason = output.stderr.lines().map(printable).rfind(|line| !line.is_empty());
         if output.status.code() == Some(NOT_READY) {
             // The runner repeats a pending step at once, and each attempt starts several processes.

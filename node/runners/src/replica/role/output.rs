@@ -60,6 +60,19 @@ pub(super) fn parse(text: &str) -> Result<Reading, String> {
     Ok(reading)
 }
 
+/// Applies `redact` to the text of a problem, or to all of an invalid output. A position is never changed, even if a secret
+/// contains the same digits.
+pub(super) fn redacted(text: &str, redact: impl Fn(&str) -> String) -> String {
+    if parse(text).is_err() {
+        return redact(text);
+    }
+    let lines = text.lines().map(|line| match line.trim().split_once([' ', '\t']) {
+        Some(("problem", problem)) => format!("problem {}", redact(problem)),
+        _ => line.to_owned(),
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 fn unexpected(line: &str, expected: &str) -> String {
     format!("found {:?}; expected {expected}", line.chars().take(QUOTED_CHARS).collect::<String>())
 }

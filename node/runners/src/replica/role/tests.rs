@@ -24,9 +24,15 @@ fn backend() -> (TempDir, RoleCommands) {
         agent_user: 0,
         data: data.path().to_owned(),
         stop_timeout: Duration::from_secs(5),
-        database: Database::Role { role: Box::default(), command: Vec::new(), stop_signal: 0 },
+        database: Database::Role {
+            role: Box::default(),
+            command: Vec::new(),
+            stop_signal: 0,
+            secret_variables: Vec::new(),
+        },
     };
-    let backend = RoleCommands::new(&config, &role, &shell("exec sleep 60"), Signal::SIGTERM as i32).unwrap();
+    let (server, secrets) = (shell("exec sleep 60"), vec!["hunter2-90210".to_owned()]);
+    let backend = RoleCommands::new(&config, &role, &server, Signal::SIGTERM as i32, secrets).unwrap();
     (data, backend)
 }
 
@@ -116,4 +122,20 @@ async fn follow_runs_again_for_a_new_quorum_and_can_ask_for_a_copy() {
     let after = backend.observe(&directive, Activity::Streaming).await;
     backend.stop().await;
     assert_eq!([before, after].map(|observed| observed.unwrap().sample.needs_copy), [false, true]);
+}
+
+#[tokio::test]
+async fn secrets_are_removed_from_messages_but_not_from_positions() {
+    let (data, mut backend) = backend();
+    for (text, expected) in [
+        ("echo 'bad password hunter2-90210' >&2; exit 1", "bad password ***"),
+        ("echo 'not yet: hunter2' >&2; exit 75", "not yet: ***"),
+        ("echo 'denied: hunter2-90210'", "denied: ***"),
+        ("echo '3 90210'; echo 'problem hunter2 expired'", "3 90210\\nproblem *** expired"),
+    ] {
+        script(&data, "position", text);
+        let result = backend.commands.run(Verb::Position, &directive(Order::Wait), false, COMMAND_TIME).await;
+        let shown = format!("{result:?}");
+        assert!(shown.contains(expected) && !shown.contains("hunter2"), "{shown}");
+    }
 }

@@ -1,7 +1,7 @@
 """Gives a marked secret to everything that takes one, makes it fail, and searches all that Muster shows for the marks.
 
 The failing programs print their secrets wherever Muster reads their output. What a task writes to its own log is not
-Muster's to hide, so only the control writes a mark there.
+Muster's to hide, so only the control and the resource agent write a mark there.
 """
 
 import base64
@@ -55,6 +55,8 @@ API_KEYS = {"putFenceDevice.secret", "putHook.secret"}
 ALLOWED = {
     # The operator who runs a command beside a task gets its output, as with `service exec`.
     "reloads": "musterctl service reload reloads",
+    # The resource agent writes its exit reason to its own log.
+    "ocf": "musterctl service logs .*|GET /(v1|ui)/services/ocf/logs|file n2/data/logs/ocf/.*",
     # Only administrators can read the schedule, whose arguments are not stored as secrets.
     "backup argument": "musterctl snapshot status .*|GET /v1/snapshots|GET /ui/backups",
 }
@@ -177,12 +179,12 @@ class World:
         agent.write_text(
             f"#!/bin/sh\ncase $1 in\n"
             f"meta-data) echo '<resource-agent name=\"failing\">{parameters}<actions/></resource-agent>' ;;\n"
-            f'start) {self.program("refuse-silently")} "$OCF_RESKEY_config" ;;\n'
+            f'start) echo "ocf-exit-reason:$({self.program("refuse")} "$OCF_RESKEY_config" 2>&1)" >&2; exit 1 ;;\n'
             f"monitor) exit 7 ;;\nesac\n"
         )
         agent.chmod(0o755)
         ocf = {"agent": "test:failing", "parameters": {"config": "${MUSTER_FILES}/token"}}
-        self.service("ocf", "status 1", {"ocf": ocf, "files": [self.file("ocf")]})
+        self.service("ocf", "status 1: refused", {"ocf": ocf, "files": [self.file("ocf")]})
 
     def add_containers(self):
         for engine in SOCKETS:

@@ -45,7 +45,8 @@ pub trait Driver: Send + Sync {
         task.check().cloned()
     }
     /// The description of a failed task's exit status, completed by the cause from its log; `None`: no cause is known.
-    fn explain(&self, _id: TaskId, _description: String) -> BoxFuture<'_, Option<String>> {
+    /// `order` identifies the task and its secrets, which the result does not contain.
+    fn explain(&self, _order: StartOrder, _description: String) -> BoxFuture<'_, Option<String>> {
         Box::pin(async { None })
     }
     /// Whether the task has said that it is ready.

@@ -31,9 +31,10 @@ use super::networks;
 use super::paths::HostPaths;
 use super::replica::{Links, Runner};
 use super::report::{Report, Reporter};
+use super::running_order;
 use super::unclean::Unclean;
 use super::view::GuardView;
-use crate::driver::{Driver, DriverError, TaskId};
+use crate::driver::{Driver, DriverError, StartOrder, TaskId};
 use crate::guard_link::{GuardError, GuardLink, LinkEvent};
 use crate::task_logs;
 use muster_base::clock;
@@ -263,21 +264,29 @@ impl Reconciler {
         }
         let not_before =
             matches!(step, Step::Start(_)).then(|| self.ports_free_at(&slot, generation)).flatten();
+        let explained = if let Step::Explain { task, .. } = &step {
+            let id = TaskId { slot: slot.clone(), task: task.clone() };
+            running_order::of(&self.state.borrow(), &id, generation, &self.node_name)
+        } else {
+            None
+        };
         self.steps.spawn(async move {
             if let Some(at) = not_before {
                 tracing::info!(instance = %slot, "the start waits until no load balancer uses its ports for another service");
                 tokio::time::sleep_until(at).await;
             }
-            let result = perform(&slot, generation, step, driver.as_ref(), &guard, &paths).await;
+            let result = perform(&slot, generation, step, explained, driver.as_ref(), &guard, &paths).await;
             (slot, generation, result)
         });
     }
 }
 
+/// `explained` describes the task of a [`Step::Explain`], unless its placement has ended.
 async fn perform(
     slot: &SlotId,
     generation: Generation,
     step: Step,
+    explained: Option<StartOrder>,
     driver: &dyn Driver,
     guard: &GuardLink,
     paths: &HostPaths,
@@ -312,8 +321,8 @@ async fn perform(
             StepResult::Stop(task, driver.kill(id).await)
         }
         Step::Explain { task, description } => {
-            let id = TaskId { slot: slot.clone(), task: task.clone() };
-            let explained = driver.explain(id, description.clone()).await;
+            let Some(order) = explained else { return StepResult::Explain(task, None) };
+            let explained = driver.explain(order, description.clone()).await;
             StepResult::Explain(task, explained.map(|explained| (description, explained)))
         }
         Step::Revoke => {

@@ -250,8 +250,13 @@ impl Driver for UnderGuard {
         Some(health)
     }
 
-    fn explain(&self, id: TaskId, description: String) -> BoxFuture<'_, Option<String>> {
-        async move { reason::explain(&self.logs.data_dir, id, &description).await }.boxed()
+    fn explain(&self, order: StartOrder, description: String) -> BoxFuture<'_, Option<String>> {
+        async move {
+            // Without the secrets, nothing of the log can be quoted safely.
+            let secrets = self.secrets_of(&order).await.ok()?;
+            reason::explain(&self.logs.data_dir, order.id, &description, &secrets).await
+        }
+        .boxed()
     }
 
     fn is_ready(&self, id: TaskId) -> BoxFuture<'_, Result<bool, DriverError>> {

@@ -2,15 +2,16 @@
 //!
 //! Muster's own programs that hold a container, a mount, a unit, a resource agent or an address report the class of a failure by
 //! their exit status, and its cause in their last line. The cause becomes part of the replicated state, so it is short, has no control
-//! characters, and is never the output of the user's program.
+//! characters and none of the task's secrets, and is never the output of the user's program.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
+use muster_guard::protocol::EnvText;
 
-use crate::driver::TaskId;
+use crate::driver::{SecretValues, TaskId};
 use crate::task_logs::{LogQuery, Past, read_logs};
 
 /// How the description of an exit status refers to the log. All from here on is replaced by the cause.
@@ -47,7 +48,12 @@ pub fn is_in_log(description: &str) -> bool {
 }
 
 /// The description with the cause in place of its reference to the log; `None` if the log has no cause.
-pub(super) async fn explain(data_dir: &Path, id: TaskId, description: &str) -> Option<String> {
+pub(super) async fn explain(
+    data_dir: &Path,
+    id: TaskId,
+    description: &str,
+    secrets: &SecretValues,
+) -> Option<String> {
     let query = LogQuery {
         service: id.slot.service,
         index: Some(id.slot.index),
@@ -60,10 +66,11 @@ pub(super) async fn explain(data_dir: &Path, id: TaskId, description: &str) -> O
     };
     let lines = read_logs(data_dir, query, || Past::All).filter_map(|line| async { Some(line.ok()?.line) });
     let lines: Vec<String> = tokio::time::timeout(READ_TIME, lines.collect()).await.ok()?;
-    explained(description, &lines)
+    let secrets: Vec<&str> = secrets.values().map(EnvText::as_str).collect();
+    explained(description, &lines, &secrets)
 }
 
-fn explained(description: &str, lines: &[String]) -> Option<String> {
+fn explained(description: &str, lines: &[String], secrets: &[&str]) -> Option<String> {
     let summary = description.split_once(POINTER)?.0;
     let summary = summary.strip_suffix(" see ").unwrap_or(summary).trim_end_matches([':', ';', '(', ' ']);
     let (before, error) = lines.split_at(lines.iter().rposition(|line| line.starts_with(ERROR))?);
@@ -75,7 +82,8 @@ fn explained(description: &str, lines: &[String]) -> Option<String> {
     if let Some(reason) = this_run.find_map(|line| line.strip_prefix(OCF_REASON)) {
         cause = format!("{cause}: {reason}");
     }
-    let cause = shortened(&cleaned(&without_private_setting(&cause)));
+    let cause = muster_template::redact(&without_private_setting(&cause), secrets.iter().copied());
+    let cause = shortened(&cleaned(&cause));
     Some(if cause.contains(summary) { cause } else { format!("{summary}: {cause}") })
 }
 
@@ -126,14 +134,15 @@ mod tests {
 
     fn told(summary: &str, log: &str) -> Option<String> {
         let lines: Vec<String> = log.lines().map(str::to_owned).collect();
-        explained(&format!("{summary}: {POINTER} tells why"), &lines)
+        explained(&format!("{summary}: {POINTER} tells why"), &lines, &[])
     }
 
     #[test]
     fn the_words_that_introduce_the_reference_to_the_log_are_removed_with_it() {
         let log = ["error: port in use".to_owned()];
         for reference in [format!("; see {POINTER} for the reason"), format!(" ({POINTER} shows why)")] {
-            assert_eq!(explained(&format!("rejected{reference}"), &log).unwrap(), "rejected: port in use");
+            let text = explained(&format!("rejected{reference}"), &log, &[]);
+            assert_eq!(text.unwrap(), "rejected: port in use");
         }
     }
 
@@ -159,6 +168,13 @@ mod tests {
             told("no start", &format!("{log}\n{failed}")).unwrap(),
             "no start: start exited with status 1"
         );
+    }
+
+    #[test]
+    fn a_cause_has_none_of_the_secrets_of_the_task() {
+        let log = ["ocf-exit-reason:bad word 'hunter2'".to_owned(), "error: start failed".to_owned()];
+        let text = explained(&format!("no start: {POINTER} tells why"), &log, &["hunter2 x"]);
+        assert_eq!(text.unwrap(), "no start: start failed: bad word '***'");
     }
 
     #[test]

@@ -5,7 +5,6 @@ Every name and free text of an owner contains that owner's mark. Requests go to 
 
 import http.client
 import json
-import re
 import ssl
 import urllib.parse
 
@@ -110,10 +109,10 @@ class Owner:
         return {"service": services, "job": [self.name("job"), self.name("web")], "node": ["n2"], "id": ["1"], **others}
 
     def body(self, operation):
-        """Returns a request with the required keys. Only those of the open routes are valid."""
+        """Returns a request with the required keys, or None if there are none or the route is closed."""
         values = {"count": 2, "image": f"localhost/{self.name('image')}:2"}
         schema = body_schema(operation)
-        return {key: values[key] for key in schema.get("required", []) if is_open(operation)}
+        return {key: values[key] for key in schema.get("required", []) if is_open(operation)} or None
 
 
 def is_open(operation):
@@ -153,7 +152,7 @@ def reader(cluster, token):
 
 
 def requests(owner, template, operation, wait):
-    """Yields the addresses of an operation for an owner's objects: without options, and with each option."""
+    """Yields the addresses of an operation for an owner's objects: without options, and for some with each one."""
     parameters = query_parameters(operation)
     services = owner.names()["service"]
     values = {name: [value] for name, value in QUERY_VALUES.items()} | {"wait": [wait]}
@@ -164,8 +163,9 @@ def requests(owner, template, operation, wait):
     values["follow"] = []
     base = {"wait": wait, "for": "running"} if template == "wait" else {}
     options = [{name: value} for name in parameters for value in values[name]] if is_open(operation) else []
-    for path, _ in expand(template, owner.names()):
-        for option in [{}, *options]:
+    for path, names in expand(template, owner.names()):
+        has_options = not names or names[0] in map(owner.name, ("web", "job", "container"))
+        for option in [{}, *options] if has_options else [{}]:
             yield f"/v1/{path}?{urllib.parse.urlencode(base | option)}".removesuffix("?")
         if not is_open(operation):
             return
@@ -197,7 +197,7 @@ def test_no_response_about_the_own_objects_names_the_other_owner(cluster, pair):
     own, other = pair
     api = reader(cluster, own.token)
     for method, template, operation in sorted(operations(), key=lambda each: each[2]["x-muster-order"]):
-        body = None if method == "GET" else own.body(operation)
+        body = own.body(operation)
         if template != "openapi.json":
             # Most waits time out, and the error describes the state.
             addresses = list(requests(own, template, operation, "100ms"))
@@ -220,10 +220,9 @@ def test_the_other_owner_cannot_be_told_from_one_that_does_not_exist(cluster, ow
     # Its names are so similar to the other owner's that a hint could suggest those.
     absent = other.mark[:-1] + "x"
     for method, template, operation in operations():
-        body = None if method == "GET" else own.body(operation)
+        body = own.body(operation)
         for address in requests(other, template, operation, f"{TIMEOUT:g}s"):
-            # One of the running services is enough.
-            if other.mark in address and not re.search(r"-(exclusive|everywhere|failing|scaled|volume)", address):
+            if other.mark in address:
                 status, text = api.request(method, address.replace(other.mark, absent), body)
                 assert_absent({address: text}, other.mark)
                 if status != 200:

@@ -12,8 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
-use muster_auth::principal::Caller;
+use futures::future::BoxFuture;
 use muster_auth::store::Store;
 use muster_base::notify;
 use muster_base::raft_thread::{self, RaftThread};
@@ -31,11 +30,9 @@ use muster_storage::directory::{DataDirectory, Identity};
 use muster_storage::keys::{self, KeyError};
 use muster_storage::seed::Seed;
 use muster_storage::switch::FOLLOW_FILE;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::transport::server::Connected;
 
 use self::boots::Boots;
 pub use self::error::NodeError;
@@ -80,35 +77,27 @@ pub async fn run(options: RunOptions, stop: CancellationToken) -> Result<(), Nod
     run_from(origin, options, directory, node_io, stop).await
 }
 
-/// [`run`] on another ground than this host's. The configuration has been checked.
+/// Like [`run`], with other I/O dependencies than this host's. The configuration has been checked.
 ///
 /// # Errors
 /// As [`run`].
-pub async fn run_on<I, C>(
+#[must_use]
+pub fn run_on(
     options: RunOptions,
     directory: DataDirectory,
-    node_io: NodeIo<I>,
+    node_io: NodeIo,
     stop: CancellationToken,
-) -> Result<(), NodeError>
-where
-    I: Stream<Item = std::io::Result<C>> + Send + 'static,
-    C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
-{
-    let origin = Origin::read(&directory)?;
-    run_from(origin, options, directory, node_io, stop).await
+) -> BoxFuture<'static, Result<(), NodeError>> {
+    Box::pin(async move { run_from(Origin::read(&directory)?, options, directory, node_io, stop).await })
 }
 
-async fn run_from<I, C>(
+async fn run_from(
     origin: Origin,
     options: RunOptions,
     directory: DataDirectory,
-    node_io: NodeIo<I>,
+    node_io: NodeIo,
     stop: CancellationToken,
-) -> Result<(), NodeError>
-where
-    I: Stream<Item = std::io::Result<C>> + Send + 'static,
-    C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
-{
+) -> Result<(), NodeError> {
     let boot = random_boot()?;
     let boots = Boots::begin(directory.path(), origin.me, boot);
     let lease_voter = LeaseVoter::new(VoterIdentity {
@@ -213,11 +202,11 @@ fn random_boot() -> Result<BootId, getrandom::Error> {
     Ok(BootId(getrandom::u64()?.max(1)))
 }
 
-fn raft_options<I>(
+fn raft_options(
     origin: &Origin,
     directory: &DataDirectory,
     lease_voter: &LeaseVoter,
-    node_io: &NodeIo<I>,
+    node_io: &NodeIo,
     replica: NodeReplica,
     address_book: AddressBook,
 ) -> Result<raft::Options, KeyError> {

@@ -8,15 +8,15 @@ mod link;
 mod shared_port;
 mod threads;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use muster_auth::authorizer::Authorizer;
+use muster_auth::connection::Incoming;
 use muster_auth::principal::Caller;
 use muster_base::raft_thread::{general, offload};
 use muster_cluster::peers::{MAX_ANSWER_BYTES, MAX_MESSAGE_BYTES};
@@ -25,7 +25,6 @@ use muster_core::state::State;
 use muster_proto::v1::cluster_server::ClusterServer;
 use muster_proto::v1::joining_server::JoiningServer;
 use muster_proto::v1::node_link_server::NodeLinkServer;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -33,7 +32,6 @@ use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
-use tonic::transport::server::Connected;
 use tonic::{Response, Status};
 use tower::layer::{Layer, layer_fn};
 
@@ -78,16 +76,15 @@ fn respond_stream<T: 'static>(result: OpResult<ResponseStream<T>>) -> GrpcResult
 }
 
 /// Serves gRPC, without the HTTP API, until `shutdown`.
-pub async fn serve<C>(
+#[must_use]
+pub fn serve(
     handles: Handles,
-    incoming: impl Stream<Item = io::Result<C>>,
+    incoming: Incoming,
     unix: Option<UnixListener>,
     raft_service: RaftService,
     shutdown: CancellationToken,
-) where
-    C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
-{
-    Api::new(handles, shutdown).serve(incoming, unix, raft_service, None).await;
+) -> BoxFuture<'static, ()> {
+    Api::new(handles, shutdown).serve(incoming, unix, raft_service, None)
 }
 
 /// The operations of one agent, behind its authorizer. Clones share them.
@@ -120,15 +117,24 @@ impl Api {
     ///
     /// `http` receives all requests that are not gRPC, off Raft's thread, and must authenticate them:
     /// [`Authorizer::caller`] returns the peer of a request.
-    pub async fn serve<C>(
+    #[must_use]
+    pub fn serve(
         self,
-        incoming: impl Stream<Item = io::Result<C>>,
+        incoming: Incoming,
         unix: Option<UnixListener>,
         raft_service: RaftService,
         http: Option<Router>,
-    ) where
-        C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
-    {
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.run_servers(incoming, unix, raft_service, http))
+    }
+
+    async fn run_servers(
+        self,
+        incoming: Incoming,
+        unix: Option<UnixListener>,
+        raft_service: RaftService,
+        http: Option<Router>,
+    ) {
         let Self { adapter, authorizer, state, shutdown, .. } = self;
         let port = SharedPort { http, connections: TaskTracker::new(), shutdown: shutdown.clone() };
         let beside_http = || {
@@ -136,7 +142,7 @@ impl Api {
             layer_fn(move |grpc| port.beside(grpc))
         };
         let remote = || {
-            let (queue, connections) = mpsc::channel::<io::Result<C>>(1);
+            let (queue, connections) = mpsc::channel(1);
             let serving = server()
                 .layer(layer_fn(threads::Offload))
                 .layer(beside_http())
@@ -146,7 +152,7 @@ impl Api {
                 .add_service(joining_service(&adapter))
                 .add_service(raft_service.clone().into_server())
                 .serve_with_incoming_shutdown(
-                    port.http2_of(ReceiverStream::new(connections)),
+                    port.http2_of(ReceiverStream::new(connections).boxed()),
                     shutdown.clone().cancelled_owned(),
                 );
             (queue, serving)
@@ -155,13 +161,16 @@ impl Api {
         let dispatching = threads::dispatch(incoming, &state, &to_others, &to_members);
         let dispatching = shutdown.run_until_cancelled(dispatching);
         let local = OptionFuture::from(unix.map(|listener| {
+            let identifier = authorizer.clone();
+            let connections =
+                UnixListenerStream::new(listener).map_ok(move |stream| identifier.local_connection(stream));
             server()
                 .layer(beside_http())
                 .layer(authorizer.clone())
                 .add_service(cluster_service(&adapter))
                 .add_service(link_service(&adapter))
                 .serve_with_incoming_shutdown(
-                    port.http2_of(UnixListenerStream::new(listener)),
+                    port.http2_of(connections.boxed()),
                     shutdown.clone().cancelled_owned(),
                 )
         }));

@@ -13,16 +13,17 @@ use muster_core::command::{Role, UserRole};
 use muster_core::id::NodeId;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
+use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
-use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 pub use self::http::RequestPermit;
 use super::access::{self, Needs};
 use super::admission::{admit, may_be_member};
+use super::connection::Connection;
 use super::failed_attempts::FailedAttempts;
 use super::note::CallNote;
 use super::principal::{Caller, FORWARDED_KEY, ListenerKind, Principal};
@@ -77,14 +78,16 @@ impl Authorizer {
         }
     }
 
-    /// Whoever is at the other end of the connection.
+    /// Returns the peer of the request's connection. A request without one is unauthenticated.
     pub fn caller<T>(&self, request: &Request<T>) -> Caller {
-        if let Some(caller) = request.extensions().get::<Caller>() {
-            return caller.clone();
-        }
-        let uid =
-            request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|c| c.uid());
-        Caller { uid, ..Caller::new(self.process_of(uid)) }
+        request.extensions().get::<Caller>().cloned().unwrap_or_else(|| Caller::new(Principal::Stranger))
+    }
+
+    /// Identifies the process at the other end of a connection to the local socket.
+    #[must_use]
+    pub fn local_connection(&self, stream: UnixStream) -> Connection {
+        let uid = stream.peer_cred().ok().map(|credentials| credentials.uid());
+        Connection::new(stream, Caller { uid, ..Caller::new(self.process_of(uid)) })
     }
 
     /// A process of this host, by its user.

@@ -22,6 +22,7 @@ pub mod admission;
 pub mod api_error;
 pub mod authorizer;
 pub mod bearer;
+pub mod connection;
 pub mod dial;
 pub mod failed_attempts;
 pub mod issue;

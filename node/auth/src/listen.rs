@@ -17,10 +17,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tonic::transport::server::Connected;
 
 pub use self::anonymous::{ConnectionHandle, KeepOpen};
 use super::admission::admit;
+use super::connection::{Connection, Incoming};
 use super::principal::{Caller, ListenerKind, Principal};
 use super::rejections::Rejections;
 use crate::api_error::ApiError;
@@ -88,11 +88,7 @@ impl Acceptor {
 
     /// Takes connections from these listeners until `stop`; those that are let in come out.
     #[must_use]
-    pub fn open(
-        &self,
-        listeners: Vec<(TcpListener, ListenerKind)>,
-        stop: &CancellationToken,
-    ) -> ReceiverStream<std::io::Result<Secured>> {
+    pub fn open(&self, listeners: Vec<(TcpListener, ListenerKind)>, stop: &CancellationToken) -> Incoming {
         let (ready, secured) = mpsc::channel(READY_QUEUE);
         for (listener, listener_kind) in listeners {
             let (acceptor, ready, stop) = (self.clone(), ready.clone(), stop.clone());
@@ -110,14 +106,14 @@ impl Acceptor {
                 () = raft_thread::offload(acceptor.end_the_unadmitted()) => {}
             }
         });
-        ReceiverStream::new(secured)
+        Box::pin(ReceiverStream::new(secured))
     }
 
     async fn accept_all(
         &self,
         listener: TcpListener,
         listener_kind: ListenerKind,
-        ready: mpsc::Sender<std::io::Result<Secured>>,
+        ready: mpsc::Sender<std::io::Result<Connection>>,
     ) {
         loop {
             let (tcp, remote) = match listener.accept().await {
@@ -149,7 +145,7 @@ impl Acceptor {
         remote: SocketAddr,
         listener_kind: ListenerKind,
         place: UnauthenticatedPermit,
-    ) -> Option<Secured> {
+    ) -> Option<Connection> {
         if let Err(error) = tcp.set_nodelay(true) {
             tracing::debug!(%remote, %error, "the connection was lost");
             return None;
@@ -175,7 +171,10 @@ impl Acceptor {
         };
         let caller = Caller { principal, remote: Some(remote.ip()), uid: None, listener_kind, connection };
         let ended = Box::pin(leave.end.clone().cancelled_owned());
-        Some(Secured { stream: accepted.stream, caller, ended, _leave: leave, _place: place })
+        Some(Connection::new(
+            Secured { stream: accepted.stream, ended, _leave: leave, _place: place },
+            caller,
+        ))
     }
 
     /// Puts a connection on the list, for as long as what comes back is kept.
@@ -268,9 +267,8 @@ impl Drop for Leave {
 }
 
 /// A connection of somebody who is known, or who may only ask to join.
-pub struct Secured {
+struct Secured {
     stream: TlsStream<TcpStream>,
-    caller: Caller,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
     _leave: Leave,
     /// Its place among the authenticated connections, if it has a certificate.
@@ -284,14 +282,6 @@ impl Secured {
             Poll::Ready(()) => Err(std::io::ErrorKind::ConnectionAborted.into()),
             Poll::Pending => Ok(()),
         }
-    }
-}
-
-impl Connected for Secured {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
     }
 }
 

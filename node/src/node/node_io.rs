@@ -9,13 +9,13 @@ use muster_tls::ReloadableCredentials;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::sockets::Sockets;
 use super::{NodeError, RunOptions};
+use muster_auth::connection::Incoming;
 use muster_auth::dial::{Dial, SecureDial};
-use muster_auth::listen::{Acceptor, Secured};
+use muster_auth::listen::Acceptor;
 use muster_auth::rejections::Rejections;
 use muster_auth::store::Store;
 use muster_base::blocking;
@@ -32,10 +32,10 @@ pub type ServeHeartbeats =
     Box<dyn FnOnce(LeaseVoter, mpsc::Sender<SessionId>) -> std::io::Result<Box<dyn Send>> + Send>;
 
 /// Lets connections in, and ends those whose holders the state admits no longer.
-pub type LetIn<I> = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> I + Send>;
+pub type LetIn = Box<dyn FnOnce(watch::Receiver<Arc<State>>, &CancellationToken) -> Incoming + Send>;
 
-/// The agent's I/O dependencies. `I` is a stream of gRPC connections whose callers have been identified.
-pub struct NodeIo<I> {
+/// The agent's I/O dependencies.
+pub struct NodeIo {
     /// Where Raft and its connections run.
     pub raft_runtime: Handle,
     /// The Raft log, open.
@@ -51,7 +51,7 @@ pub struct NodeIo<I> {
     /// The way to the guard.
     pub guard: Arc<dyn GuardDoor>,
     /// Connections for gRPC.
-    pub incoming: LetIn<I>,
+    pub incoming: LetIn,
     /// What was refused at the door.
     pub rejections: Rejections,
     /// This node's credentials, to be renewed in time; none where no certificates are needed.
@@ -73,7 +73,7 @@ pub(super) async fn on_this_host(
     options: &RunOptions,
     directory: &DataDirectory,
     raft_runtime: Handle,
-) -> Result<NodeIo<ReceiverStream<std::io::Result<Secured>>>, NodeError> {
+) -> Result<NodeIo, NodeError> {
     let live = ReloadableCredentials::new(Store::new(directory.path()).load()?)?;
     let rejections = Rejections::default();
     let sockets = Sockets::open(&options.config).await?;

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use futures::Stream;
 use muster_api::handles::Handles;
 use muster_auth::authorizer::Authorizer;
 use muster_auth::notice::VerifiedNotice;
-use muster_auth::principal::Caller;
 use muster_auth::recorder::Recorder;
 use muster_auth::store::Store;
 use muster_base::notify;
@@ -36,11 +34,9 @@ use muster_host::guard_link::door::GuardDoor;
 use muster_storage::directory::DataDirectory;
 use muster_storage::history::History;
 use muster_storage::seed;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::transport::server::Connected;
 
 use super::boots::Boots;
 use super::node_io::NodeIo;
@@ -72,18 +68,14 @@ pub(super) struct Started {
 }
 
 impl Parts {
-    pub(super) fn start<I, C>(
+    pub(super) fn start(
         &self,
-        node_io: NodeIo<I>,
+        node_io: NodeIo,
         service: RaftService,
         follower: NodeReplica,
         running: &CancellationToken,
         tasks: &TaskTracker,
-    ) -> Result<Started, NodeError>
-    where
-        I: Stream<Item = std::io::Result<C>> + Send + 'static,
-        C: AsyncRead + AsyncWrite + Connected<ConnectInfo = Caller> + Send + Unpin + 'static,
-    {
+    ) -> Result<Started, NodeError> {
         let (me, state) = (self.origin.me, self.published.state.clone());
         let peers = Peers::new(self.address_book.clone(), node_io.agent_dialer);
         let (rejections, recorder) = (node_io.rejections, Recorder::default());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use muster::command::init;
 use muster::node::node_io::NodeIo;
@@ -137,7 +138,7 @@ pub async fn run(setting: Setting) -> Exit {
         raft_dialer: Arc::clone(&dialer) as Arc<dyn Dial>,
         agent_dialer: dialer,
         guard: Arc::new(Door { network: network.clone(), place: place.clone() }),
-        incoming: Box::new(move |_, _| incoming),
+        incoming: Box::new(move |_, _| Box::pin(incoming.map_ok(|stream| stream.into_connection()))),
         rejections: Rejections::default(),
         live: None,
         unix: None,

@@ -13,19 +13,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
+use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
-use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use muster_auth::connection::{Connection, Incoming};
 use muster_base::raft_thread::general;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
-use tonic::transport::server::Connected;
 use tower::{Service, ServiceExt};
 
 /// How long a client may take to send its first bytes or an HTTP/1.1 request header, and to start its next request.
@@ -45,29 +44,23 @@ pub(super) struct SharedPort {
 
 impl SharedPort {
     /// Serves the HTTP/1.1 connections of `incoming` and yields the others. Without an HTTP service, yields all.
-    pub fn http2_of<C, I>(&self, incoming: I) -> impl Stream<Item = io::Result<Peeked<C>>> + use<C, I>
-    where
-        C: AsyncRead + AsyncWrite + Connected + Send + Unpin + 'static,
-        I: Stream<Item = io::Result<C>>,
-    {
+    pub fn http2_of(&self, incoming: Incoming) -> Incoming {
         let port = self.clone();
         // The listeners limit the number of connections; a silent one must not hold up the others.
         let sorted =
             incoming.map(move |connection| port.clone().sort(connection)).buffer_unordered(usize::MAX);
-        sorted.filter_map(std::future::ready)
+        sorted.filter_map(std::future::ready).boxed()
     }
 
-    async fn sort<C>(self, connection: io::Result<C>) -> Option<io::Result<Peeked<C>>>
-    where
-        C: AsyncRead + AsyncWrite + Connected + Send + Unpin + 'static,
-    {
+    async fn sort(self, connection: io::Result<Connection>) -> Option<io::Result<Connection>> {
         let (mut inner, http) = match (connection, self.http) {
             (Ok(inner), Some(http)) => (inner, http),
-            (connection, _) => return Some(connection.map(|inner| Peeked { peeked: Vec::new(), inner })),
+            (connection, _) => return Some(connection),
         };
         let mut first = [0; HTTP2_PREFACE.len()];
         tokio::time::timeout(HEADER_TIMEOUT, inner.read_exact(&mut first)).await.ok()?.ok()?;
-        let connection = Peeked { peeked: first.to_vec(), inner };
+        let caller = inner.caller().clone();
+        let connection = Connection::new(Peeked { peeked: first.to_vec(), inner }, caller);
         if first == HTTP2_PREFACE {
             return Some(Ok(connection));
         }
@@ -81,12 +74,9 @@ impl SharedPort {
     }
 }
 
-async fn serve_http1<C>(connection: C, http: Router, shutdown: CancellationToken)
-where
-    C: AsyncRead + AsyncWrite + Connected + Send + Unpin + 'static,
-{
-    let peer = connection.connect_info();
-    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+async fn serve_http1(connection: Connection, http: Router, shutdown: CancellationToken) {
+    let peer = connection.caller().clone();
+    let service = hyper::service::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(peer.clone());
         http.clone().oneshot(request)
     });
@@ -143,20 +133,12 @@ where
 type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// A connection whose first bytes have been read and are read again.
-pub(super) struct Peeked<C> {
+struct Peeked {
     peeked: Vec<u8>,
-    inner: C,
+    inner: Connection,
 }
 
-impl<C: Connected> Connected for Peeked<C> {
-    type ConnectInfo = C::ConnectInfo;
-
-    fn connect_info(&self) -> C::ConnectInfo {
-        self.inner.connect_info()
-    }
-}
-
-impl<C: AsyncRead + Unpin> AsyncRead for Peeked<C> {
+impl AsyncRead for Peeked {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -171,7 +153,7 @@ impl<C: AsyncRead + Unpin> AsyncRead for Peeked<C> {
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Peeked<C> {
+impl AsyncWrite for Peeked {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

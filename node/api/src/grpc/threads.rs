@@ -6,31 +6,30 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
 use hyper::{Request, Response};
 use muster_core::state::State;
 use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
-use tonic::transport::server::Connected;
 use tower::Service;
 
 use self::encode::encode_offloaded;
 use muster_auth::authorizer::RAFT;
+use muster_auth::connection::{Connection, Incoming};
 use muster_auth::principal::Caller;
 use muster_base::raft_thread::offload;
 
 /// Hands each connection to its server.
-pub(super) async fn dispatch<C: Connected<ConnectInfo = Caller>>(
-    incoming: impl Stream<Item = io::Result<C>>,
+pub(super) async fn dispatch(
+    mut incoming: Incoming,
     state: &watch::Receiver<Arc<State>>,
-    to_others: &mpsc::Sender<io::Result<C>>,
-    to_members: &mpsc::Sender<io::Result<C>>,
+    to_others: &mpsc::Sender<io::Result<Connection>>,
+    to_members: &mpsc::Sender<io::Result<Connection>>,
 ) {
-    let mut incoming = std::pin::pin!(incoming);
     while let Some(connection) = incoming.next().await {
         let queue = match &connection {
-            Ok(open) if is_outside_raft(&state.borrow(), &open.connect_info()) => to_others,
+            Ok(open) if is_outside_raft(&state.borrow(), open.caller()) => to_others,
             _ => to_members,
         };
         // A server is gone only when the agent stops.
@@ -78,28 +77,21 @@ mod tests {
     use muster_auth::principal::Principal;
     use muster_base::raft_thread::{self, RaftThread};
 
-    struct OfNode(u64);
-
-    impl Connected for OfNode {
-        type ConnectInfo = Caller;
-
-        fn connect_info(&self) -> Caller {
-            let principal =
-                Principal::Node { id: NodeId(self.0), certificate: CertificateId(1), ends: Timestamp(0) };
-            Caller::new(principal)
-        }
+    fn principal(node: u64) -> Principal {
+        Principal::Node { id: NodeId(node), certificate: CertificateId(1), ends: Timestamp(0) }
     }
 
-    /// A node that has just joined does not know yet that its caller leads.
     #[tokio::test]
     async fn of_the_nodes_only_known_workers_leave_the_raft_thread() {
         let mut state = muster_fixtures::newest();
         state.apply_membership(Revision(2), vec![[NodeId(1)].into()], [].into());
         state.nodes.insert(NodeId(2), state.nodes[&NodeId(1)].clone());
         let ((to_others, mut others), (to_members, members)) = (mpsc::channel(3), mpsc::channel(3));
-        let incoming = futures::stream::iter([1, 2, 3].map(|node| Ok(OfNode(node))));
+        let connection = |node| Ok(Connection::new(tokio::io::empty(), Caller::new(principal(node))));
+        let incoming = futures::stream::iter([1, 2, 3].map(connection)).boxed();
         dispatch(incoming, &watch::channel(Arc::new(state)).1, &to_others, &to_members).await;
-        assert_eq!((others.try_recv().unwrap().unwrap().0, members.len()), (2, 2));
+        assert_eq!(others.try_recv().unwrap().unwrap().caller().principal, principal(2));
+        assert_eq!(members.len(), 2);
     }
 
     #[tokio::test(flavor = "multi_thread")]

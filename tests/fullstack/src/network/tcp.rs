@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use futures::Stream;
 use hyper_util::rt::TokioIo;
+use muster_auth::connection::Connection;
 use muster_auth::dial::Dial;
 use muster_auth::principal::{Caller, Principal};
 use muster_core::id::{CertificateId, NodeId};
 use muster_core::time::Timestamp;
 use muster_tls::Expected;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::Network;
@@ -135,13 +135,13 @@ impl Drop for SimStream {
     }
 }
 
-impl Connected for SimStream {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        let fabric = self.network.lock();
-        let principal = fabric.ends.get(&self.id).map_or(Principal::Stranger, |end| end.peer.clone());
-        Caller::new(principal)
+impl SimStream {
+    /// Identifies the peer, as the TLS handshake of a real agent does.
+    #[must_use]
+    pub fn into_connection(self) -> Connection {
+        let principal =
+            self.network.lock().ends.get(&self.id).map_or(Principal::Stranger, |end| end.peer.clone());
+        Connection::new(self, Caller::new(principal))
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::rc::Rc;
 
+use futures::future::LocalBoxFuture;
 use muster_tls::ReloadableCredentials;
 
 use crate::cli::node::NodeVerb;
@@ -51,6 +53,10 @@ mod volume;
 mod voting;
 mod wait;
 
+/// A running subcommand. The body of an `async fn` is compiled in every crate that awaits it; a boxed future is compiled
+/// only here.
+pub type Running<'a> = LocalBoxFuture<'a, Result<Exit, Failure>>;
+
 /// Runs a subcommand that needs no cluster. Returns `None` for any other subcommand.
 #[must_use]
 pub fn without_cluster(cli: &Cli, out: Printer) -> Option<Result<Exit, Failure>> {
@@ -92,48 +98,50 @@ pub async fn connect(
 }
 
 /// Runs a subcommand that needs a cluster.
-pub async fn with_cluster(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
-    run.client.set_conditions(verb.conditions());
-    let result = run_verb(run, verb).await;
-    result.map_err(|failure| run.client.with_outcome(failure))
+pub fn with_cluster(run: &mut Run, verb: Verb) -> Running<'_> {
+    Box::pin(async move {
+        run.client.set_conditions(verb.conditions());
+        let result = run_verb(run, verb).await;
+        result.map_err(|failure| run.client.with_outcome(failure))
+    })
 }
 
-async fn run_verb(run: &mut Run, verb: Verb) -> Result<Exit, Failure> {
+fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
     match verb {
-        Verb::Status { check } => status::status(run, check).await,
-        Verb::Cluster { verb } => cluster::cluster(run, verb).await,
-        Verb::Node { verb } => node::node(run, verb).await,
-        Verb::Drain(args) => node::drain(run, args).await,
-        Verb::Undrain(args) => node::undrain(run, &args.args.nodes).await,
-        Verb::Cordon(args) => node::node(run, NodeVerb::Cordon(args)).await,
-        Verb::Uncordon(args) => node::node(run, NodeVerb::Uncordon(args)).await,
-        Verb::Switchover(args) => service::promotion::switchover(run, &args).await,
-        Verb::Service { verb } => service::service(run, verb).await,
-        Verb::Job { verb } => job::job(run, verb).await,
-        Verb::Volume { verb } => volume::volume(run, verb).await,
-        Verb::Route { verb } => route::route(run, verb).await,
-        Verb::Move(args) => placement::move_to(run, args).await,
-        Verb::Failover(args) => placement::failover(run, args).await,
-        Verb::Simulate(args) => placement::simulate(run, args).await,
-        Verb::Rebalance { dry_run, detach } => placement::rebalance(run, dry_run, detach).await,
-        Verb::Top(args) => top::top(run, args).await,
-        Verb::Events(args) => events::events(run, args).await,
-        Verb::Audit(args) => audit::audit(run, args).await,
-        Verb::Wait(args) => wait::wait(run, &args).await,
-        Verb::Secret { verb } => secret::secret(run, verb).await,
-        Verb::Token { verb } => token::token(run, verb).await,
-        Verb::Cert { verb } => cert::cert(run, verb).await,
-        Verb::User { verb } => user::user(run, verb).await,
-        Verb::Raft { verb } => raft::raft(run, verb).await,
-        Verb::Drill(args) => drill::drill(run, args).await,
-        Verb::Recoveries(args) => recoveries::recoveries(run, args).await,
-        Verb::Snapshot { verb } => snapshot::snapshot(run, verb).await,
-        Verb::Recover { verb } => recover::recover(run, verb).await,
-        Verb::Fence { verb } => fence::fence(run, verb).await,
-        Verb::Hook { verb } => hook::hook(run, verb).await,
-        Verb::Check => check::check(run).await,
+        Verb::Status { check } => Box::pin(status::status(run, check)),
+        Verb::Cluster { verb } => Box::pin(cluster::cluster(run, verb)),
+        Verb::Node { verb } => Box::pin(node::node(run, verb)),
+        Verb::Drain(args) => Box::pin(node::drain(run, args)),
+        Verb::Undrain(args) => Box::pin(async move { node::undrain(run, &args.args.nodes).await }),
+        Verb::Cordon(args) => Box::pin(node::node(run, NodeVerb::Cordon(args))),
+        Verb::Uncordon(args) => Box::pin(node::node(run, NodeVerb::Uncordon(args))),
+        Verb::Switchover(args) => Box::pin(async move { service::promotion::switchover(run, &args).await }),
+        Verb::Service { verb } => Box::pin(service::service(run, verb)),
+        Verb::Job { verb } => Box::pin(job::job(run, verb)),
+        Verb::Volume { verb } => Box::pin(volume::volume(run, verb)),
+        Verb::Route { verb } => Box::pin(route::route(run, verb)),
+        Verb::Move(args) => Box::pin(placement::move_to(run, args)),
+        Verb::Failover(args) => Box::pin(placement::failover(run, args)),
+        Verb::Simulate(args) => Box::pin(placement::simulate(run, args)),
+        Verb::Rebalance { dry_run, detach } => Box::pin(placement::rebalance(run, dry_run, detach)),
+        Verb::Top(args) => Box::pin(top::top(run, args)),
+        Verb::Events(args) => Box::pin(events::events(run, args)),
+        Verb::Audit(args) => Box::pin(audit::audit(run, args)),
+        Verb::Wait(args) => Box::pin(async move { wait::wait(run, &args).await }),
+        Verb::Secret { verb } => Box::pin(secret::secret(run, verb)),
+        Verb::Token { verb } => Box::pin(token::token(run, verb)),
+        Verb::Cert { verb } => Box::pin(cert::cert(run, verb)),
+        Verb::User { verb } => Box::pin(user::user(run, verb)),
+        Verb::Raft { verb } => Box::pin(raft::raft(run, verb)),
+        Verb::Drill(args) => Box::pin(drill::drill(run, args)),
+        Verb::Recoveries(args) => Box::pin(recoveries::recoveries(run, args)),
+        Verb::Snapshot { verb } => Box::pin(snapshot::snapshot(run, verb)),
+        Verb::Recover { verb } => Box::pin(recover::recover(run, verb)),
+        Verb::Fence { verb } => Box::pin(fence::fence(run, verb)),
+        Verb::Hook { verb } => Box::pin(hook::hook(run, verb)),
+        Verb::Check => Box::pin(check::check(run)),
         Verb::Completion { .. } | Verb::Context { .. } | Verb::Man { .. } | Verb::Ui(_) | Verb::Version => {
-            Err(only_in_program())
+            Box::pin(ready(Err(only_in_program())))
         }
     }
 }

@@ -47,6 +47,7 @@ pub use muster_storage::snapshot::{RecordReader, RecordWriter, SnapshotError};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use muster_core::time::Timing;
 use openraft::{Config, SnapshotPolicy};
 
@@ -157,10 +158,15 @@ pub async fn start(options: Options) -> Result<(RaftHandle, RaftService), StartE
 ///
 /// # Errors
 /// [`StartError`].
-pub async fn start_on(
+#[must_use]
+pub fn start_on(
     options: Options,
     log: Arc<dyn EntryLog>,
-) -> Result<(RaftHandle, RaftService), StartError> {
+) -> BoxFuture<'static, Result<(RaftHandle, RaftService), StartError>> {
+    Box::pin(assemble(options, log))
+}
+
+async fn assemble(options: Options, log: Arc<dyn EntryLog>) -> Result<(RaftHandle, RaftService), StartError> {
     let config = Arc::new(config(&options)?);
     let stores = open_stores(&options, log).await?;
     let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use muster_core::command::{Command, Proposal};
 use muster_core::detector::Detector;
 use muster_core::id::{NodeId, RequestId, Revision, SessionId};
@@ -163,7 +164,12 @@ struct Leading {
 }
 
 /// Runs until `stop`.
-pub async fn run(options: Options, stop: CancellationToken) {
+#[must_use]
+pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(follow_leadership(options, stop))
+}
+
+async fn follow_leadership(options: Options, stop: CancellationToken) {
     let Options {
         me,
         raft,

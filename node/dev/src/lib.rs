@@ -29,7 +29,7 @@ use client::Client;
 use cluster::DevCluster;
 use dashboard::Dashboard;
 use example::Installation;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use muster_config::Config;
 use muster_view::state::{HasState, NodeState};
 use node::DevNode;
@@ -201,7 +201,15 @@ fn place(dir: Option<&Path>) -> String {
 ///
 /// # Errors
 /// When the cluster does not form, or the tour finds a promise broken; without such a cluster or node.
-pub async fn run(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), DevError> {
+#[must_use]
+pub fn run<'a>(
+    args: &'a Dev,
+    enrollment: &'static dyn Enrollment,
+) -> LocalBoxFuture<'a, Result<(), DevError>> {
+    Box::pin(dispatch(args, enrollment))
+}
+
+async fn dispatch(args: &Dev, enrollment: &'static dyn Enrollment) -> Result<(), DevError> {
     match &args.act {
         Some(DevCommand::Cut(cable)) => return cable::run(cable, true),
         Some(DevCommand::Heal(cable)) => return cable::run(cable, false),

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use muster_proto::outcome;
 use muster_proto::v1::RequestId;
 use muster_proto::v1::cluster_client::ClusterClient;
@@ -38,6 +39,10 @@ pub use stream::{EventStream, LogStream};
 
 /// The generated client.
 pub type Grpc = ClusterClient<Transport>;
+
+/// Sends a request once, with a timeout, and stores the reply. The types are erased so that the retry loop is compiled
+/// once, and not for each gRPC method.
+type Attempt<'a> = dyn Fn(Grpc, Duration) -> LocalBoxFuture<'a, Result<(), Status>> + 'a;
 
 /// An agent that accepts slowly is left for the next one on the first round through the endpoints; later
 /// rounds give it longer.
@@ -251,12 +256,31 @@ impl Client {
         F: Fn(Grpc, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Rep>, Status>>,
     {
+        let reply = Cell::new(None);
+        let (request, rpc, slot) = (&request, &rpc, &reply);
+        self.retry(&move |grpc, timeout| {
+            Box::pin(async move {
+                let mut request = Request::new(request.clone());
+                request.set_timeout(timeout);
+                slot.set(Some(rpc(grpc, request).await?.into_inner()));
+                Ok(())
+            })
+        })
+        .await?;
+        Ok(reply.into_inner().expect("a successful attempt stores its reply"))
+    }
+
+    fn retry<'a, 'b: 'a>(&'a mut self, attempt: &'a Attempt<'b>) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(self.try_endpoints(attempt))
+    }
+
+    async fn try_endpoints(&mut self, attempt: &Attempt<'_>) -> Result<(), Failure> {
         let mut round = RetryRound::new(self.endpoints.len());
         self.in_doubt = false;
         loop {
             let failed = match self.connect(&round).await {
-                Ok(grpc) => match self.try_once(grpc, request.clone(), &rpc).await {
-                    Ok(reply) => return Ok(reply),
+                Ok(grpc) => match self.try_once(grpc, attempt).await {
+                    Ok(()) => return Ok(()),
                     Err(Try::Final(failure)) => return Err(failure),
                     Err(Try::CutShort) => return Err(round.told_last().unwrap_or_else(|| self.no_answer())),
                     Err(Try::Again(why)) => why,
@@ -327,32 +351,27 @@ impl Client {
         self.connected.insert(grpc).clone()
     }
 
-    async fn try_once<Req, Rep, F, Fut>(&mut self, grpc: Grpc, request: Req, rpc: &F) -> Result<Rep, Try>
-    where
-        F: Fn(Grpc, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Rep>, Status>>,
-    {
-        let mut request = Request::new(request);
+    async fn try_once(&mut self, grpc: Grpc, attempt: &Attempt<'_>) -> Result<(), Try> {
         // The agent should not go on for a client that has left.
-        request.set_timeout(self.deadline.saturating_duration_since(Instant::now()) + PAUSE_LONGEST);
+        let timeout = self.deadline.saturating_duration_since(Instant::now()) + PAUSE_LONGEST;
         let is_fair = Instant::now() + FAIR_TRY <= self.deadline;
         // An agent that calls itself has this version, and a scoped token may not ask it for its level.
         let has_conditions =
             self.conditions.is_some() && self.writes.get() == WriteState::Sent && self.in_process.is_none();
-        let attempt = async move {
+        let calls = async move {
             if has_conditions {
                 conditions::check_agent(&mut grpc.clone()).await?;
             }
-            rpc(grpc, request).await
+            attempt(grpc, timeout).await
         };
-        let result = timeout_at(self.deadline, attempt).await;
+        let result = timeout_at(self.deadline, calls).await;
         self.in_doubt |= result.is_err();
         match result {
             Err(_) if is_fair => Err(Try::Final(self.no_answer())),
             Err(_) => Err(Try::CutShort),
-            Ok(Ok(reply)) => {
+            Ok(Ok(())) => {
                 self.answered = true;
-                Ok(reply.into_inner())
+                Ok(())
             }
             Ok(Err(status)) => Err(self.classify(&status)),
         }

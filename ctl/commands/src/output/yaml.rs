@@ -8,13 +8,18 @@ const DOUBTFUL: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
 /// As YAML. Texts with doubtful characters are quoted, with all that is no plain character written out.
 pub fn print(view: &impl Serialize) -> Result<String, Error> {
-    let text = to_string(view)?;
+    // Only the conversion is compiled for each view, and not the emitter.
+    print_value(to_value(view)?)
+}
+
+fn print_value(value: Value) -> Result<String, Error> {
+    let text = to_string(&value)?;
     if !text.contains(DOUBTFUL) {
         return Ok(text);
     }
     // They are left out, and put into what the library has made of the rest.
     let mut quoted = Quoted { mark: mark_for(&text), texts: Vec::new() };
-    let mut parts = to_string(&quoted.take_from(to_value(view)?))?;
+    let mut parts = to_string(&quoted.take_from(value))?;
     for (at, text) in quoted.texts.iter().enumerate() {
         parts = parts.replacen(&quoted.name(at), &in_quotes(text), 1);
     }

@@ -5,9 +5,10 @@
 //! ```
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use muster_auth::api_error::{ApiError, HINT_KEY, is_ours, leader_of};
 use muster_base::clock;
 use muster_cluster::raft::ReadError;
@@ -42,6 +43,10 @@ pub(in crate::ops) enum CallKind {
     /// The call may change something, even the leader. A deposed leader gets [`ACT_GRACE`] to respond.
     Write,
 }
+
+/// Sends a request to a node once, and stores the response. The types are erased so that the retry loop is compiled once,
+/// and not for each gRPC method.
+type SendOnce<'a> = dyn Fn(NodeId) -> BoxFuture<'a, Result<(), Status>> + Sync + 'a;
 
 /// The outcome of routing a request.
 enum Routed<A> {
@@ -86,13 +91,46 @@ impl Operations {
         kind: CallKind,
         request: &Q,
     ) -> OpResult<Routed<Q::Response>> {
+        let response = Mutex::new(None);
+        let slot = &response;
+        let send = move |node| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                let received = self.send(context, node, request.clone()).await?;
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(received);
+                Ok(())
+            })
+        };
+        Ok(match self.find_leader(context, kind, &send).await? {
+            Routed::Local(state) => Routed::Local(state),
+            Routed::Forwarded(()) => {
+                let response = response.into_inner().unwrap_or_else(PoisonError::into_inner);
+                Routed::Forwarded(response.expect("a successful attempt stores its response"))
+            }
+        })
+    }
+
+    fn find_leader<'a, 'b: 'a>(
+        &'a self,
+        context: &'a CallContext,
+        kind: CallKind,
+        send: &'a SendOnce<'b>,
+    ) -> BoxFuture<'a, OpResult<Routed<()>>> {
+        Box::pin(self.try_nodes(context, kind, send))
+    }
+
+    async fn try_nodes(
+        &self,
+        context: &CallContext,
+        kind: CallKind,
+        send: &SendOnce<'_>,
+    ) -> OpResult<Routed<()>> {
         if kind == (CallKind::Read { stale: true }) {
             return Ok(Routed::Local(self.state()));
         }
         let call = |node| async move {
             // The mark stays if the response is lost or abandoned.
             let was_marked = (kind == CallKind::Write).then(|| context.note.set_may_be_applied(true));
-            let answer = self.send(context, node, request.clone()).await;
+            let answer = send(node).await;
             if let (Some(was_marked), Err(status)) = (was_marked, &answer)
                 && !outcome::may_be_applied(status)
             {

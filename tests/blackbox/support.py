@@ -59,12 +59,13 @@ def binary(name: str) -> str:
     return str(BIN_DIR / name)
 
 
-def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, interval: float = 0.1) -> T:
+def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, interval: float = 0.0) -> T:
     """Polls until `condition` returns a true value, and returns it.
 
     A failed assertion or system call means "not yet", and so does a field or element that is still null or absent.
+    Most polls start a program, so without `interval` the pause is a fifth of the time waited so far, from 50 to 500 ms.
     """
-    deadline = time.monotonic() + timeout
+    begun = time.monotonic()
     while True:
         error = None
         try:
@@ -72,10 +73,11 @@ def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIME
                 return value
         except (AssertionError, OSError, LookupError, TypeError, StopIteration) as caught:
             error = caught
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - begun
+        if waited > timeout:
             detail = f": {type(error).__name__}: {error}" if error else ""
             raise AssertionError(f"timed out after {timeout:g} s waiting for {what}{detail}") from error
-        time.sleep(interval)
+        time.sleep(interval or min(max(waited / 5, 0.05), 0.5))
 
 
 def free_port() -> int:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cluster import environment, run
 from hosts import Host, Hosts
-from support import BIN_DIR, binary, missing, require_tool
+from support import BIN_DIR, TIMEOUT, binary, missing, require_tool
 
 # The arguments are the host's name, its socket, an empty directory for its changes, and the agent's command.
 _BOOT = """
@@ -70,7 +70,8 @@ class PackageHost(Host):
         """Runs commands of the manual as root in the host's directory, and returns their output. They must succeed."""
         enter = ["nsenter", f"--target={self.agent_pid()}", "--mount", "--net", "--ipc", "--uts"]
         settings = f'umask 022; cd {self.dir}; export PATH="{BIN_DIR}:$PATH"'
-        return run(*enter, "bash", "-ec", f"{settings}\n{_SYSTEMCTL}\n{script}").stdout
+        patience = f'musterctl() {{ command musterctl --timeout {TIMEOUT:g}s "$@"; }}'
+        return run(*enter, "bash", "-ec", "\n".join([settings, patience, _SYSTEMCTL, script])).stdout
 
 
 class PackageHosts(Hosts):

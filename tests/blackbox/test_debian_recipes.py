@@ -14,7 +14,7 @@ import pytest
 
 from cluster import Cluster, run
 from package_hosts import PackageHosts
-from support import REPOSITORY, missing, require_tool, wait_for
+from support import REPOSITORY, TIMEOUT, missing, require_tool, wait_for
 from systemd_host import booted, install_muster, install_packages, shell
 
 PAGE = (REPOSITORY / "docs/how-to/debian-packages.md").read_text().partition("\n## Postfix")[0]
@@ -112,7 +112,7 @@ def servers() -> Iterator[dict[str, set[str]]]:
         shell("muster init --now")
         under_systemd = {program: restrictions(program) for program in UNIT_PROGRAMS}
         shell(MASK)
-        shell(f"printf %s {shlex.quote(SERVICES)} | musterctl service apply -f -")
+        shell(f"printf %s {shlex.quote(SERVICES)} | musterctl --timeout {TIMEOUT:g}s service apply -f -")
         yield under_systemd
 
 

@@ -14,6 +14,7 @@ pub mod failback;
 mod history;
 pub mod instance;
 mod members;
+pub mod notes;
 mod operator;
 mod passwords;
 mod quorum;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use muster_core::promotion::instance::{Sample, Step};
+use muster_core::promotion::notes::{Notes, Verdict};
 use muster_core::promotion::{Data, Directive, MemberId, Order, Position, Quorum, is_prefix};
 
 use crate::world::World;
@@ -72,10 +73,9 @@ pub struct Disk {
     pub followed: u64,
     /// Whether the primary has discarded records that this copy needs.
     pub is_stranded: bool,
-    /// The notes of the runner.
-    pub is_unverified: bool,
-    pub next_member: MemberId,
-    pub incarnation: u64,
+    /// Whether an administrator has made the data writable since the runner last started it.
+    pub has_left_recovery: bool,
+    pub notes: Notes,
 }
 
 impl Disk {
@@ -142,16 +142,29 @@ impl World {
 
     /// Carries out a step. Returns `None` if it fails, and otherwise the position that it yields.
     pub fn perform(&mut self, index: usize, step: Step, directive: &Directive) -> Option<Option<Position>> {
-        let is_noticed = !self.has(Flaw::UnnoticedRecovery);
+        if self.has(Flaw::UnnoticedRecovery) {
+            self.nodes[index].disk.notes.incarnation = 0;
+        }
         let disk = &mut self.nodes[index].disk;
-        disk.is_unverified |=
-            disk.data == Data::Present && directive.is_unknown_history(disk.incarnation) && is_noticed;
-        disk.is_unverified &= step != Step::Promote;
-        let notes =
-            (disk.next_member.max(directive.next_member), disk.incarnation.max(directive.incarnation));
-        let result = self.change_data(index, step, directive);
-        (self.nodes[index].disk.next_member, self.nodes[index].disk.incarnation) = notes;
-        result
+        match disk.notes.begin(step, directive, disk.data, disk.has_left_recovery) {
+            Verdict::Proceed => {}
+            Verdict::ChooseAgain => return None,
+            Verdict::Exit => {
+                self.kill_task(index);
+                return None;
+            }
+        }
+        let result = self.change_data(index, step, directive)?;
+        let disk = &mut self.nodes[index].disk;
+        disk.has_left_recovery &= step != Step::Start;
+        disk.notes.finish(step);
+        Some(result)
+    }
+
+    /// Gives a node new data, as a step of its runner does.
+    fn install(&mut self, index: usize, new: Disk) {
+        let disk = &mut self.nodes[index].disk;
+        *disk = Disk { notes: disk.notes.for_new_data(), ..new };
     }
 
     /// An administrator makes a standby writable and writes to it. Its task then exits.
@@ -168,7 +181,14 @@ impl World {
             self.set.timeline + 1000 * self.unique()
         };
         (0..self.random.pick(&[1, 9])).for_each(|_| self.append(index, label, true));
-        self.nodes[index].disk.is_unverified |= is_marked && !self.has(Flaw::UnnoticedPromotion);
+        if is_marked && !self.has(Flaw::UnnoticedPromotion) {
+            let disk = &mut self.nodes[index].disk;
+            disk.has_left_recovery = true;
+            // That is no evidence unless the runner last started a standby. The database is then assumed to report its own records.
+            if !disk.notes.is_standby {
+                disk.notes.distrust("it has records of its own");
+            }
+        }
     }
 
     fn change_data(&mut self, index: usize, step: Step, directive: &Directive) -> Option<Option<Position>> {
@@ -177,7 +197,7 @@ impl World {
                 self.note_creation();
                 let id = self.unique();
                 let log = vec![Record { id, label: 0, is_write: false }];
-                self.nodes[index].disk = Disk::new(id, Data::Present, log);
+                self.install(index, Disk::new(id, Data::Present, log));
             }
             Step::Adopt => {
                 (self.nodes[index].disk.copy, self.nodes[index].disk.data) = (self.unique(), Data::Present)
@@ -246,7 +266,8 @@ impl World {
             // The primary has continued to write while it was copied.
             log.truncate(log.len() - self.random.below(log.len().min(4)));
         }
-        self.nodes[index].disk = Disk::new(self.unique(), Data::Partial, log);
+        let copy = self.unique();
+        self.install(index, Disk::new(copy, Data::Partial, log));
         Some(())
     }
 

@@ -39,7 +39,8 @@ impl<R: Rules> AnyInstance for Instance<R> {
     }
     fn take_record(&mut self, disk: &Disk) {
         self.set_data(disk.copy, disk.data);
-        (self.report.is_unverified, self.report.next_member) = (disk.is_unverified, disk.next_member);
+        (self.report.is_unverified, self.report.next_member) =
+            (disk.notes.doubt.is_some(), disk.notes.next_member);
     }
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
         Instance::finish(self, step, directive, position);
@@ -148,6 +149,9 @@ impl World {
         let result = result.filter(|_| !fails);
         let outcome = if result.is_some() { "done" } else { "failed" };
         note!(self, "n{index}: {step:?} in {} {outcome}; {}", directive.timeline, self.nodes[index].disk);
+        if self.nodes[index].task.is_none() {
+            return;
+        }
         if step == Step::Exit || (step == Step::Promote && result.is_none() && self.random.percent(50)) {
             return self.kill_task(index);
         }

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use muster_base::clock;
-use muster_core::promotion::{Data, MemberId};
-use muster_core::time::Timestamp;
+use muster_core::promotion::Data;
+use muster_core::promotion::notes::Notes;
 use serde::{Deserialize, Serialize};
 
 use super::backend::Error;
@@ -89,24 +89,6 @@ struct Record {
     identity: Option<String>,
     #[serde(default)]
     notes: Notes,
-}
-
-/// The facts about a copy that its position does not show.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Notes {
-    /// The server was last started as a standby, and the runner has not promoted it since.
-    pub is_standby: bool,
-    /// The latest timeline whose primary this copy was.
-    pub led: Option<u64>,
-    /// Why its position does not count in elections (P12).
-    pub doubt: Option<String>,
-    /// The delay of a delayed standby, and the time up to which its data may have had commits when that delay began.
-    pub delay: Option<(Duration, Timestamp)>,
-    /// The highest `next_member` of any directive (P13). Like the next field, it is kept when the data is replaced.
-    pub next_member: MemberId,
-    /// The highest `incarnation` of any directive (P13).
-    pub incarnation: u64,
 }
 
 /// The record of a data directory that this instance does not use.
@@ -179,8 +161,8 @@ impl DataDir {
         }
         this.data = Data::Foreign;
         let stored = stored.filter(|stored| identity.is_some() && stored.identity.as_deref() == identity);
-        if let Some(Notes { next_member, incarnation, .. }) = stored.as_ref().map(|stored| &stored.notes) {
-            (this.record.notes.next_member, this.record.notes.incarnation) = (*next_member, *incarnation);
+        if let Some(stored) = &stored {
+            this.record.notes = stored.notes.for_new_data();
         }
         if this.is_unclaimed()? {
             this.claim(identity.map(str::to_owned), true)?;
@@ -195,7 +177,7 @@ impl DataDir {
                 "{} was restored or moved; it does not count in elections until it has caught up",
                 path.display()
             ));
-            this.claim(stored.identity, false)?;
+            this.claim_with(stored.notes.for_restored_data(), stored.identity, false)?;
         }
         Ok(this)
     }
@@ -240,9 +222,11 @@ impl DataDir {
 
     /// Records the present contents as a new copy of this service's data.
     pub fn claim(&mut self, identity: Option<String>, is_partial: bool) -> Result<(), Error> {
+        self.claim_with(self.record.notes.for_new_data(), identity, is_partial)
+    }
+
+    fn claim_with(&mut self, notes: Notes, identity: Option<String>, is_partial: bool) -> Result<(), Error> {
         let (set, anchor) = (self.record.set.clone(), self.read_anchor());
-        let Notes { next_member, incarnation, .. } = self.record.notes;
-        let notes = Notes { next_member, incarnation, ..Notes::default() };
         self.store(Record { set, copy: random()?, is_partial, anchor, identity, notes })?;
         self.is_disposable = is_partial;
         self.clear_journal()

@@ -1,5 +1,7 @@
 //! The runner's loop: performs the steps that the core decides, and measures the server in between.
 
+#[cfg(test)]
+mod tests;
 mod upgrade;
 
 use std::mem::discriminant;
@@ -7,6 +9,7 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::promotion::instance::{Instance, Sample, Step};
+use muster_core::promotion::notes::{Notes, Verdict};
 use muster_core::promotion::{Activity, Data, Directive, Order, Position, Report};
 use nix::sys::signal::Signal;
 use tokio::net::UnixListener;
@@ -123,20 +126,7 @@ async fn supervise<B: Backend>(
         dir = open(&mut backend, config, keep, &mut directives, reports) => dir?,
         () = exiting.cancelled() => return Ok(()),
     };
-    let ((copy, data), run) = (dir.state(), reports.borrow().run);
-    let mut supervisor = Supervisor {
-        backend,
-        old_directories: dir.old_directories().len(),
-        dir,
-        instance: Instance::new(run, copy, data),
-        reports: reports.clone(),
-        progress,
-        urgent_until: clock::monotonic(),
-        retry: None,
-        failed_resync: None,
-        unresponsive_since: None,
-    };
-    supervisor.take_record();
+    let mut supervisor = Supervisor::new(backend, dir, reports.clone(), progress);
     directives.mark_changed();
     loop {
         tokio::select! {
@@ -179,6 +169,24 @@ async fn open<B: Backend>(
 }
 
 impl<B: Backend> Supervisor<B> {
+    fn new(backend: B, dir: DataDir, reports: watch::Sender<Report>, progress: Progress) -> Self {
+        let ((copy, data), run) = (dir.state(), reports.borrow().run);
+        let mut this = Self {
+            backend,
+            old_directories: dir.old_directories().len(),
+            dir,
+            instance: Instance::new(run, copy, data),
+            reports,
+            progress,
+            urgent_until: clock::monotonic(),
+            retry: None,
+            failed_resync: None,
+            unresponsive_since: None,
+        };
+        this.take_record();
+        this
+    }
+
     /// Performs one step, or waits and measures once.
     async fn turn(
         &mut self,
@@ -262,13 +270,21 @@ impl<B: Backend> Supervisor<B> {
         self.dir.note(|notes| notes.delay = delay.map(|delay| (delay, since)))
     }
 
-    /// P12: marks the copy as unverified until its data is replaced, or an operator promotes it.
-    fn distrust(&mut self, doubt: Option<String>) -> Result<(), Error> {
-        let Some(doubt) = doubt.filter(|_| self.dir.notes().doubt.is_none()) else { return Ok(()) };
-        say(format_args!("this copy no longer counts in elections: {doubt}"));
-        self.dir.note(|notes| notes.doubt = Some(doubt))?;
+    /// Changes the notes durably, and logs a new doubt.
+    fn note<T>(&mut self, edit: impl FnOnce(&mut Notes) -> T) -> Result<T, Error> {
+        let mut notes = self.dir.notes().clone();
+        let result = edit(&mut notes);
+        if let (None, Some(doubt)) = (&self.dir.notes().doubt, &notes.doubt) {
+            say(format_args!("this copy no longer counts in elections: {doubt}"));
+        }
+        self.dir.note(|stored| *stored = notes)?;
         self.take_record();
-        Ok(())
+        Ok(result)
+    }
+
+    /// P12: marks the copy as unverified, if the backend has found a reason.
+    fn distrust(&mut self, doubt: Option<String>) -> Result<(), Error> {
+        doubt.map_or(Ok(()), |doubt| self.note(|notes| notes.distrust(&doubt)))
     }
 
     /// The evidence for an operator who must choose a primary.
@@ -385,30 +401,15 @@ impl<B: Backend> Supervisor<B> {
         Ok(())
     }
 
-    /// Stores the facts that must survive a crash in the next step.
+    /// Checks the copy's history, and stores the facts that must survive a crash in the next step.
     fn prepare(&mut self, step: Step, directive: &Directive) -> Result<(), Error> {
-        if self.dir.state().1 == Data::Present && directive.is_unknown_history(self.dir.notes().incarnation) {
-            self.distrust(Some("it took no part in the election after the disaster recovery".to_owned()))?;
-        }
-        self.dir.note(|notes| {
-            notes.next_member = notes.next_member.max(directive.next_member);
-            notes.incarnation = notes.incarnation.max(directive.incarnation);
-        })?;
         self.note_delay(directive.delay())?;
-        // A start makes the data a standby again, and so removes the evidence.
-        if self.dir.notes().is_standby && self.dir.notes().doubt.is_none() && self.backend.has_left_recovery()
-        {
-            self.distrust(Some("the server was promoted or started outside Muster".to_owned()))?;
-            if step != Step::Start {
-                return Err(Error::Fatal("the standby was promoted outside Muster".to_owned()));
-            }
+        let (data, has_left_recovery) = (self.dir.state().1, self.backend.has_left_recovery());
+        match self.note(|notes| notes.begin(step, directive, data, has_left_recovery))? {
+            Verdict::Proceed => Ok(()),
+            Verdict::ChooseAgain => Err(Error::Pending("the data must be copied again".to_owned())),
+            Verdict::Exit => Err(Error::Fatal("the standby was promoted outside Muster".to_owned())),
         }
-        if step == Step::Promote {
-            self.dir.note(|notes| {
-                (notes.is_standby, notes.led, notes.doubt) = (false, Some(directive.timeline), None)
-            })?;
-        }
-        Ok(())
     }
 
     async fn perform(&mut self, step: Step, directive: &Directive) -> Result<Option<Position>, Error> {
@@ -425,10 +426,7 @@ impl<B: Backend> Supervisor<B> {
                 self.dir.claim(self.backend.identity().await, false)?;
                 say("adopted the existing data");
             }
-            Step::Start => {
-                self.backend.start(directive).await?;
-                self.dir.note(|notes| notes.is_standby = true)?;
-            }
+            Step::Start => self.backend.start(directive).await?,
             Step::Detach => {
                 let response = self.backend.detach(directive).await?;
                 self.dir.verify()?;
@@ -441,7 +439,6 @@ impl<B: Backend> Supervisor<B> {
             }
             Step::Follow => {
                 self.backend.follow(directive).await?;
-                self.dir.note(|notes| notes.is_standby = true)?;
                 let (member, address) = directive.upstream().unwrap_or_default();
                 say(format_args!(
                     "following instance {member} at {address} on timeline {}",
@@ -457,6 +454,7 @@ impl<B: Backend> Supervisor<B> {
                 return Err(Error::Fatal("this instance is no longer the primary".to_owned()));
             }
         }
+        self.dir.note(|notes| notes.finish(step))?;
         Ok(None)
     }
 

@@ -1,0 +1,94 @@
+//! The facts that a runner stores beside a copy, and the checks of the copy's history that use them (P12, P13).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::instance::Step;
+use super::{Data, Directive, MemberId};
+use crate::time::Timestamp;
+
+/// The facts about a copy that its position does not show. Runners of later versions read them from disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notes {
+    /// The server was last started as a standby, and the runner has not promoted it since.
+    pub is_standby: bool,
+    /// The latest timeline whose primary this copy was.
+    pub led: Option<u64>,
+    /// Why its position does not count in elections (P12).
+    pub doubt: Option<String>,
+    /// The delay of a delayed standby, and the time up to which its data may have had commits when that delay began.
+    pub delay: Option<(Duration, Timestamp)>,
+    /// The highest `next_member` of any directive (P13). Like the next field, it is kept when the data is replaced.
+    pub next_member: MemberId,
+    /// The highest `incarnation` of any directive (P13).
+    pub incarnation: u64,
+}
+
+/// Whether a step may be performed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Verdict {
+    /// It may.
+    Proceed,
+    /// The step was chosen from a position that does not count, so another step must be chosen.
+    ChooseAgain,
+    /// The server may be accepting writes, so the task must end.
+    Exit,
+}
+
+impl Notes {
+    /// The notes of data that the runner has created, adopted, copied or rewound in place of this copy.
+    #[must_use]
+    pub fn for_new_data(&self) -> Self {
+        Self { next_member: self.next_member, incarnation: self.incarnation, ..Self::default() }
+    }
+
+    /// The notes of this copy after it was restored or moved. It may still have the records that made it unverified.
+    #[must_use]
+    pub fn for_restored_data(&self) -> Self {
+        Self { doubt: self.doubt.clone(), ..self.for_new_data() }
+    }
+
+    /// P12: marks the copy as unverified until the runner replaces its data, or an operator promotes it. The first reason is kept.
+    pub fn distrust(&mut self, reason: &str) {
+        self.doubt.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// Checks the copy before a step. Whatever the verdict, the notes must be durable before the step has any effect.
+    ///
+    /// `has_left_recovery`: whether the data shows that its server was last writable.
+    pub fn begin(
+        &mut self,
+        step: Step,
+        directive: &Directive,
+        data: Data,
+        has_left_recovery: bool,
+    ) -> Verdict {
+        if data == Data::Present && directive.is_unknown_history(self.incarnation) {
+            self.distrust("it took no part in the election after the disaster recovery");
+        }
+        self.next_member = self.next_member.max(directive.next_member);
+        self.incarnation = self.incarnation.max(directive.incarnation);
+        // A start makes the data a standby again, and so removes the evidence.
+        if self.is_standby && self.doubt.is_none() && has_left_recovery {
+            self.distrust("the server was promoted or started outside Muster");
+            if step != Step::Start {
+                return Verdict::Exit;
+            }
+        }
+        if step == Step::Promote {
+            (self.is_standby, self.led, self.doubt) = (false, Some(directive.timeline), None);
+        }
+        if self.doubt.is_some() && matches!(step, Step::Follow | Step::Rewind) {
+            return Verdict::ChooseAgain;
+        }
+        Verdict::Proceed
+    }
+
+    /// Records that a step has succeeded.
+    pub fn finish(&mut self, step: Step) {
+        self.is_standby |= matches!(step, Step::Start | Step::Follow);
+    }
+}

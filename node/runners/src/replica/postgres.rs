@@ -20,6 +20,8 @@ mod slots;
 mod sql;
 mod standby;
 mod tablespaces;
+#[cfg(test)]
+mod tests;
 mod tools;
 mod unlogged;
 mod upgrade;

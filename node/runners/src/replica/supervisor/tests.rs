@@ -190,6 +190,13 @@ async fn a_copy_that_missed_the_election_after_a_recovery_is_copied_again() {
 }
 
 #[tokio::test]
+async fn moved_data_is_still_known_to_have_missed_that_election() {
+    let (host, _) = standby().await;
+    host.move_data();
+    assert_eq!(host.run().await.obey(recovered(follow(), false)).await.unwrap(), ["start", "copy", "follow"]);
+}
+
+#[tokio::test]
 async fn a_copy_that_took_part_in_that_election_follows() {
     let (host, _) = standby().await;
     host.run().await.obey(recovered(respond(), true)).await.unwrap();

@@ -3,6 +3,7 @@
 mod docs;
 mod layers;
 mod limits;
+mod package_size;
 mod packages;
 
 fn repository() -> &'static std::path::Path {

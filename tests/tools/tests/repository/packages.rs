@@ -8,7 +8,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::repository;
 
-fn program(path: &Path, text: &str) {
+pub(crate) fn program(path: &Path, text: &str) {
     // Another process writes what is executed: a child that a test beside this one starts may hold this one's files open.
     let draft = path.with_extension("draft");
     fs::write(&draft, text).expect("a file");

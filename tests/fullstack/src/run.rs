@@ -110,14 +110,16 @@ impl Plan {
         world.thinks_ns.store(thought, Ordering::Relaxed);
         world.checker.expect_calm(temper == Temper::Gentle);
         let mut faults = Faults::new(self.seed, temper, world.now_ns());
-        while world.now_ns() < HEALED_AT_NS {
+        // One violation catches a mutant, so the rest of its run is not needed.
+        let is_caught = |world: &World| self.mutant.is_some() && !world.checker.violations().is_empty();
+        while world.now_ns() < HEALED_AT_NS && !is_caught(&world) {
             faults.step(&mut world);
             world.step();
         }
         faults.heal(&mut world);
         world.checker.expect_calm(false);
         agreement.peace.store(true, Ordering::Relaxed);
-        let placed_after_ns = judge_peace(&mut world, &agreement);
+        let placed_after_ns = if is_caught(&world) { None } else { judge_peace(&mut world, &agreement) };
         for ((service, key), operations) in history.broken() {
             let what = format!("{service} {key}: {}", told(&operations));
             world.checker.report("5 linearizable, 6 nothing lost", world.now_ns(), what);

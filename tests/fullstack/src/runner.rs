@@ -97,12 +97,7 @@ impl Runner {
         self.each(&jobs, |(seed, again)| {
             let told = one(*seed, None);
             let mut table = table.lock().expect("no thread panics");
-            if *again {
-                table.add_again(*seed, &told)
-            } else {
-                table.add(*seed, &told)
-            }
-            true
+            if *again { table.add_again(*seed, &told) } else { table.add(*seed, &told) }
         });
         let mut table = table.into_inner().expect("no thread panics");
         table.judge_itself();
@@ -113,44 +108,30 @@ impl Runner {
         table.failures.is_empty()
     }
 
-    /// Tells for each of these mutants how many seeds it takes to catch it; true when all are caught.
-    ///
-    /// # Panics
-    /// Never: no thread of it panics.
+    /// Prints for each of these mutants how many seeds it takes to catch it. Returns whether all are caught.
     #[must_use]
     pub fn hunt(&self, mutants: &[&str], limit: u64) -> bool {
-        let mut escaped = 0;
+        let escaped = AtomicU64::new(0);
         println!("{:<18} {:>6}  {:<34} what", "mutant", "seeds", "promise");
-        for name in mutants {
-            let caught = Mutex::new(None::<(u64, String, String)>);
-            let seeds: Vec<u64> = (1..=limit).collect();
-            self.each(&seeds, |seed| {
-                if let Ok(told) = one(*seed, Some(name))
-                    && let Some(violation) = told.violations.into_iter().next()
-                {
-                    let mut caught = caught.lock().expect("no thread panics");
-                    if caught.as_ref().is_none_or(|(earlier, ..)| seed < earlier) {
-                        *caught = Some((*seed, violation.0, violation.1));
-                    }
-                }
-                caught.lock().expect("no thread panics").is_none()
-            });
-            match caught.into_inner().expect("no thread panics") {
-                Some((seed, promise, what)) => {
+        // The mutants run in parallel and their seeds in order, so no seed runs after its mutant has been caught.
+        self.each(mutants, |name| {
+            let violation = |seed| Some((seed, one(seed, Some(name)).ok()?.violations.into_iter().next()?));
+            match (1..=limit).find_map(violation) {
+                Some((seed, (promise, what))) => {
                     let what = what.lines().next().unwrap_or_default();
                     println!("{name:<18} {seed:>6}  {promise:<34} {what}");
                 }
                 None => {
-                    escaped += 1;
+                    escaped.fetch_add(1, Ordering::Relaxed);
                     println!("{name:<18} escaped {limit} seeds");
                 }
             }
-        }
-        escaped == 0 && !mutants.is_empty()
+        });
+        escaped.into_inner() == 0 && !mutants.is_empty()
     }
 
-    /// Runs the jobs, several at once, until one says that it is enough.
-    fn each<T: Sync>(&self, jobs: &[T], work: impl Fn(&T) -> bool + Sync) {
+    /// Runs the jobs, several at once.
+    fn each<T: Sync>(&self, jobs: &[T], work: impl Fn(&T) + Sync) {
         let next = AtomicU64::new(0);
         std::thread::scope(|scope| {
             for _ in 0..self.at_once {
@@ -158,9 +139,7 @@ impl Runner {
                     loop {
                         let at = usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap_or(usize::MAX);
                         let Some(job) = jobs.get(at) else { return };
-                        if !work(job) {
-                            next.store(u64::MAX / 2, Ordering::Relaxed);
-                        }
+                        work(job);
                     }
                 });
             }

@@ -26,6 +26,7 @@ use muster_cluster::raft::{
     RecordWriter, Replica, Reply, SnapshotError, VoterGate,
 };
 use muster_core::time::Timing;
+use muster_test_support::PATIENCE;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -272,7 +273,7 @@ fn is_stopped(pid: Pid) -> bool {
 
 fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
     let now = Instant::now;
-    let deadline = now() + Duration::from_secs(30);
+    let deadline = now() + PATIENCE;
     while !is_so() {
         assert!(now() < deadline, "still waiting: {what}");
         std::thread::sleep(Duration::from_millis(2));

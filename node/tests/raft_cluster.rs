@@ -25,6 +25,7 @@ use muster_cluster::raft::{ChangeError, Group, Peer, ProposeError, ReadError, Ro
 use muster_core::time::Timing;
 use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;
+use muster_test_support::PATIENCE;
 use prost::Message;
 use toy::{GROUP, Node, Told, UNKNOWN, leader, propose, three, until};
 
@@ -325,7 +326,7 @@ async fn an_unknown_command_stops_the_agent_and_is_never_skipped() {
     node.raft.initialize_single(node.peer()).await.unwrap();
     node.raft.propose(command(1)).await.unwrap();
     assert!(matches!(node.raft.propose(Bytes::from_static(UNKNOWN)).await, Err(ProposeError::Fatal { .. })));
-    let reason = tokio::time::timeout(Duration::from_secs(10), node.raft.stopped()).await.unwrap();
+    let reason = tokio::time::timeout(PATIENCE, node.raft.stopped()).await.unwrap();
     assert!(reason.contains("upgrade this agent"), "{reason}");
     assert_eq!(node.published().commands, [command(1)]);
 }

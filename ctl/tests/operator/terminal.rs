@@ -7,6 +7,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use muster_proto::v1 as pb;
+use muster_test_support::PATIENCE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -16,7 +17,6 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use crate::fake::Fake;
 use crate::run::command;
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// `musterctl` with a terminal.

@@ -77,7 +77,8 @@ pub(crate) fn idle(group: i32) -> Pid {
 }
 
 /// A generous timeout for an event that should happen immediately.
-pub(crate) const SOON_MS: i32 = 10_000;
+#[expect(clippy::cast_possible_truncation, reason = "a minute in milliseconds fits")]
+pub(crate) const SOON_MS: i32 = muster_test_support::PATIENCE.as_millis() as i32;
 /// Long enough for a killed process to exit.
 pub(crate) const A_MOMENT_MS: i32 = 20;
 

@@ -7,6 +7,7 @@ use muster_core::id::{RequestId, SessionId};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::node_link_client::NodeLinkClient;
+use muster_test_support::PATIENCE;
 
 use crate::solo::{Solo, exec_service, meta};
 
@@ -49,7 +50,7 @@ async fn a_voter_tells_the_age_of_sessions_and_promises_to_close_one_that_is_old
             () = staying_awake => unreachable!("it stays awake for ever"),
         }
     };
-    assert_eq!(tokio::time::timeout(Duration::from_secs(20), boot).await, Ok(11));
+    assert_eq!(tokio::time::timeout(PATIENCE, boot).await, Ok(11));
     solo.stop().await;
 }
 

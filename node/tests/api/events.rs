@@ -1,10 +1,9 @@
 //! The history of events, as operators read it.
 
-use std::time::Duration;
-
 use muster_core::id::NodeId;
 use muster_proto::v1;
 use muster_storage::history::{Event, History};
+use muster_test_support::PATIENCE;
 
 use crate::solo::{Solo, exec_service};
 
@@ -45,7 +44,7 @@ async fn who_follows_a_service_hears_of_no_other_and_misses_nothing_by_being_slo
     for _ in 0..2000 {
         solo.handles.published.events.send(Default::default()).unwrap();
     }
-    let missed = tokio::time::timeout(Duration::from_secs(20), events.message()).await.unwrap();
+    let missed = tokio::time::timeout(PATIENCE, events.message()).await.unwrap();
     assert_eq!(missed.unwrap().unwrap().revision, 99);
     solo.stop().await;
 }
@@ -71,7 +70,7 @@ async fn append_revision(history: &History, revision: u64, count: u32) {
 }
 
 async fn next(events: &mut tonic::Streaming<v1::Event>) -> Option<v1::Event> {
-    tokio::time::timeout(Duration::from_secs(20), events.message()).await.unwrap().unwrap()
+    tokio::time::timeout(PATIENCE, events.message()).await.unwrap().unwrap()
 }
 
 fn after(revision: u64, seq: u32) -> v1::WatchRequest {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use muster_core::command::UserRole;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
+use muster_test_support::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::Code;
@@ -17,8 +18,9 @@ use tonic::transport::Channel;
 
 use super::solo::Solo;
 
-/// A test that hangs has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a connection may stay open without a complete request. The server closes every connection after 60 s, so
+/// this must be shorter.
+const CLOSE_LIMIT: Duration = Duration::from_secs(20);
 /// How many connections the HTTP server keeps from one address.
 const HTTP_CONNECTIONS_OF_ADDRESS: usize = 64;
 
@@ -80,7 +82,7 @@ async fn http_from(solo: &Solo, from: &str) -> TcpStream {
 /// Everything that comes until the other side closes; also when it resets.
 async fn until_closed(stream: &mut TcpStream) -> String {
     let mut answer = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+    let ended = tokio::time::timeout(CLOSE_LIMIT, stream.read_to_end(&mut answer)).await;
     assert!(ended.is_ok(), "it is still open");
     String::from_utf8_lossy(&answer).into_owned()
 }

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 use std::sync::Arc;
-use std::time::Duration;
 
 use muster_core::command::{Command, Role, StopCause, Stopped};
 use muster_core::id::{Generation, MembershipId, NodeId, ServiceName, SlotId};
 use muster_core::lease::membership::Membership;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::{self, LogLine, LogsRequest};
+use muster_test_support::PATIENCE;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -36,7 +36,7 @@ fn of_web() -> LogsRequest {
 }
 
 async fn next(lines: &mut Streaming<LogLine>) -> Result<Option<LogLine>, Status> {
-    tokio::time::timeout(Duration::from_secs(10), lines.message()).await.expect("it goes on, or ends")
+    tokio::time::timeout(PATIENCE, lines.message()).await.expect("it goes on, or ends")
 }
 
 /// All lines, and behind them the code of the error with which they end.

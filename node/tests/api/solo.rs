@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use muster_cluster::lease_voter::LeaseVoter;
 use muster_host::agent;
+use muster_test_support::PATIENCE;
 
 use muster_api::handles::Handles;
 use muster_api::http;
@@ -65,8 +66,6 @@ pub use self::support::{between, credentials, exec_service, found, meta, until};
 
 pub const CLUSTER: ClusterId = ClusterId(0x5010);
 const ME: NodeId = NodeId(1);
-/// A test that hangs has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The agent and what keeps it alive.
 pub struct Solo {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use muster_runners::reload_socket::{self, Client};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::{Signal, kill};
 
 /// A script with a file, `$FILE`, which executes `$MUSTER` in the end. In the file, `@FILE@` stands for its own path.
@@ -17,7 +18,7 @@ struct Task {
 }
 
 fn until<T>(mut reached: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = Instant::now() + Duration::from_secs(20);
+    let end = Instant::now() + PATIENCE;
     loop {
         match reached() {
             None if Instant::now() < end => std::thread::sleep(Duration::from_millis(5)),
@@ -59,7 +60,7 @@ impl Task {
     fn agent(verbs: &str) -> Option<Self> {
         let meta = r#"<resource-agent name="it"><actions><action name="stop" timeout="100ms"/><action name="reload"/></actions></resource-agent>"#;
         let script = r#"install -D "$FILE" /usr/lib/ocf/resource.d/test/it
-            exec "$MUSTER" run-resource-agent test:it --interval-ms=3600000 --stop-ms=60000"#;
+            exec "$MUSTER" run-resource-agent test:it --interval-ms=3600000 --stop-ms=600000"#;
         let file =
             format!("#!/bin/sh\ncd $HA_RSCTMP\ncase $1 in\nmeta-data) echo '{meta}' ;;\n{verbs}\nesac\n");
         Self::apart("--mount", "mount -t tmpfs test /usr/lib/ocf; mount -t tmpfs test /run", script, &file)
@@ -80,7 +81,7 @@ impl Task {
             Some(client.reload().await.map_err(|error| error.to_string()))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async { tokio::time::timeout(Duration::from_secs(20), reload).await }).unwrap()
+        runtime.block_on(async { tokio::time::timeout(PATIENCE, reload).await }).unwrap()
     }
 
     fn reload(&self) -> Result<(), String> {
@@ -217,7 +218,7 @@ fn a_resource_agent_has_the_services_time_to_stop() {
     agent.says("started");
     agent.signal(Signal::SIGTERM);
     assert_eq!(agent.end(), 0);
-    agent.says("stopped within 60000");
+    agent.says("stopped within 600000");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use muster_test_support::PATIENCE;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -63,7 +64,7 @@ fn what_an_agent_writes_is_its_users_alone_however_it_is_started() {
     };
     assert!(with_umask("init").output().unwrap().status.success());
     let mut agent = with_umask("agent --start-guard never").spawn().unwrap();
-    let end = Instant::now() + Duration::from_secs(30);
+    let end = Instant::now() + PATIENCE;
     let is_up =
         || UnixStream::connect(run.join("api.sock")).is_ok() && !files_in(&data.join("history")).is_empty();
     while !is_up() && Instant::now() < end {

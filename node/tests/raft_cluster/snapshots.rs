@@ -12,6 +12,7 @@ use muster_proto::v1::snapshot_part::Part;
 use muster_storage::Position;
 use muster_storage::log::{Completion, EntryLog, Log, LogState, StoredVote};
 use muster_storage::snapshot::{SNAPSHOT_FORMAT, Snapshots};
+use muster_test_support::PATIENCE;
 use prost::Message;
 use tokio::sync::RwLock;
 use tokio::time::timeout;
@@ -27,7 +28,6 @@ const NEXT_LEADER: v1::RaftVote = v1::RaftVote { term: 2, node: 3, committed: tr
 const LAST: v1::RaftLogId = v1::RaftLogId { term: 1, index: 2 };
 /// How long a premature response is waited for. A slow machine may miss one, but cannot fail because of this.
 const PREMATURE: Duration = Duration::from_millis(500);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The real log, whose appends do not complete while `stall` is locked for writing.
 struct SlowLog {
@@ -128,7 +128,7 @@ async fn send_snapshot(node: &Node, leader: v1::RaftVote) -> v1::RaftVote {
     let parts = [Part::Opening(opening), Part::Data(file.read_part(0, 1 << 16).unwrap())];
     let parts = tokio_stream::iter(parts.map(|part| v1::SnapshotPart { part: Some(part) }));
     let mut client = connect(node).await;
-    let response = timeout(RESPONSE_TIMEOUT, client.install_snapshot(request(leader, parts))).await;
+    let response = timeout(PATIENCE, client.install_snapshot(request(leader, parts))).await;
     response.unwrap().unwrap().into_inner().vote.unwrap()
 }
 

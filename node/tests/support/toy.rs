@@ -13,6 +13,7 @@ use muster_cluster::raft::{
 };
 use muster_core::time::Timing;
 use muster_storage::log::EntryLog;
+use muster_test_support::PATIENCE;
 use tokio::net::TcpListener;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
@@ -23,7 +24,6 @@ pub const GROUP: Group = Group { cluster_id: 7, incarnation: 1 };
 pub const UNKNOWN: &[u8] = b"a command of the future";
 /// After so many bytes of commands a snapshot is taken.
 pub const SNAPSHOT_BYTES: u64 = 4 << 20;
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The toy's state, as published.
 #[derive(Clone, Default, Debug)]

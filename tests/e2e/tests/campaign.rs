@@ -5,12 +5,11 @@
 //! `MUSTER_REQUIRE_ALL=1` makes it a failure when the campaign or one of its faults can't run here.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use muster_harness::campaign::{self, Options, fault};
 use muster_harness::{Cluster, HarnessError, binaries, processes, tool, wait};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 use muster_tools::soak::{Report, campaign::section};
 
 /// The plan of every day.
@@ -23,10 +22,6 @@ const ROUNDS: u64 = 20;
 const VICTIM: &str = "MUSTER_TEST_VICTIM";
 /// What the victim says when its cluster is there, before the names of its namespaces.
 const READY: &str = "ready:";
-/// How long it may take to get there.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long its processes may take to end with it.
-const GONE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     if std::env::var_os(VICTIM).is_some() {
@@ -55,7 +50,7 @@ fn be_killed() -> ExitCode {
     let cluster = Cluster::start(1).expect("a cluster of one host");
     println!("{READY} {}", cluster.network().namespaces().join(" "));
     loop {
-        wait::pass(READY_TIMEOUT);
+        wait::pass(PATIENCE);
     }
 }
 
@@ -67,7 +62,7 @@ fn killed() -> Result<Completion, Failed> {
     let log = dir.path().join("log");
     let own = std::env::current_exe()?.display().to_string();
     let mut victim = tool::spawn("env".as_ref(), &[&format!("{VICTIM}=1"), &own], &log)?;
-    let ready = wait::until(READY_TIMEOUT, "the victim's cluster", || {
+    let ready = wait::until(PATIENCE, "the victim's cluster", || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix(READY)).map(str::to_owned);
         line.ok_or(text)
@@ -79,7 +74,7 @@ fn killed() -> Result<Completion, Failed> {
     if before == 0 {
         return Err("the victim's cluster had no processes".into());
     }
-    wait::until(GONE_TIMEOUT, "the victim's processes to end with it", || {
+    wait::until(PATIENCE, "the victim's processes to end with it", || {
         let left = left(&names).map_err(|e| e.to_string())?;
         if left == 0 { Ok(()) } else { Err(format!("{left} of {before} are left")) }
     })?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_dev::demo_service::{PERIOD, Run, SUFFIX};
+use muster_test_support::PATIENCE;
 
 use super::client::Repeated;
 use super::wait::{self, Moment};
@@ -15,8 +16,7 @@ use super::{Cluster, HarnessError};
 /// Nobody listens there: a host that has the address says so at once.
 const PORT: u16 = 9;
 /// Then the client asks anew: lost packets are sent again after a second only.
-const PATIENCE: Duration = Duration::from_millis(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const KNOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// Whether a host answers there in time.
 ///
@@ -43,7 +43,7 @@ impl Knocking {
         let answered = Arc::new(Mutex::new(Vec::new()));
         let noted = Arc::clone(&answered);
         let thread = Repeated::with_pause(&cluster.network().switch(), PERIOD, move || {
-            if knock(address, PATIENCE).is_ok() {
+            if knock(address, KNOCK_TIMEOUT).is_ok() {
                 noted.lock().unwrap_or_else(PoisonError::into_inner).push(Moment::now());
             }
         });
@@ -55,7 +55,7 @@ impl Knocking {
     /// # Errors
     /// When none comes.
     pub fn around(&self, moment: Moment) -> Result<(Moment, Moment), HarnessError> {
-        wait::until(ANSWER_TIMEOUT, "the address to answer", || {
+        wait::until(PATIENCE, "the address to answer", || {
             let answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
             let (before, after) = answered.split_at(answered.partition_point(|at| *at < moment));
             Ok((*before.last().unwrap_or(&moment), *after.first().ok_or("it is silent")?))

@@ -2,16 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use tempfile::TempDir;
 
 use super::binaries::Binaries;
 use super::tool::Finished;
 use super::{Api, HarnessError, Host, Leases, Network, Operator, Stamps, sweep, tool, wait};
 
-/// How long a cluster may take to become whole again after a case.
-pub const WHOLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many voters a cluster of many hosts has.
 const VOTERS: usize = 3;
 
@@ -123,7 +121,7 @@ impl Cluster {
             "--out",
             &context,
         ];
-        wait::unless_wrong(WHOLE_TIMEOUT, "the operator's certificate", || {
+        wait::unless_wrong(PATIENCE, "the operator's certificate", || {
             let made = tool::run_inside(self.hosts[0].namespace(), &self.binaries.musterctl, &line)?;
             if made.met_an_obstacle() { Ok(Err(made.text())) } else { made.success().map(|_| Ok(())) }
         })?;
@@ -333,12 +331,10 @@ impl Cluster {
             host.check()?;
         }
         for host in self.hosts.iter().filter(|host| host.has_agent()) {
-            wait::until(WHOLE_TIMEOUT, &format!("the agent of {} to be ready", host.name()), || {
-                host.ready()
-            })?;
+            wait::until(PATIENCE, &format!("the agent of {} to be ready", host.name()), || host.ready())?;
         }
         let voters = if hosts < VOTERS { 1 } else { VOTERS };
-        self.api.until(WHOLE_TIMEOUT, "the cluster to be whole", |status| {
+        self.api.until(PATIENCE, "the cluster to be whole", |status| {
             let alive = status.nodes.iter().filter(|n| n.state == "alive" && n.agent != "down").count();
             let ill: Vec<_> = status
                 .services

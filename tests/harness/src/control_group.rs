@@ -1,8 +1,8 @@
 //! Limits on processor and memory for processes of a host, by control groups of version 1.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::{HarnessError, processes, sweep, wait};
@@ -13,8 +13,6 @@ pub const ROOT: &str = "/sys/fs/cgroup";
 const PERIOD_US: u64 = 100_000;
 /// Real-time threads could not be members otherwise; they get the same share as the others.
 const REAL_TIME_PERIOD_US: u64 = 1_000_000;
-/// How long members may take to leave.
-const EMPTY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A group that a test made.
 #[derive(Debug)]
@@ -113,7 +111,7 @@ impl ControlGroup {
     /// When the system refuses.
     pub fn remove(&self) -> Result<(), HarnessError> {
         let parent = Path::new(ROOT).join(&self.controller).join("cgroup.procs");
-        wait::until(EMPTY_TIMEOUT, &format!("{} to be empty", self.path.display()), || {
+        wait::until(PATIENCE, &format!("{} to be empty", self.path.display()), || {
             let members = std::fs::read_to_string(self.members()).unwrap_or_default();
             for pid in members.lines() {
                 std::fs::write(&parent, pid).map_err(|e| format!("{pid}: {e}"))?;

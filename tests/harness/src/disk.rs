@@ -6,16 +6,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::{HarnessError, Host, processes, tool, wait};
 
 /// Above the headroom below which an agent writes no more snapshots; sparse.
 const BYTES: u64 = 800 << 20;
-/// How long a sync that was begun may take.
-const REST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A file that takes all space.
 const FILLER: &str = "filler";
 
@@ -107,7 +105,7 @@ impl Disk {
         let copy = self.image.with_extension("cut");
         host.freeze()?;
         // What is still synced while it is copied would leave a state that no power cut leaves.
-        wait::until(REST_TIMEOUT, "the host to be at rest", || {
+        wait::until(PATIENCE, "the host to be at rest", || {
             let moving = |pid: &Pid| !processes::is_at_rest(*pid);
             let all = processes::inside(host.namespace()).map_err(|e| e.to_string())?;
             all.into_iter().find(moving).map_or(Ok(()), |pid| Err(processes::describe(pid)))

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
-use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::machine::Started;
@@ -14,8 +14,6 @@ use super::{HarnessError, Host, processes, tool, wait};
 pub const IMAGE: &str = "localhost/muster-test:1";
 /// Where engines take a registry without TLS: on their own host.
 pub const REGISTRY: &str = "127.0.0.1:5000";
-/// An engine that begins makes its network and its folders first.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
 const APPLETS: &str = "sh ls cat sleep echo ps id kill true test env httpd wget";
 /// The machine of the tests may have no right to raise its own limits, which podman's defaults exceed; and locks in the machine's
 /// shared memory would be those of all hosts.
@@ -181,7 +179,7 @@ impl Installed {
 }
 
 fn until_it_answers(host: &Host, brand: Brand) -> Result<(), HarnessError> {
-    wait::until(START_TIMEOUT, &format!("{} on {}", brand.name(), host.name()), || {
+    wait::until(PATIENCE, &format!("{} on {}", brand.name(), host.name()), || {
         ask(host, brand, &["http://engine/_ping"]).map(drop).map_err(|error| error.to_string())
     })
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
@@ -15,8 +16,6 @@ use super::{HarnessError, client, network, processes, wait};
 pub const PORT: u16 = 7420;
 /// Where a machine's own processes complain.
 const MACHINE_LOG: &str = "machine.log";
-/// How long an agent or a guard may take to end when asked to.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// The port of HTTP.
 pub const HTTP_PORT: u16 = 7421;
 
@@ -355,7 +354,7 @@ impl Host {
     /// When it does not end in time.
     pub fn stop_agent(&mut self) -> Result<i32, HarnessError> {
         // One that was started just now has no process yet.
-        wait::until(END_TIMEOUT, &format!("the agent of {}", self.name), || {
+        wait::until(PATIENCE, &format!("the agent of {}", self.name), || {
             if let Some(pid) = self.agent_pid() {
                 processes::signal(pid, Signal::SIGTERM);
                 return Ok(());
@@ -363,7 +362,7 @@ impl Host {
             let ended = self.agent.as_mut().map(Started::ended);
             if matches!(ended, Some(Ok(None))) { Err("it has no process".to_owned()) } else { Ok(()) }
         })?;
-        self.agent_ends(END_TIMEOUT).map(|(status, _)| status)
+        self.agent_ends(PATIENCE).map(|(status, _)| status)
     }
 
     /// Waits until the agent has ended by itself; the exit status and what it logged last.
@@ -415,7 +414,7 @@ impl Host {
     pub fn stop_guard(&self) -> Result<(), HarnessError> {
         let guard = self.guard_pid().ok_or_else(|| self.no_guard())?;
         processes::signal(guard, Signal::SIGTERM);
-        wait::until(END_TIMEOUT, &format!("the guard of {} to end", self.name), || {
+        wait::until(PATIENCE, &format!("the guard of {} to end", self.name), || {
             if processes::is_alive(guard) { Err("it runs".to_owned()) } else { Ok(()) }
         })
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use muster_dev::demo_service::Run;
 use muster_guard::datagram::{Header, Kind};
+use muster_test_support::PATIENCE;
 use nix::sys::socket::{
     AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType, recvmsg, setsockopt,
     socket, sockopt,
@@ -36,8 +37,6 @@ pub const TTL: Duration = Duration::from_millis(1000);
 const MAJORITY: usize = 2;
 /// Between two looks at what has arrived.
 const LOOK_EVERY: Duration = Duration::from_millis(40);
-/// How long a look may take on a busy machine.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// What may wait between two looks, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 /// No packet with a datagram of Muster's is longer.
@@ -120,7 +119,7 @@ impl Leases {
     /// What was seen, once everything is noted that has arrived by now.
     fn settled(&self) -> Result<MutexGuard<'_, Seen>, HarnessError> {
         let asked = Moment::now();
-        wait::until(LOOK_TIMEOUT, "a look at every host's datagrams", || {
+        wait::until(PATIENCE, "a look at every host's datagrams", || {
             let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
             let fresh = seen.looked.values().filter(|looked| **looked > asked).count();
             if fresh == self.hosts { Ok(seen) } else { Err(format!("{fresh} of {} hosts", self.hosts)) }

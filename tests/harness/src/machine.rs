@@ -8,16 +8,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::tool::Finished;
 use super::{HarnessError, processes, tool, wait};
 
-/// How long making or ending one may take.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// An uptime that no machine of ours has: in nanoseconds it tells stamps of such a host from others.
 pub const STRANGE_UPTIME_S: i64 = 1_000_000_000;
 /// The init: it adopts what loses its parent and reaps it, for ever.
@@ -47,7 +45,7 @@ impl Machine {
         line.extend(["sh", "-c", INIT]);
         let mut keeper = tool::spawn_lasting("setpriv", &line, log)?;
         let parent = Pid::from_raw(keeper.id().cast_signed());
-        let found = wait::until(TURN_TIMEOUT, "a host's init", || {
+        let found = wait::until(PATIENCE, "a host's init", || {
             let child = processes::children(parent).first().copied();
             child.filter(|init| is_ready(*init)).ok_or_else(|| "it is not there".to_owned())
         });
@@ -121,7 +119,7 @@ impl Machine {
     /// # Errors
     /// When something is left.
     pub fn until_empty(&self) -> Result<(), HarnessError> {
-        wait::until(TURN_TIMEOUT, &format!("all processes of {} to be gone", self.namespace), || {
+        wait::until(PATIENCE, &format!("all processes of {} to be gone", self.namespace), || {
             let left = processes::inside(&self.namespace).map_err(|e| e.to_string())?;
             let alive = left.into_iter().filter(|pid| processes::is_alive(*pid));
             let alive: Vec<_> = alive.map(processes::describe).collect();
@@ -173,7 +171,7 @@ impl Started {
     /// # Errors
     /// When it does not end.
     pub fn kill(&mut self) -> Result<(), HarnessError> {
-        wait::until(TURN_TIMEOUT, "a killed program to end", || {
+        wait::until(PATIENCE, "a killed program to end", || {
             if let Some(pid) = self.pid() {
                 processes::signal(pid, Signal::SIGKILL);
             }

@@ -6,12 +6,14 @@ use std::time::Duration;
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 
 use super::api::{Client, is_final};
 use super::{Api, HarnessError, wait};
 
-/// How long an act may take to show.
-pub const ACT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the removal of a service may take. It is below the default `stop_timeout` of 30 s, so a task that ends only
+/// when it is killed fails the case.
+const REMOVAL_LIMIT: Duration = Duration::from_secs(15);
 
 /// The declarations of a service file.
 ///
@@ -73,7 +75,7 @@ impl Api {
     /// When it is refused or does not move.
     pub fn make_leader(&self, node: &str) -> Result<(), HarnessError> {
         let request = v1::HandOverRequest { to: node.to_owned() };
-        wait::unless_wrong(ACT_TIMEOUT, &format!("{node} to lead"), || {
+        wait::unless_wrong(PATIENCE, &format!("{node} to lead"), || {
             if self.leader()? == node {
                 return Ok(Ok(()));
             }
@@ -147,7 +149,7 @@ impl Api {
     /// When it is refused or something of it stays.
     pub fn remove_service(&self, service: &str) -> Result<(), HarnessError> {
         self.act_on_service(service, v1::act_on_service_request::Act::Remove(true))?;
-        self.until(ACT_TIMEOUT, &format!("{service} to be gone"), |s| {
+        self.until(REMOVAL_LIMIT, &format!("{service} to be gone"), |s| {
             let left = s.services.iter().find(|s| s.name == service);
             left.map_or(Ok(()), |s| Err(format!("it is {}", s.state)))
         })

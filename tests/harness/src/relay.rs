@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use muster_test_support::PATIENCE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::wait::{self, Moment};
@@ -28,9 +29,6 @@ const FRAME_BYTES: usize = 70_000;
 const QUEUE_MAX: usize = 4_000;
 /// How long a thread waits before it looks whether it shall end.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-
-/// How long the kernel may take to let go of a host's device.
-const LETS_GO_WITHIN: Duration = Duration::from_secs(10);
 
 /// What befalls packets.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +129,7 @@ impl Relay {
         let delete = format!("-n {switch} link del {host}-h");
         let deletion = std::thread::spawn(move || tool::ip(&delete));
         let back = format!("-n {switch} link set {host} master sw0 up");
-        wait::until(LETS_GO_WITHIN, "the kernel lets go of a device", || {
+        wait::until(PATIENCE, "the kernel lets go of a device", || {
             tool::ip(&back).map_err(|error| error.to_string())
         })?;
         deletion.join().map_err(|_| HarnessError::broken("deleting a device panicked"))??;

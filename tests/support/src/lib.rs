@@ -6,6 +6,14 @@
 pub mod length;
 
 use std::io::Write;
+use std::time::Duration;
+
+/// How long a test waits for something that must happen. Only a fault may reach it, so it is far above the time that a
+/// busy machine needs.
+///
+/// It is not a limit that Muster promises. A test of such a limit, or one that must end before a timer of Muster
+/// produces the same result, defines its own constant with the reason.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|value| value == "1")

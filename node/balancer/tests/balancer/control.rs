@@ -12,6 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use muster_balancer::control::Client;
 use muster_balancer::table::{Backend, Port, Table, Version};
+use muster_test_support::PATIENCE;
 use nix::errno::Errno;
 
 use crate::harness::*;
@@ -101,7 +102,7 @@ fn an_older_table_is_refused() {
 
 #[test]
 fn the_client_checks_which_process_listens() {
-    let error = Client::connect(&Balancer::start().socket, -1, TIMEOUT).unwrap_err();
+    let error = Client::connect(&Balancer::start().socket, -1, PATIENCE).unwrap_err();
     assert!(error.to_string().contains("another process"), "{error}");
 }
 
@@ -146,7 +147,7 @@ fn a_hand_over_fails_no_connection() {
         old.control.share_listeners(&new.control).unwrap();
         new.set(table.clone());
     }
-    old.control.retire(TIMEOUT).unwrap();
+    old.control.retire(PATIENCE).unwrap();
     old.set(table);
     serve_some();
     is_done.store(true, SeqCst);

@@ -11,10 +11,9 @@ use muster_balancer::control::Client;
 use muster_balancer::report::{Counters, Report};
 use muster_balancer::server::{Options, Server};
 use muster_balancer::table::{Admission, Backend, Port, Table, Version};
+use muster_test_support::PATIENCE;
 use socket2::{Domain, SockRef, Socket, Type};
 
-/// Only a failing test waits this long.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const PORT: u16 = 19_080;
 pub const SESSION: u64 = 7;
 
@@ -24,7 +23,7 @@ pub fn is_long() -> bool {
 
 pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let pause = Duration::from_millis(5);
-    for _ in 0..TIMEOUT.as_millis() / pause.as_millis() {
+    for _ in 0..PATIENCE.as_millis() / pause.as_millis() {
         if condition() {
             return;
         }
@@ -57,7 +56,7 @@ impl Balancer {
         let options = Options { socket: socket.clone(), agent_user, label: "test".to_owned(), open_files };
         let server = Server::bind(options).expect("a free name");
         let thread = thread::spawn(|| server.run());
-        let control = Client::connect(&socket, nix::unistd::getpid().as_raw(), TIMEOUT).expect("a listener");
+        let control = Client::connect(&socket, nix::unistd::getpid().as_raw(), PATIENCE).expect("a listener");
         Self { control, socket, address: SocketAddr::new(ip, PORT), thread, revision: Cell::new(0) }
     }
 
@@ -98,7 +97,7 @@ impl Balancer {
 
 pub fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     Ok(stream)
 }
 
@@ -118,14 +117,14 @@ pub fn ready(address: SocketAddr) -> Backend {
 pub fn listen() -> (TcpListener, Backend) {
     let listener = TcpListener::bind((own_ip(), 0)).expect("a free port");
     // Linux applies this timeout to `accept`.
-    SockRef::from(&listener).set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
+    SockRef::from(&listener).set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
     let backend = ready(listener.local_addr().expect("an address"));
     (listener, backend)
 }
 
 pub fn accept(listener: &TcpListener) -> TcpStream {
     let (stream, _) = listener.accept().expect("a connection");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
     stream
 }
 

@@ -5,9 +5,10 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
 use muster_balancer::table::{Backend, Route, RouteId, Table};
+use muster_test_support::PATIENCE;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::harness::{Balancer, TIMEOUT, accept, echo, listen, wait_for};
+use crate::harness::{Balancer, accept, echo, listen, wait_for};
 
 fn table(balancer: &Balancer, id: RouteId, service: &str, wait_ms: u32, backends: &[Backend]) -> Table {
     let route = Route { id, service: service.to_owned(), wait_ms, backends: backends.to_vec() };
@@ -16,7 +17,7 @@ fn table(balancer: &Balancer, id: RouteId, service: &str, wait_ms: u32, backends
 
 fn connect(id: RouteId) -> UnixStream {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None).expect("a socket");
-    socket.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
+    socket.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
     socket.connect(&SockAddr::unix(id.socket_path()).expect("a valid path")).expect("a listener");
     socket.into()
 }
@@ -100,7 +101,7 @@ fn a_successor_takes_over_the_listeners_of_routes() {
     assert_eq!(new.report().route_failures.len(), 1);
     old.control.share_listeners(&new.control).unwrap();
     new.set(table);
-    old.control.retire(TIMEOUT).unwrap();
+    old.control.retire(PATIENCE).unwrap();
     let report = new.report();
     assert!(report.route_failures.is_empty() && report.listen_failures.is_empty());
     assert_eq!(exchange(&connect(id)), "a?");

@@ -8,6 +8,7 @@ use muster_core::lease::{
     Ack, Closed, Fenced, Heartbeat, ListVersion, Membership, SessionIdentity, VoterList,
 };
 use muster_guard::datagram::Kind;
+use muster_test_support::PATIENCE;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::*;
@@ -22,8 +23,6 @@ const SESSION_IDENTITY: SessionIdentity = SessionIdentity {
     session: SessionId(20),
 };
 const KEY: DatagramKey = DatagramKey([3; 32]);
-/// The timeout for a response over loopback. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A lease voter running on its thread, and a socket that acts as the guard.
 struct Voter {

@@ -70,7 +70,7 @@ fn checks_side_by_side_are_told_apart() -> TestResult {
     let go_on = host.path("go-on");
     let check = |script: &str| {
         let argv = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
-        Request::RunCheck { slot: slot("web"), task: task_name(), argv, timeout_ms: 60_000 }
+        Request::RunCheck { slot: slot("web"), task: task_name(), argv, timeout_ms: 600_000 }
     };
     let slow = check(&format!("while ! test -e {}; do sleep 0.01; done; exit 3", go_on.display()));
     host.agent.as_mut().ok_or("no agent")?.send(slow)?;

@@ -11,14 +11,15 @@ use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
     Binding, Call, ExitHow, LeasePhase, Request, RunOrder, RunOutcome, TaskCall, TaskSpec,
 };
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 
 use crate::ending::MS;
 use crate::harness::{
-    Host, PATIENCE, TTL_MS, TestResult, boottime_ns, descendants, eventually, last_stamp_ns, shell, signal,
-    slot, task_name, trial,
+    Host, TTL_MS, TestResult, boottime_ns, descendants, eventually, last_stamp_ns, shell, signal, slot,
+    task_name, trial,
 };
 
 pub fn trials() -> Vec<Trial> {

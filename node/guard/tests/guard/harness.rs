@@ -17,12 +17,11 @@ use muster_guard::protocol::{
     Binding, ClientRole, Event, LeasePhase, Prepared, Refusal, Reply, Request, SessionGrant, StartTask,
     TaskSpec,
 };
+use muster_test_support::PATIENCE;
 
 pub use self::processes::{descendants, parent_of, processor_time, runs, scheduling, signal};
 use crate::voter::Voter;
 
-/// How long anything may take that is not measured.
-pub const PATIENCE: Duration = Duration::from_secs(20);
 pub const TTL_MS: u32 = 1000;
 pub const HEARTBEAT_MS: u32 = 50;
 pub const KILL_BUDGET_MS: u32 = 50;

@@ -4,10 +4,11 @@ use std::os::unix::net::UnixDatagram;
 
 use libtest_mimic::{Failed, Trial};
 use muster_guard::protocol::{Binding, Reply, Request, TaskSpec};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::time::{ClockId, clock_gettime};
 
-use crate::harness::{Host, PATIENCE, TestResult, eventually, shell, signal, trial};
+use crate::harness::{Host, TestResult, eventually, shell, signal, trial};
 use crate::upgrading::own_exe;
 
 pub fn trials() -> Vec<Trial> {

@@ -138,7 +138,7 @@ fn who_asks_for_an_upgrade_hears_its_outcome() -> TestResult {
         host.order("web", 3, Binding::Free, shell("trap '' TERM; echo > ready; while :; do sleep 1; done"));
     let spec = TaskSpec {
         directory: Some(host.path("").display().to_string()),
-        stop_grace_ms: 60_000,
+        stop_grace_ms: 600_000,
         ..order.spec
     };
     host.start_task(StartTask { spec, ..order })?;

@@ -11,6 +11,7 @@ use muster_core::id::{Generation, TaskName};
 use muster_core::spec::{Check, HealthSpec, HostPath, Mode, OnQuorumLoss, Reload, Restart};
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Binding, EnvText, ExitHow, Refusal};
+use muster_test_support::PATIENCE;
 
 use self::cluster::{Cluster, NODE, service, slot, was_revoked, with_health};
 use self::fake_guard::FakeGuard;
@@ -20,8 +21,6 @@ use crate::driver::TaskId;
 use crate::driver::calls::CallError;
 use crate::guard_link::LinkEvent;
 use crate::guard_link::door::LocalGuard;
-
-const DEADLINE: Duration = Duration::from_secs(10);
 
 struct World {
     dir: tempfile::TempDir,
@@ -97,7 +96,7 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    assert!(tokio::time::timeout(DEADLINE, wait).await.is_ok(), "not within {DEADLINE:?}: {what}");
+    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "not within {PATIENCE:?}: {what}");
 }
 
 #[tokio::test]
@@ -422,7 +421,7 @@ async fn a_new_connection_is_made_when_asked_for_and_answers_find_their_callers(
     assert_eq!(tasks(events.recv().await), 0);
     world.guard.adopt(&slot("db"), "server", Generation(1));
     let (lease, listed) =
-        tokio::join!(guard.call(Request::LeaseStatus, DEADLINE), guard.call(Request::ListTasks, DEADLINE));
+        tokio::join!(guard.call(Request::LeaseStatus, PATIENCE), guard.call(Request::ListTasks, PATIENCE));
     assert!(matches!((lease, listed), (Ok(Reply::Lease(_)), Ok(Reply::Tasks(tasks))) if tasks.len() == 1));
     guard.reconnect().await;
     assert_eq!(events.recv().await, Some(LinkEvent::Down));

@@ -1,21 +1,15 @@
 //! Hosts get other addresses, one after the other and all at once; what only a host itself can reach is no address.
 
 use std::path::Path;
-use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_harness::relay::{Relay, Weather};
 use muster_harness::{Cluster, HarnessError, stamps, tool, wait};
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
-
-/// How long a node may take to follow the log again.
-const FOLLOWS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a host may take to judge a link and to report it.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -31,7 +25,7 @@ fn moving(cluster: &mut Cluster) -> Played {
     let muster = cluster.binaries().muster.clone();
     let file = stamps::service(&muster, cluster.stamps().directory(), "moved", "stop_timeout = \"2s\"");
     cluster.api().apply(&file)?;
-    cluster.stamps().running("moved", START_TIMEOUT)?;
+    cluster.stamps().running("moved", PATIENCE)?;
     let leader = cluster.api().leader()?;
     for (name, address) in cluster.others(&[&leader]).iter().zip(["10.77.0.101", "10.77.0.102"]) {
         // Another leader than before would make new connections anyway.
@@ -47,7 +41,7 @@ fn moving(cluster: &mut Cluster) -> Played {
         }
     }
     all_at_once(cluster)?;
-    cluster.stamps().running("moved", START_TIMEOUT)?;
+    cluster.stamps().running("moved", PATIENCE)?;
     cluster.stamps().never_two("moved")
 }
 
@@ -73,7 +67,7 @@ fn raft(cluster: &Cluster) -> Result<v1::RaftView, HarnessError> {
 }
 
 fn follows(cluster: &Cluster, name: &str) -> Played {
-    cluster.api().until(FOLLOWS_TIMEOUT, &format!("{name} to follow the log"), |_| {
+    cluster.api().until(PATIENCE, &format!("{name} to follow the log"), |_| {
         let raft = raft(cluster).map_err(|error| error.to_string())?;
         let member = raft.members.iter().find(|member| member.name == name);
         let matched = member.and_then(|member| member.matched_index);
@@ -117,10 +111,10 @@ fn loopback(cluster: &mut Cluster) -> Played {
 /// The agent runs, and the others miss it.
 fn unreachable(cluster: &mut Cluster, name: &str) -> Played {
     let host = cluster.host(name)?;
-    wait::until(START_TIMEOUT, &format!("the agent of {name} to answer on its host"), || {
+    wait::until(PATIENCE, &format!("the agent of {name} to answer on its host"), || {
         host.get("/livez").map(|_| ())
     })?;
-    cluster.api().until(FOLLOWS_TIMEOUT, &format!("{name} to be missed"), |status| {
+    cluster.api().until(PATIENCE, &format!("{name} to be missed"), |status| {
         let node = status.nodes.iter().find(|node| node.name == name);
         match node {
             Some(node) if node.state == "alive" && node.agent == "down" => Ok(()),
@@ -140,7 +134,7 @@ fn redundant_links(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let muster = cluster.binaries().muster.clone();
     cluster.api().apply(&stamps::service(&muster, cluster.stamps().directory(), "linked", ""))?;
-    let run = cluster.stamps().running("linked", START_TIMEOUT)?;
+    let run = cluster.stamps().running("linked", PATIENCE)?;
     let namespace = cluster.host(&run.node)?.namespace().to_owned();
     let voter = cluster.others(&[&run.node]).swap_remove(0);
     let first = cluster.host(&voter)?.address().to_owned();
@@ -165,7 +159,7 @@ fn redundant_links(cluster: &mut Cluster) -> Played {
 
 /// Waits until exactly these of the node's four links are down, each with a problem, and the others are up.
 fn links_are_down(cluster: &Cluster, name: &str, expected: &[&str]) -> Played {
-    cluster.api().until(REPORT_TIMEOUT, &format!("the links {expected:?} of {name} to be down"), |status| {
+    cluster.api().until(PATIENCE, &format!("the links {expected:?} of {name} to be down"), |status| {
         let links = status.nodes.iter().find(|node| node.name == name).map_or(&[][..], |node| &node.links);
         let with = |state: &'static str| links.iter().filter(move |link| link.state == state);
         let problems = status.problems.iter().filter(|problem| problem.kind == "link_down").count();
@@ -185,15 +179,15 @@ fn slow_witness(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let relay = Relay::insert(cluster.network(), "n3", weather)?;
     let words = ["from n1 to witness n3", "from n2 to witness n3", "above 75 ms", "timing.profile=sites"];
-    comes_to_say(REPORT_TIMEOUT, &words, || cluster.musterctl(&["status"]))?;
+    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["status"]))?;
     cluster.musterctl(&["cluster", "set", "timing.profile=sites"])?.success()?;
-    comes_to_say(REPORT_TIMEOUT, &["so that they use the new timing"], || cluster.musterctl(&["status"]))?;
+    comes_to_say(PATIENCE, &["so that they use the new timing"], || cluster.musterctl(&["status"]))?;
     for name in ["n1", "n2", "n3"] {
         cluster.host(name)?.stop_agent()?;
         cluster.host(name)?.start()?;
         cluster.whole()?;
     }
-    cluster.api().until(REPORT_TIMEOUT, "the recommended profile to clear the problem", |status| {
+    cluster.api().until(PATIENCE, "the recommended profile to clear the problem", |status| {
         status
             .problems
             .iter()

@@ -7,8 +7,9 @@ use muster_dev::demo_service::Run;
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps, wait};
 use muster_proto::v1::act_on_node_request::Act;
+use muster_test_support::PATIENCE;
 
-use crate::scene::{START_TIMEOUT, moved_in_time};
+use crate::scene::moved_in_time;
 use crate::stage::{Played, Stage};
 
 /// After that a host without an agent is asked to let its services go (docs/concepts/overview.md): the longest that anything waits.
@@ -44,7 +45,7 @@ fn away(cluster: &mut Cluster) -> Played {
     let killed = Moment::now();
     cluster.host(&worker)?.kill_agent()?;
     let metronome = Metronome::start();
-    let (moved, gap) = cluster.stamps().next_run("released", &released, GRACE + START_TIMEOUT)?;
+    let (moved, gap) = cluster.stamps().next_run("released", &released, GRACE + PATIENCE)?;
     let after = Moment(moved.first_ns).since(killed);
     println!("    a host let its service go {:.1} s after its agent", millis(after) / 1000.0);
     if after < GRACE || after > GRACE + LATE {
@@ -71,7 +72,7 @@ fn away(cluster: &mut Cluster) -> Played {
     // It can do with them what an agent does.
     maintenance(cluster, false)?;
     cluster.api().move_service("kept", &leader, false)?;
-    let (new, gap) = cluster.stamps().next_run("kept", &exclusive, START_TIMEOUT)?;
+    let (new, gap) = cluster.stamps().next_run("kept", &exclusive, PATIENCE)?;
     moved_in_time(&metronome, "moved by the agent that is back", &new, gap)?;
     cluster.api().remove_service("copy")?;
     cluster.stamps().never_two("kept")
@@ -83,7 +84,7 @@ fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run,
     let head = format!("{head}\nstop_timeout = \"2s\"\n[service.placement]\n{prefer}");
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), service, &head);
     cluster.api().apply(&file)?;
-    let run = cluster.stamps().running(service, START_TIMEOUT)?;
+    let run = cluster.stamps().running(service, PATIENCE)?;
     if run.node == host {
         return Ok(run);
     }

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use libtest_mimic::Trial;
 use muster_harness::tool::Finished;
 use muster_harness::{Cluster, HarnessError, wait};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const VOTERS: usize = 3;
@@ -117,7 +116,7 @@ fn save_through_every_voter(cluster: &Cluster, files: &Files, services: u64) -> 
     let mode = fs::metadata(&file).map_err(HarnessError::io("the backup"))?.permissions().mode();
     ensure(mode & 0o777 == 0o600, "the backup is not private")?;
     wait_for_metric(cluster, LAST_SUCCESS)?;
-    comes_to_say(START_TIMEOUT, &["snapshot save"], || cluster.musterctl(&["audit"]))?;
+    comes_to_say(PATIENCE, &["snapshot save"], || cluster.musterctl(&["audit"]))?;
 
     let piped = format!(
         "'{0}' --endpoint 'unix:{1}/api.sock' snapshot save - --recipient {2} | '{0}' snapshot inspect - --key '{3}'",
@@ -182,7 +181,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> Played {
         &hanging,
     ];
     cluster.musterctl(&line)?.success()?;
-    wait::until(START_TIMEOUT, "the command to start", || {
+    wait::until(PATIENCE, "the command to start", || {
         fs::metadata(&started).map_err(|error| error.to_string())
     })?;
     let root = files.root.display();
@@ -203,21 +202,21 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
     fs::create_dir(&directory).map_err(HarnessError::io("creating a directory"))?;
     let foreign = format!("scheduled/muster-other-{:032x}-20200101T000000Z-1.age", 1);
     let foreign = files.write(&foreign, "the backup of another cluster")?;
-    comes_to_say(START_TIMEOUT, &["\"state\": \"ok\""], || {
+    comes_to_say(PATIENCE, &["\"state\": \"ok\""], || {
         cluster.musterctl(&["snapshot", "status", "-o", "json"])
     })?;
 
     let mut seen = BTreeSet::new();
     let rounds = usize::try_from(length::number("MUSTER_BACKUP_ROUNDS", 4, 30)).unwrap_or(usize::MAX);
     for count in 1..=rounds {
-        wait::until(START_TIMEOUT, "another scheduled backup", || {
+        wait::until(PATIENCE, "another scheduled backup", || {
             seen.extend(names_in(&directory, "muster-").map_err(|error| error.to_string())?);
             if seen.len() > count { Ok(()) } else { Err(format!("{seen:?}")) }
         })?;
     }
     let leader = cluster.api().status()?.leader;
     cluster.host(&leader)?.crash()?;
-    wait::until(START_TIMEOUT, "a backup by the new leader", || {
+    wait::until(PATIENCE, "a backup by the new leader", || {
         let status = status(cluster).map_err(|error| error.to_string())?;
         if status["last_good"]["node"] == leader.as_str() { Err(status.to_string()) } else { Ok(()) }
     })?;
@@ -227,7 +226,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> Played {
     says(&cluster.musterctl(&["snapshot", "schedule", "--off"])?, 0, &["removed"])?;
     ensure(status(cluster)?["state"] == "manual", "the schedule remains")?;
     // A backup that was in progress may still finish.
-    wait::until(START_TIMEOUT, "two good backups to remain", || {
+    wait::until(PATIENCE, "two good backups to remain", || {
         let all = names_in(&directory, "").map_err(|error| error.to_string())?;
         let own: Vec<&String> = all.iter().filter(|name| !name.starts_with("muster-other-")).collect();
         let is_good = |name: &&String| verify(cluster, files, &format!("{path}/{name}")).is_ok();
@@ -259,13 +258,13 @@ fn has_problem(cluster: &Cluster) -> Result<bool, HarnessError> {
 }
 
 fn metric(cluster: &Cluster, name: &str) -> Result<f64, HarnessError> {
-    let page = wait::until(START_TIMEOUT, "the metrics", || cluster.hosts()[1].get("/metrics"))?;
+    let page = wait::until(PATIENCE, "the metrics", || cluster.hosts()[1].get("/metrics"))?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.ok_or_else(|| HarnessError::broken(format!("there is no metric {name}")))
 }
 
 fn wait_for_metric(cluster: &Cluster, name: &str) -> Played {
-    wait::unless_wrong(START_TIMEOUT, &format!("{name} to be set"), || {
+    wait::unless_wrong(PATIENCE, &format!("{name} to be set"), || {
         Ok(if metric(cluster, name)? > 0.0 { Ok(()) } else { Err("it is 0".to_owned()) })
     })
 }

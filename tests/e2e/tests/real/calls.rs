@@ -2,9 +2,9 @@
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// Two instances on different hosts, so that at least one is not on the host that is asked. Each says what it hears.
@@ -55,7 +55,7 @@ fn reached(cluster: &mut Cluster) -> Played {
     says(&cluster.musterctl(&["service", "signal", "reached", "HUP"])?, 105, &["reached"])?;
     // The trail is told with a pause.
     for verb in ["service signal", "service reload", "service exec"] {
-        wait::unless_wrong(START_TIMEOUT, &format!("'{verb}' in the audit trail"), || {
+        wait::unless_wrong(PATIENCE, &format!("'{verb}' in the audit trail"), || {
             let trail = cluster.musterctl(&["audit"])?;
             // A narrow table breaks lines.
             let told = trail.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -82,7 +82,7 @@ fn with_virtual_ip(cluster: &mut Cluster) -> Played {
          [[service.task]]\nname = 'address'\nvip = {{ address = '10.77.0.61' }}\n"
     ))?;
     written(cluster, "front", "is up", 1)?;
-    comes_to_say(START_TIMEOUT, &["1 healthy"], || cluster.musterctl(&["service", "show", "front"]))?;
+    comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", "front"]))?;
     let call = |host: &Host, words: &[&str], status| {
         let said = host.musterctl(&[&["-o", "json", "service"], words].concat())?;
         says(&said, status, &[])?;
@@ -122,7 +122,7 @@ fn failing_reload(cluster: &Cluster) -> Played {
 
 /// Waits until the instances have written this so often.
 fn written(cluster: &Cluster, service: &str, line: &str, times: usize) -> Played {
-    wait::unless_wrong(START_TIMEOUT, &format!("'{line}' {times} times"), || {
+    wait::unless_wrong(PATIENCE, &format!("'{line}' {times} times"), || {
         let logs = cluster.musterctl(&["service", "logs", service])?;
         Ok(if logs.stdout.matches(line).count() >= times { Ok(()) } else { Err(logs.text()) })
     })

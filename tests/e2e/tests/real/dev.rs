@@ -11,16 +11,15 @@ use muster_harness::binaries::Binaries;
 use muster_harness::stamps::Stamps;
 use muster_harness::tool::{self, Finished};
 use muster_harness::{HarnessError, Metronome, processes, wait};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::expect::{comes_to_say, said, says};
 use crate::postgres;
-use crate::scene::{START_TIMEOUT, failed_over_in_time};
+use crate::scene::failed_over_in_time;
 use crate::stage::{Played, Stage};
 
-/// How long a cluster may take to end, or to change.
-const LIMIT: Duration = Duration::from_secs(30);
 /// How long a cluster may take to be up, including the failover of an example.
 const UP_LIMIT: Duration = Duration::from_secs(120);
 /// How long a write may wait at an agent that reaches no majority: far below `musterctl`'s own 30 s.
@@ -64,9 +63,9 @@ fn cut_and_heal() -> Played {
     let example = dev.dir().join("hello.toml").display().to_string();
     says(&dev.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
     let stamps = Stamps::new(dev.dir().join("stamps"));
-    let old = stamps.running(SERVICE, START_TIMEOUT)?;
+    let old = stamps.running(SERVICE, PATIENCE)?;
     // As the leader it would wait for ever for somebody to take a write.
-    wait::unless_wrong(START_TIMEOUT, "the leadership transfer to be accepted", || {
+    wait::unless_wrong(PATIENCE, "the leadership transfer to be accepted", || {
         let finished = dev.ctl(&["raft", "transfer-leader", "--to", &old.node])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })?;
@@ -75,7 +74,7 @@ fn cut_and_heal() -> Played {
     says(&dev.cable("cut", &old.node)?, 0, &["is cut off", "musterctl", "events", "dev heal"])?;
     let (metronome, fault) = (Metronome::start(), wait::Moment::now());
     says(&dev.cable("cut", &old.node)?, 0, &["already"])?;
-    let (new, _gap) = stamps.next_run(SERVICE, &old, START_TIMEOUT)?;
+    let (new, _gap) = stamps.next_run(SERVICE, &old, PATIENCE)?;
     let what = format!("{} cut off: {SERVICE} runs on {}", old.node, new.node);
     failed_over_in_time(&metronome, &what, &new, fault)?;
     // Through any agent: the first of the context may be the one that is cut off.
@@ -101,7 +100,7 @@ fn killed() -> Played {
     let mut first = Dev::start(&["--netns", "--nodes", "1"])?;
     let example = first.dir().join("hello.toml").display().to_string();
     says(&first.ctl(&["service", "apply", "-f", &example])?, 0, &[])?;
-    Stamps::new(first.dir().join("stamps")).running(SERVICE, START_TIMEOUT)?;
+    Stamps::new(first.dir().join("stamps")).running(SERVICE, PATIENCE)?;
     processes::signal(first.pid, Signal::SIGKILL);
     first.ended()?;
     if first.processes()?.is_empty() || first.namespaces().is_empty() {
@@ -249,7 +248,7 @@ impl Dev {
 
     fn until_node(&self, node: &str, state: &str) -> Result<(), HarnessError> {
         let state = format!("\"state\": \"{state}\"");
-        comes_to_say(LIMIT, &[&state], || self.ctl(&["node", "show", node, "-o", "json"]))
+        comes_to_say(PATIENCE, &[&state], || self.ctl(&["node", "show", node, "-o", "json"]))
     }
 
     fn end(&mut self, how: Signal) -> Result<(), HarnessError> {
@@ -259,7 +258,7 @@ impl Dev {
     }
 
     fn ended(&mut self) -> Result<i32, HarnessError> {
-        wait::until(LIMIT, "'muster dev' to end", || match self.child.try_wait() {
+        wait::until(PATIENCE, "'muster dev' to end", || match self.child.try_wait() {
             Ok(Some(status)) => Ok(status.code().unwrap_or(-1)),
             other => Err(format!("{other:?}")),
         })

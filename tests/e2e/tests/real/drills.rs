@@ -7,12 +7,11 @@ use muster_dev::demo_service::Run;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, stamps};
 use muster_proto::v1;
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
 use crate::expect::{comes_to_say, says};
 use crate::members::make_leader;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "db";
@@ -57,7 +56,7 @@ fn records(cluster: &Cluster) -> Result<Vec<v1::Recovery>, HarnessError> {
 
 /// Waits until there are `count` records, of which the last one has recovered, and returns that one.
 fn recovered(cluster: &Cluster, count: usize) -> Result<v1::Recovery, HarnessError> {
-    wait::until(START_TIMEOUT, "the failover to finish", || {
+    wait::until(PATIENCE, "the failover to finish", || {
         let all = records(cluster).map_err(|error| error.to_string())?;
         let last = all.last().filter(|last| all.len() == count && last.state == "recovered");
         last.cloned().ok_or_else(|| format!("{all:?}"))
@@ -72,11 +71,11 @@ fn declare(cluster: &Cluster, rto: &str) -> Result<Run, HarnessError> {
         format!("[service.task.health]\nexec = [\"/bin/sleep\", \"0.{WARM_UP_MS}\"]\ninterval = \"5s\"\n");
     cluster.api().apply(&(service + &check))?;
     wait_for_margin(cluster, SERVICE)?;
-    cluster.stamps().running(SERVICE, START_TIMEOUT)
+    cluster.stamps().running(SERVICE, PATIENCE)
 }
 
 fn wait_for_margin(cluster: &Cluster, target: &str) -> Played {
-    wait::unless_wrong(START_TIMEOUT, "the margin for a drill", || {
+    wait::unless_wrong(PATIENCE, "the margin for a drill", || {
         let finished = cluster.musterctl(&["drill", target, "--dry-run"])?;
         Ok(if finished.status == 0 { Ok(()) } else { Err(finished.text()) })
     })
@@ -126,7 +125,7 @@ fn crash_is_recorded(cluster: &mut Cluster) -> Played {
     for round in 1..=rounds {
         let fault = Moment::now();
         cluster.host(&old.node)?.crash()?;
-        let (new, _gap) = cluster.stamps().next_run(SERVICE, &old, START_TIMEOUT)?;
+        let (new, _gap) = cluster.stamps().next_run(SERVICE, &old, PATIENCE)?;
         let record = recovered(cluster, round)?;
         let summary = (record.cause.as_str(), &record.from, &record.to, record.rto_missed);
         require(summary == ("host-lost", &old.node, &new.node, true), format!("{record:?}"))?;
@@ -181,7 +180,7 @@ fn check_metrics(cluster: &Cluster, count: usize) -> Played {
         "muster_recoveries_in_progress 0".to_owned(),
     ];
     cluster.hosts().iter().try_for_each(|host| {
-        wait::until(START_TIMEOUT, "the metrics of failovers", || {
+        wait::until(PATIENCE, "the metrics of failovers", || {
             let page = host.get("/metrics")?;
             let missing = expected.iter().find(|sample| !page.lines().any(|line| line == *sample));
             missing.map_or(Ok(()), |sample| Err(format!("{} does not report {sample}", host.name())))
@@ -221,7 +220,7 @@ fn check_overdue_failover(cluster: &mut Cluster, host: &str) -> Played {
         )?;
     }
     cluster.host(host)?.crash()?;
-    comes_to_say(START_TIMEOUT, &["overdue"], || cluster.musterctl(&["recoveries", "--missed"]))?;
+    comes_to_say(PATIENCE, &["overdue"], || cluster.musterctl(&["recoveries", "--missed"]))?;
     says(&cluster.musterctl(&["check"])?, 2, &["db/0 has not recovered within its rto"])?;
     cluster.api().act_on_node(&others[0], v1::act_on_node_request::Act::Cordon(false))?;
     let record = recovered(cluster, count + 1)?;
@@ -245,7 +244,7 @@ fn drills(cluster: &mut Cluster) -> Played {
         let report = cluster.musterctl(&["drill", "db/0", "--yes"])?;
         println!("{}", report.stdout);
         says(&report, 0, &["db/0", "met", "leaves out the time to detect"])?;
-        let (moved, _gap) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+        let (moved, _gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
         require(moved.node != run.node, "the instance stayed on its node")?;
         let leader = if round % 2 == 0 { moved.node.clone() } else { run.node.clone() };
         make_leader(cluster, &leader)?;
@@ -262,7 +261,7 @@ fn drill_node(cluster: &Cluster, old: &Run) -> Result<Run, HarnessError> {
     let status = cluster.api().status()?;
     let session = status.nodes.iter().find(|node| node.name == old.node).and_then(|node| node.session);
     require(session > report["revision"].as_u64(), format!("{} has no new session", old.node))?;
-    let (new, gap) = cluster.stamps().next_run(SERVICE, old, START_TIMEOUT)?;
+    let (new, gap) = cluster.stamps().next_run(SERVICE, old, PATIENCE)?;
     let record = &report["recoveries"][0];
     println!("    node drill: {}, gap between stamps {:.1} ms", record["phases"], wait::millis(gap));
     let is_measured = record["phases"]["detect_ms"].as_u64() >= Some(1000) && record["cause"] == "drill";

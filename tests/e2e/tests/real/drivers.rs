@@ -18,11 +18,11 @@ use libtest_mimic::Trial;
 use muster_harness::engines::Brand;
 use muster_harness::{Cluster, HarnessError, Host, processes, wait};
 use muster_proto::v1::act_on_service_request::Act;
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::expect::says;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// Long enough for whoever would touch a task after a change of its agent or guard.
@@ -121,6 +121,11 @@ trait Actor {
         Duration::ZERO
     }
 
+    /// How long it may take until a new start works.
+    fn time_to_work_anew(&self) -> Duration {
+        PATIENCE
+    }
+
     /// The start that works at this moment; or what there is instead.
     fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String>;
 
@@ -183,11 +188,11 @@ fn play(cluster: &mut Cluster, actor: &dyn Actor) -> Played {
 impl Scene<'_> {
     fn works(&self) -> Result<Sign, HarnessError> {
         let look = || self.actor.look(self.cluster, &self.service);
-        wait::until(START_TIMEOUT, &format!("{} to work", self.service), look)
+        wait::until(PATIENCE, &format!("{} to work", self.service), look)
     }
 
     fn works_anew(&self, old: &Sign) -> Result<Sign, HarnessError> {
-        wait::until(START_TIMEOUT, &format!("{} to work anew", self.service), || {
+        wait::until(self.actor.time_to_work_anew(), &format!("{} to work anew", self.service), || {
             let seen = self.actor.look(self.cluster, &self.service)?;
             if seen == *old { Err(format!("{seen:?} goes on")) } else { Ok(seen) }
         })
@@ -218,23 +223,19 @@ impl Scene<'_> {
     }
 
     fn is_gone(&self, host: &Host) -> Played {
-        wait::until(
-            START_TIMEOUT,
-            &format!("all of {} to be gone from {}", self.service, host.name()),
-            || {
-                let left = self.processes(host).map_err(|error| error.to_string())?;
-                let left: Vec<_> = left.into_iter().filter(|pid| processes::is_alive(*pid)).collect();
-                if !left.is_empty() {
-                    return Err(left.into_iter().map(processes::describe).collect::<Vec<_>>().join(", "));
-                }
-                self.actor.traces(host)
-            },
-        )
+        wait::until(PATIENCE, &format!("all of {} to be gone from {}", self.service, host.name()), || {
+            let left = self.processes(host).map_err(|error| error.to_string())?;
+            let left: Vec<_> = left.into_iter().filter(|pid| processes::is_alive(*pid)).collect();
+            if !left.is_empty() {
+                return Err(left.into_iter().map(processes::describe).collect::<Vec<_>>().join(", "));
+            }
+            self.actor.traces(host)
+        })
     }
 
     fn stop_and_start(&mut self, node: &str) -> Played {
         self.cluster.api().act_on_service(&self.service, Act::Wanted(false))?;
-        self.cluster.api().until(START_TIMEOUT, "the service to be stopped", |status| {
+        self.cluster.api().until(PATIENCE, "the service to be stopped", |status| {
             let found = status.services.iter().find(|service| service.name == self.service);
             found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
         })?;

@@ -6,12 +6,11 @@ use libtest_mimic::Trial;
 use muster_dev::demo_service::Run;
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 
 use self::rig::{PASSWORD, Rig};
 use crate::expect::{comes_to_say, says};
 use crate::members::make_leader;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -111,7 +110,7 @@ fn held_service(cluster: &mut Cluster) -> Played {
     rig.pass_test(&leader)?;
     rig.pass_test(&follower)?;
     rig.declare("db", "fence = \"power\"")?;
-    let mut run = rig.cluster.stamps().running("db", START_TIMEOUT)?;
+    let mut run = rig.cluster.stamps().running("db", PATIENCE)?;
     says(&rig.ctl(&format!("node fence {} --test --yes", run.node))?, 107, &["interrupt db/0", "--force"])?;
     for _ in 0..length::number("MUSTER_FENCE_ROUNDS", 1, 5) {
         run = automatic_fence(rig, &run)?;
@@ -128,7 +127,7 @@ fn next_run(rig: &mut Rig<'_>, service: &str, old: &Run) -> Result<Run, HarnessE
 
 fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
     let survivor = rig.survivor_of(&old.node)?;
-    comes_to_say(START_TIMEOUT, words, || survivor.musterctl(&["service", "explain", "db"]))?;
+    comes_to_say(PATIENCE, words, || survivor.musterctl(&["service", "explain", "db"]))?;
     let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
     require(!is_placed, "the service was started before its previous host was fenced")
 }
@@ -141,7 +140,7 @@ fn automatic_fence(rig: &mut Rig<'_>, old: &Run) -> Result<Run, HarnessError> {
     stays_held(rig, old, &[&format!("waits for the fence of {node}: pdu: action off failed")])?;
     let survivor = rig.survivor_of(node)?;
     says(&survivor.musterctl(&["check"])?, 2, &[&format!("musterctl node fence {node} --confirm")])?;
-    wait::until(START_TIMEOUT, "a metric to count the held instance", || {
+    wait::until(PATIENCE, "a metric to count the held instance", || {
         let metrics = survivor.get("/metrics")?;
         metrics.contains("\nmuster_fence_held_instances 1").then_some(()).ok_or(metrics)
     })?;
@@ -179,7 +178,7 @@ fn during_a_pause(cluster: &mut Cluster) -> Played {
         "db",
         &format!("[service.placement]\nprefer = [{{ label = \"zone == {node}\", weight = 100 }}]"),
     )?;
-    let old = rig.cluster.stamps().running("db", START_TIMEOUT)?;
+    let old = rig.cluster.stamps().running("db", PATIENCE)?;
     require(old.node == node, "the service does not run on the preferred host")?;
     says(&rig.ctl("cluster pause --for 10m --reason test --yes")?, 0, &["3 of 3"])?;
 

@@ -6,9 +6,9 @@ use std::process::Child;
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1::act_on_service_request::Act;
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// A service that says where it runs, and goes on.
@@ -68,7 +68,7 @@ fn followed(cluster: &mut Cluster) -> Played {
 
     // A stopped service has left its output where it ran.
     cluster.api().act_on_service("talker", Act::Wanted(false))?;
-    cluster.api().until(START_TIMEOUT, "the service to be stopped", |status| {
+    cluster.api().until(PATIENCE, "the service to be stopped", |status| {
         let found = status.services.iter().find(|service| service.name == "talker");
         found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
     })?;
@@ -120,7 +120,7 @@ fn known_at_once(cluster: &mut Cluster) -> Played {
 /// The first answer of the asked agent once it listens and has heard of a leader.
 fn answered(cluster: &mut Cluster, status: i32) -> Played {
     let host = cluster.host(ASKED)?;
-    let first = wait::unless_wrong(START_TIMEOUT, "the agent that was away to answer", || {
+    let first = wait::unless_wrong(PATIENCE, "the agent that was away to answer", || {
         let said = host.musterctl(&["service", "logs", "talker"])?;
         Ok(if said.met_an_obstacle() { Err(said.text()) } else { Ok(said) })
     })?;
@@ -143,7 +143,7 @@ struct Follower(Child);
 
 impl Follower {
     fn ends(&mut self) -> Played {
-        wait::until(START_TIMEOUT, "the follower to end", || match self.0.try_wait() {
+        wait::until(PATIENCE, "the follower to end", || match self.0.try_wait() {
             Ok(Some(status)) if status.success() => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -163,7 +163,7 @@ fn begins_on(host: &str) -> String {
 
 /// Where the service runs, once that is not `old`.
 fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
-    cluster.api().until(START_TIMEOUT, "the service to run", |status| {
+    cluster.api().until(PATIENCE, "the service to run", |status| {
         let service = status.services.iter().find(|service| service.name == "talker");
         let mut instances = service.into_iter().flat_map(|service| &service.instances);
         let found = instances.find(|i| i.state == "running" && Some(i.node.as_str()) != old);
@@ -174,7 +174,7 @@ fn place(cluster: &Cluster, old: Option<&str>) -> Result<String, HarnessError> {
 /// Waits until each of these beginnings was told, in this order, and none twice. Only the last ones may be missing for a while.
 fn sees(log: &Path, hosts: &[&str]) -> Played {
     let wanted: Vec<String> = hosts.iter().map(|host| begins_on(host)).collect();
-    wait::unless_wrong(START_TIMEOUT, &format!("the follower to see {wanted:?}"), || {
+    wait::unless_wrong(PATIENCE, &format!("the follower to see {wanted:?}"), || {
         let text = std::fs::read_to_string(log).map_err(HarnessError::io("what the follower saw"))?;
         // A line may be half written.
         let whole = &text[..text.rfind('\n').map_or(0, |end| end + 1)];

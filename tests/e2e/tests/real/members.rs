@@ -9,9 +9,10 @@ use libtest_mimic::Trial;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps};
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
-use crate::scene::{START_TIMEOUT, failed_over_in_time};
+use crate::scene::failed_over_in_time;
 use crate::stage::{Played, Stage};
 
 /// A lost voter is replaced after half a minute.
@@ -30,15 +31,15 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 /// Transfers the leadership. The leader refuses while the target has not answered its last two heartbeats, which happens
 /// briefly after a restart or on a busy machine.
 pub fn make_leader(cluster: &Cluster, node: &str) -> Played {
-    wait::until(START_TIMEOUT, &format!("{node} to accept the leadership"), || {
+    wait::until(PATIENCE, &format!("{node} to accept the leadership"), || {
         cluster.api().make_leader(node).map_err(|error| error.to_string())
     })
 }
 
 /// Waits until a node has applied every write that was acknowledged before this call.
 pub fn catches_up(cluster: &Cluster, node: &str) -> Played {
-    let newest = cluster.api().until(START_TIMEOUT, "the leader's revision", |status| Ok(status.revision))?;
-    wait::until(START_TIMEOUT, &format!("{node} to apply the log"), || {
+    let newest = cluster.api().until(PATIENCE, "the leader's revision", |status| Ok(status.revision))?;
+    wait::until(PATIENCE, &format!("{node} to apply the log"), || {
         let own = cluster.api().stale_status(node).map_err(|error| error.to_string())?.revision;
         if own >= newest { Ok(()) } else { Err(format!("it is at revision {own} of {newest}")) }
     })
@@ -87,10 +88,10 @@ fn workers(cluster: &mut Cluster) -> Played {
         "stop_timeout = \"2s\"\n[service.placement]\nrequire = [\"zone in (n4, n5)\"]",
     );
     cluster.api().apply(&file)?;
-    let old = cluster.stamps().running("on-workers", START_TIMEOUT)?;
+    let old = cluster.stamps().running("on-workers", PATIENCE)?;
     let (metronome, fault) = (Metronome::start(), Moment::now());
     cluster.host(&old.node)?.crash()?;
-    let (new, _gap) = cluster.stamps().next_run("on-workers", &old, START_TIMEOUT)?;
+    let (new, _gap) = cluster.stamps().next_run("on-workers", &old, PATIENCE)?;
     let what = format!("worker crashed: {} -> {}", old.node, new.node);
     failed_over_in_time(&metronome, &what, &new, fault)?;
     nowhere_to_go(cluster, &new.node)?;
@@ -109,7 +110,7 @@ fn workers(cluster: &mut Cluster) -> Played {
 fn a_worker_that_is_cut_off_is_not_ready(cluster: &mut Cluster) -> Played {
     cluster.network().cut("n4")?;
     let worker = cluster.host("n4")?;
-    wait::until(START_TIMEOUT, "the worker to know that it hears nobody", || match worker.ready() {
+    wait::until(PATIENCE, "the worker to know that it hears nobody", || match worker.ready() {
         Err(why) if why.contains("cannot follow any agent that is in contact with a leader") => Ok(()),
         Err(other) => Err(other),
         Ok(()) => Err("it is ready".to_owned()),
@@ -129,13 +130,13 @@ fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> Played {
     let muster = cluster.binaries().muster.clone();
     let file = stamps::service(&muster, cluster.stamps().directory(), &service, &placement);
     cluster.api().apply(&file)?;
-    let old = cluster.stamps().running(&service, START_TIMEOUT)?;
+    let old = cluster.stamps().running(&service, PATIENCE)?;
     if old.node != member {
         return Err(HarnessError::broken(format!("{service} prefers {member} and runs on {}", old.node)));
     }
     cluster.network().cut(member)?;
     let (metronome, fault) = (Metronome::start(), Moment::now());
-    let (new, _gap) = cluster.stamps().next_run(&service, &old, START_TIMEOUT)?;
+    let (new, _gap) = cluster.stamps().next_run(&service, &old, PATIENCE)?;
     let what = format!("member cut off: {} -> {}", old.node, new.node);
     failed_over_in_time(&metronome, &what, &new, fault)?;
     cluster.network().heal(member)?;
@@ -145,7 +146,7 @@ fn from_a_member_to_a_worker(cluster: &mut Cluster, member: &str) -> Played {
 }
 
 fn three_voters(cluster: &Cluster) -> Played {
-    cluster.api().until(Duration::from_secs(5), "three voters and two workers", |status| {
+    cluster.api().until(PATIENCE, "three voters and two workers", |status| {
         let count = |role: &str| status.nodes.iter().filter(|n| n.role == role).count();
         let found = (count("voter"), count("worker"));
         if found == (3, 2) { Ok(()) } else { Err(format!("{found:?}")) }
@@ -164,12 +165,12 @@ fn a_lost_voter_is_removed(cluster: &mut Cluster) -> Played {
     let leader = cluster.api().leader()?;
     let lost = ["n1", "n2", "n3"].into_iter().find(|n| *n != leader).unwrap_or("n1");
     cluster.host(lost)?.crash()?;
-    cluster.api().until(START_TIMEOUT, "the loss to be noticed", |status| {
+    cluster.api().until(PATIENCE, "the loss to be noticed", |status| {
         let state = status.nodes.iter().find(|n| n.name == lost).map(|n| n.state.clone());
         if state.as_deref() == Some("lost") { Ok(()) } else { Err(format!("{state:?}")) }
     })?;
     says(&cluster.musterctl(&["node", "remove", lost, "--yes"])?, 0, &[])?;
-    cluster.api().until(START_TIMEOUT, "the control plane to be sound", |status| {
+    cluster.api().until(PATIENCE, "the control plane to be sound", |status| {
         let is_gone = status.nodes.iter().all(|n| n.name != lost || n.state == "left");
         if is_gone && status.voters == status.voters_alive {
             return Ok(());
@@ -184,10 +185,10 @@ fn of_two_voters_none_leaves(cluster: &mut Cluster) -> Played {
         let voter = status.nodes.iter().find(|n| n.role == "voter" && n.name != status.leader).cloned();
         voter.ok_or_else(|| "no voter besides the leader".to_owned())
     };
-    let before = cluster.api().until(START_TIMEOUT, "two voters", voter)?;
+    let before = cluster.api().until(PATIENCE, "two voters", voter)?;
     let left = cluster.host(&before.name)?.muster("leave", &["--timeout", "5"])?;
     says(&left, 107, &["one of 2 voters", "join another host"])?;
-    let after = cluster.api().until(START_TIMEOUT, "the node to be as before", voter)?;
+    let after = cluster.api().until(PATIENCE, "the node to be as before", voter)?;
     if (after.session, &after.drain) == (before.session, &None) {
         return Ok(());
     }

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, network, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, said, says};
 use crate::stage::{Played, Stage};
-
-/// How long an agent that can't run may take to say so.
-const END_LIMIT: Duration = Duration::from_secs(10);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -48,7 +46,7 @@ fn data_directories(cluster: &mut Cluster) -> Played {
     };
     let agent = |host: &mut muster_harness::Host| -> Result<(i32, String), HarnessError> {
         host.start()?;
-        host.agent_ends(END_LIMIT)
+        host.agent_ends(PATIENCE)
     };
 
     edit(&identity, &with_machine_id(&good, "0123456789abcdef0123456789abcdef"))?;
@@ -89,7 +87,7 @@ fn twin(host: &mut muster_harness::Host) -> Played {
     let boots = host.data_dir().join("boots.json");
     std::fs::write(boots, r#"{"seen":[1,7],"announced":[]}"#).map_err(HarnessError::io("boots.json"))?;
     host.start()?;
-    let (status, text) = host.agent_ends(END_LIMIT)?;
+    let (status, text) = host.agent_ends(PATIENCE)?;
     said("muster agent with a twin", status, &text, 1, &["another agent has started as node n1"])
 }
 
@@ -109,7 +107,7 @@ fn port_in_use(host: &mut muster_harness::Host) -> Played {
     });
     let listener = bound.join().map_err(|_| HarnessError::broken("the thread panicked"))??;
     host.start()?;
-    let (status, text) = host.agent_ends(END_LIMIT)?;
+    let (status, text) = host.agent_ends(PATIENCE)?;
     drop(listener);
     said("muster agent without its port", status, &text, 1, &["10.77.0.1:7420", "another program"])
 }
@@ -229,7 +227,7 @@ fn services(cluster: &mut Cluster) -> Played {
     declare("command", "", "command = [\"/nowhere/program\"]")?;
     declare("user", "", &format!("{sleep}\nuser = \"nobody-of-that-name\""))?;
     let shows = |name: &str, words: &[&str]| {
-        comes_to_say(END_LIMIT, words, || cluster.musterctl(&["service", "show", name]))
+        comes_to_say(PATIENCE, words, || cluster.musterctl(&["service", "show", name]))
     };
     let judged = shows("command", &["/nowhere/program: no such file"])
         .and_then(|()| shows("user", &["user nobody-of-that-name does not exist"]))

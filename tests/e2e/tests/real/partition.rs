@@ -5,8 +5,9 @@ use std::time::Duration;
 use libtest_mimic::Trial;
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, leases, wait};
+use muster_test_support::PATIENCE;
 
-use crate::scene::{START_TIMEOUT, Scene, only_leads};
+use crate::scene::{Scene, only_leads};
 use crate::stage::{Played, Stage};
 
 /// How long a fault lasts that must change nothing: several leases.
@@ -72,7 +73,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     let scene = Scene::open_with(cluster, "unclean", &clean_up)?;
     let old = scene.run()?;
     scene.lead(&old.node, false)?;
-    wait::until(START_TIMEOUT, "a renewal of the lease", || watch.under(&old).map_err(|e| e.to_string()))?;
+    wait::until(PATIENCE, "a renewal of the lease", || watch.under(&old).map_err(|e| e.to_string()))?;
     scene.cluster.network().deafen(&old.node)?;
     // The voters hear it until its lease ends, and only then begin to count.
     let unheard = Moment::now() + leases::TTL;

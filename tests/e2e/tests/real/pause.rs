@@ -5,10 +5,10 @@ use std::time::Duration;
 use libtest_mimic::Trial;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::{START_TIMEOUT, Scene};
+use crate::scene::Scene;
 use crate::stage::{Played, Stage};
 
 /// A network outage that the default lease of one second does not survive, and that of the profile `cloud` does.
@@ -58,7 +58,7 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     scene.cluster.host(&restarted)?.kill_agent()?;
     scene.cluster.host(&restarted)?.start()?;
     says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &[])?;
-    let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT + length)?;
+    let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     if Moment(next.first_ns).since(began) < length {
         return Err(HarnessError::broken(
             "the service was replaced before the pause would have ended".to_owned(),
@@ -84,17 +84,17 @@ fn power_cut(cluster: &mut Cluster) -> Played {
     let remedies: Vec<String> =
         hosts.iter().map(|host| format!("musterctl node fence {host} --confirm")).collect();
     let remedies: Vec<&str> = remedies.iter().map(String::as_str).collect();
-    comes_to_say(START_TIMEOUT, &remedies, || scene.cluster.musterctl(&["status"]))?;
+    comes_to_say(PATIENCE, &remedies, || scene.cluster.musterctl(&["status"]))?;
     for host in &hosts {
         says(&scene.cluster.musterctl(&["node", "fence", host, "--confirm", "--yes"])?, 0, &[])?;
     }
-    let (run, _gap) = scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT)?;
+    let (run, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     scene.cluster.whole()?;
 
     // A restart within one kernel boot needs no confirmation, although the pause continues.
     scene.cluster.host(&run.node)?.crash()?;
     scene.cluster.host(&run.node)?.start()?;
-    scene.cluster.stamps().next_run("orders", &run, START_TIMEOUT)?;
+    scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     scene.close()
 }
 
@@ -118,7 +118,7 @@ fn new_timing(cluster: &mut Cluster) -> Played {
     restart(scene.cluster)?;
     says(&set(scene.cluster, "lan", &["--detach"])?, 0, &[])?;
     let advice = format!("the agent of {voter} still uses election timeouts");
-    comes_to_say(START_TIMEOUT, &[&advice, "do not hold the configured lease"], || {
+    comes_to_say(PATIENCE, &[&advice, "do not hold the configured lease"], || {
         scene.cluster.musterctl(&["status"])
     })?;
     restart(scene.cluster)?;

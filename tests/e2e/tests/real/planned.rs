@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::{START_TIMEOUT, Scene};
+use crate::scene::Scene;
 use crate::stage::{Played, Stage};
-
-/// How long a drain may take.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -34,7 +32,7 @@ fn drain_of_the_leader(cluster: &mut Cluster) -> Played {
     if scene.cluster.api().leader()? == old.node {
         return Err(HarnessError::broken("the service moved before the leader had handed over"));
     }
-    let drained = scene.cluster.api().until(DRAIN_TIMEOUT, "the host to be drained", |status| {
+    let drained = scene.cluster.api().until(PATIENCE, "the host to be drained", |status| {
         let node = status.nodes.iter().find(|n| n.name == old.node);
         let drain = node.and_then(|n| n.drain.as_ref()).ok_or("no drain is shown")?;
         let blocked: Vec<_> = drain.blocked.iter().map(|b| format!("{}: {}", b.instance, b.reason)).collect();
@@ -117,7 +115,7 @@ fn site_shuts_down(cluster: &mut Cluster) -> Played {
         "[[service]]\nname = \"slow\"\nstop_timeout = \"60s\"\n[service.placement]\nrequire = [\"node == {busy}\"]\n\
          [[service.task]]\nname = \"main\"\n[service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n"
     ))?;
-    comes_to_say(START_TIMEOUT, &["ready"], || cluster.musterctl(&["service", "logs", "slow"]))?;
+    comes_to_say(PATIENCE, &["ready"], || cluster.musterctl(&["service", "logs", "slow"]))?;
     for host in cluster.hosts() {
         // These hosts have no systemd to queue the guard's stop.
         let path = host.write(
@@ -139,7 +137,7 @@ fn site_shuts_down(cluster: &mut Cluster) -> Played {
     if done.contains("quorum") {
         return Err(HarnessError::broken(format!("two voters stay, but: {done}")));
     }
-    cluster.api().until(DRAIN_TIMEOUT, "the first agent to be missed", |status| {
+    cluster.api().until(PATIENCE, "the first agent to be missed", |status| {
         let is_down = status.nodes.iter().any(|node| node.name == first && node.agent == "down");
         if is_down { Ok(()) } else { Err("it is not down".into()) }
     })?;

@@ -7,11 +7,12 @@ use libtest_mimic::Trial;
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, Host, Metronome, processes, stamps, wait};
 use muster_proto::v1::act_on_service_request::Act;
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::expect::comes_to_say;
-use crate::scene::{START_TIMEOUT, Scene, moved_in_time};
+use crate::scene::{Scene, moved_in_time};
 use crate::stage::{Played, Stage};
 
 /// How long an agent stays away: several leases.
@@ -71,7 +72,7 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
     let placement = "[service.placement]\nrequire = [\"zone in (n1, n2)\"]";
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), SERVICE, placement);
     cluster.api().apply(&file)?;
-    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let run = cluster.stamps().running(SERVICE, PATIENCE)?;
     let other = if run.node == "n1" { "n2" } else { "n1" };
 
     let metronome = Metronome::start();
@@ -85,7 +86,7 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
 
     cluster.host(other)?.start()?;
     tells(cluster, &events, &format!("the agent of {other} is back"))?;
-    let (new, gap) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (new, gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     let what = format!("{} drained once {} had an agent again", run.node, new.node);
     moved_in_time(&metronome, &what, &new, gap)?;
     cluster.api().undrain(&run.node)?;
@@ -95,7 +96,7 @@ fn give_nothing(cluster: &mut Cluster) -> Played {
 
 /// Waits until `musterctl` says these words.
 fn tells(cluster: &Cluster, args: &[&str], words: &str) -> Played {
-    comes_to_say(START_TIMEOUT, &[words], || cluster.musterctl(args))
+    comes_to_say(PATIENCE, &[words], || cluster.musterctl(args))
 }
 
 /// Without any voter the exclusive service may have to stop, but no acknowledged write is lost, nothing runs
@@ -108,7 +109,7 @@ fn kill_all_agents(cluster: &mut Cluster) -> Played {
         "mode = \"replicated\"\ncount = 1",
     );
     cluster.api().apply(&file)?;
-    let goes_on = cluster.stamps().running("goes-on", Duration::from_secs(15))?;
+    let goes_on = cluster.stamps().running("goes-on", PATIENCE)?;
     let scene = Scene::open(cluster, "all-agents")?;
     let acknowledged = write_until_killed(scene.cluster)?;
     for host in scene.cluster.hosts_mut() {
@@ -145,7 +146,7 @@ fn write_until_killed(cluster: &mut Cluster) -> Result<Vec<String>, HarnessError
                 written.lock().unwrap_or_else(PoisonError::into_inner).push(key);
             }
         });
-        let enough = wait::until(Duration::from_secs(10), "writes to be acknowledged", || {
+        let enough = wait::until(PATIENCE, "writes to be acknowledged", || {
             let acknowledged = so_far().len();
             if acknowledged >= KILL_AFTER { Ok(()) } else { Err(format!("{acknowledged} are")) }
         });
@@ -160,7 +161,7 @@ fn kill_guard(cluster: &mut Cluster) -> Played {
     let scene = Scene::open(cluster, "guard-killed")?;
     let old = scene.run()?;
     let host = scene.cluster.host(&old.node)?;
-    wait::until(START_TIMEOUT, "the guard to be one that is followed at once", || match host.guard_age() {
+    wait::until(PATIENCE, "the guard to be one that is followed at once", || match host.guard_age() {
         Some(age) if age > GUARD_START_TIME => Ok(()),
         age => Err(format!("it is {age:?} old")),
     })?;
@@ -226,9 +227,9 @@ fn own_signal(cluster: &mut Cluster) -> Played {
          [service.task.exec]\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\nstop_signal = \"USR1\"\n"
     ))?;
     let read = || std::fs::read_to_string(&heard).unwrap_or_default();
-    wait::until(START_TIMEOUT, "the task to listen", || if read() == "up\n" { Ok(()) } else { Err(read()) })?;
+    wait::until(PATIENCE, "the task to listen", || if read() == "up\n" { Ok(()) } else { Err(read()) })?;
     cluster.api().act_on_service(SERVICE, Act::Wanted(false))?;
-    cluster.api().until(START_TIMEOUT, "the service to be stopped", |status| {
+    cluster.api().until(PATIENCE, "the service to be stopped", |status| {
         let found = status.services.iter().find(|service| service.name == SERVICE);
         found.filter(|service| service.state == "stopped").map(|_| ()).ok_or_else(|| format!("{found:?}"))
     })?;
@@ -256,7 +257,7 @@ fn fork_without_end(cluster: &mut Cluster) -> Played {
         Ok(inside?.iter().flatten().filter(|pid| is_bomb(pid)).count())
     };
     let goes_off = |cluster: &Cluster, hosts: &[String]| {
-        wait::until(START_TIMEOUT, "the bomb to go off", || {
+        wait::until(PATIENCE, "the bomb to go off", || {
             let counts: Result<Vec<usize>, HarnessError> =
                 hosts.iter().map(|host| bombs(cluster, host)).collect();
             let counts = counts.map_err(|error| error.to_string())?;

@@ -6,8 +6,9 @@ use libtest_mimic::Trial;
 use muster_dev::demo_service::Run;
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, leases, stamps, wait};
+use muster_test_support::PATIENCE;
 
-use crate::scene::{START_TIMEOUT, only_leads};
+use crate::scene::only_leads;
 use crate::stage::{Played, Stage};
 
 /// How long nothing may begin to run without a quorum: several leases.
@@ -60,7 +61,7 @@ fn lost_and_back(cluster: &mut Cluster) -> Played {
         cluster.host(host)?.start()?;
     }
     for (service, old) in &exclusive {
-        let (new, _gap) = cluster.stamps().next_run(service, old, START_TIMEOUT)?;
+        let (new, _gap) = cluster.stamps().next_run(service, old, PATIENCE)?;
         let took = Moment(new.first_ns).since(back);
         println!(
             "    {service} runs on {} again {:.1} ms after the voters were started",
@@ -82,7 +83,7 @@ fn open(cluster: &Cluster, service: &str, head: &str, host: &str) -> Result<Run,
     let head = format!("{head}\n[service.placement]\nrequire = [\"zone == {host}\"]");
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), service, &head);
     cluster.api().apply(&file)?;
-    cluster.stamps().running(service, START_TIMEOUT)
+    cluster.stamps().running(service, PATIENCE)
 }
 
 /// The run once it has ended, within a lease and what it takes to be sure.

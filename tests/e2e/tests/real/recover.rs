@@ -7,12 +7,12 @@ use std::time::Duration;
 use libtest_mimic::Trial;
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, processes, wait};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use self::site::{Site, ensure};
 use crate::expect::{comes_to_say, said, says};
 use crate::members::make_leader;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// From the first command until the services run on three hosts.
@@ -48,7 +48,7 @@ fn from_survivor(cluster: &mut Cluster) -> Played {
     // The first token may have been lost with the terminal.
     let token = site.recover_and_start("n1", &[])?;
 
-    comes_to_say(START_TIMEOUT, &["held", "can still form"], || site.ctl("n1", &["recover", "status"]))?;
+    comes_to_say(PATIENCE, &["held", "can still form"], || site.ctl("n1", &["recover", "status"]))?;
     says(&site.ctl("n1", &["-o", "json", "status"])?, 0, &["restore_pending"])?;
     ensure(!site.ctl("n1", &["check"])?.text().contains("muster join"), "check advises old hosts to join")?;
     says(&site.ctl("n1", &["recover", "finish"])?, 107, &["n2, n3", "--confirm-off"])?;
@@ -98,7 +98,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
         site.cluster.host(host)?.start()?;
     }
     let back = Moment::now();
-    let stale = wait::until(START_TIMEOUT, "the old majority to run the service", || {
+    let stale = wait::until(PATIENCE, "the old majority to run the service", || {
         let runs = site.cluster.stamps().runs("db").map_err(|error| error.to_string())?;
         runs.into_iter()
             .find(|run| run.node != "n1" && run.first_ns > back.0)
@@ -111,7 +111,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
         site.cluster.network().heal(host)?;
     }
     for host in ["n2", "n3"] {
-        let (status, log) = site.cluster.host(host)?.agent_ends(START_TIMEOUT)?;
+        let (status, log) = site.cluster.host(host)?.agent_ends(PATIENCE)?;
         said("muster agent", status, &log, SUPERSEDED, &["muster recover --follow"])?;
     }
     let stopped = Moment::now();
@@ -125,7 +125,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
     says(&site.cluster.host("n2")?.muster("agent", &[])?, SUPERSEDED, &["muster recover --follow"])?;
     says(&site.recover("n2", &[])?, 107, &["already recovered", "--follow"])?;
     // Without the mark, a starting agent learns it from its peers before it listens. A loaded machine can miss the time limit.
-    wait::until(START_TIMEOUT, "a starting agent to ask its peers", || {
+    wait::until(PATIENCE, "a starting agent to ask its peers", || {
         let host = site.cluster.host("n3").map_err(|error| error.to_string())?;
         std::fs::remove_file(host.data_dir().join("superseded.json")).map_err(|error| error.to_string())?;
         let ended = host.muster("agent", &[]).map_err(|error| error.to_string())?;
@@ -143,13 +143,13 @@ fn from_backup(cluster: &mut Cluster) -> Played {
     let from = ["--from", file.as_str(), "--key", key.as_str()];
     // The backup misses this change, and the fencing token that it causes.
     site.ctl("n1", &["--yes", "service", "restart", "db"])?.success()?;
-    site.generation = site.cluster.stamps().running("db", START_TIMEOUT)?.generation;
+    site.generation = site.cluster.stamps().running("db", PATIENCE)?.generation;
     rehearse(&mut site, &from)?;
 
     for host in ["n1", "n2"] {
         site.cluster.host(host)?.stop_agent()?;
     }
-    wait::until(START_TIMEOUT, "n3 to have lost its leader", || {
+    wait::until(PATIENCE, "n3 to have lost its leader", || {
         let refused =
             site.recover("n1", &[&from[..], &["--dry-run"]].concat()).map_err(|error| error.to_string())?;
         says(&refused, 107, &["n3 has a newer log"]).map_err(|error| error.to_string())
@@ -185,7 +185,7 @@ fn restore_on_blank_hosts(site: &mut Site<'_>, from: &[&str]) -> Played {
     let token = site.recover_and_start("n1", from)?;
     says(&site.follow("n2", "n1", &token)?, 78, &["nothing to retire", "muster join"])?;
     let finish = ["--yes", "recover", "finish", "--detach", "--confirm-off", "n1", "n2", "n3"];
-    comes_to_say(START_TIMEOUT, &["finished"], || site.ctl("n1", &finish))?;
+    comes_to_say(PATIENCE, &["finished"], || site.ctl("n1", &finish))?;
     let first = site.cluster.host("n1")?.endpoint();
     for host in ["n2", "n3"] {
         site.cluster.host(host)?.join(&token, &first)?;
@@ -215,13 +215,13 @@ fn refuses_damage(site: &mut Site<'_>, file: &str, key: &str) -> Played {
 
 /// A copy runs next to the original, can decrypt the secrets, and does not disturb it.
 fn rehearse(site: &mut Site<'_>, from: &[&str]) -> Played {
-    let db = site.cluster.stamps().running("db", START_TIMEOUT)?;
+    let db = site.cluster.stamps().running("db", PATIENCE)?;
     let name = site.cluster.outsider()?;
     let host = site.cluster.outside(&name)?;
     says(&host.muster("recover", &[from, &["--as-copy", "--confirm", "test"]].concat())?, 0, &["copy"])?;
     site.cluster.outside_mut(&name)?.start()?;
     let host = site.cluster.outside(&name)?;
-    comes_to_say(START_TIMEOUT, &["rehearsal copy"], || host.musterctl(&["recover", "status"]))?;
+    comes_to_say(PATIENCE, &["rehearsal copy"], || host.musterctl(&["recover", "status"]))?;
     says(&host.musterctl(&["service", "list"])?, 0, &["db", "web", "stopped"])?;
     let id = site.cluster.api().status()?.id;
     ensure(

@@ -7,8 +7,8 @@ use muster_dev::demo_service::Run;
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_proto::v1::act_on_service_request::Act;
+use muster_test_support::PATIENCE;
 
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 /// A copy whose last stamp is older than this has ended: it stamps every millisecond.
@@ -16,8 +16,6 @@ const SILENT: Duration = Duration::from_millis(500);
 /// How long the stamping program itself may take from its start to its first stamp. It has no health check, so
 /// Muster takes a copy that was started for one that serves.
 const OWN_START: Duration = Duration::from_millis(200);
-/// How long a drain may take.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
@@ -36,7 +34,7 @@ fn open(cluster: &Cluster, service: &str, head: &str, copies: usize) -> Result<(
 
 /// Waits until exactly so many copies stamp; these.
 fn running(cluster: &Cluster, service: &str, copies: usize) -> Result<Vec<Run>, HarnessError> {
-    wait::until(START_TIMEOUT, &format!("{copies} copies of {service}"), || {
+    wait::until(PATIENCE, &format!("{copies} copies of {service}"), || {
         let runs = living(cluster, service).map_err(|e| e.to_string())?;
         if runs.len() == copies { Ok(runs) } else { Err(format!("{} run", runs.len())) }
     })
@@ -54,7 +52,7 @@ fn drain_replaces_first(cluster: &mut Cluster) -> Played {
     let since = Moment::now();
     let host = cluster.others(&[]).swap_remove(2);
     cluster.api().drain(&host)?;
-    let drained = cluster.api().until(DRAIN_TIMEOUT, "the host to be drained", |status| {
+    let drained = cluster.api().until(PATIENCE, "the host to be drained", |status| {
         let node = status.nodes.iter().find(|n| n.name == host);
         let left = node.and_then(|n| n.drain.as_ref()).map_or(u32::MAX, |d| d.remaining);
         if left == 0 { Ok(()) } else { Err(format!("{left} left")) }
@@ -100,7 +98,7 @@ fn everywhere(cluster: &mut Cluster) -> Played {
     open(cluster, "each", "mode = \"everywhere\"", 3)?;
     let host = cluster.others(&[]).swap_remove(1);
     cluster.host(&host)?.crash()?;
-    cluster.api().until(START_TIMEOUT, "the loss to be noticed", |status| {
+    cluster.api().until(PATIENCE, "the loss to be noticed", |status| {
         let lost = status.nodes.iter().any(|n| n.name == host && n.state == "lost");
         if lost { Ok(()) } else { Err("it is not".to_owned()) }
     })?;

@@ -6,12 +6,11 @@ use muster_dev::demo_service::Run;
 use muster_harness::campaign::invariants::failover_time;
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps, wait};
+use muster_test_support::PATIENCE;
 
 use crate::members::make_leader;
 use crate::stage::Played;
 
-/// How long a service may take to start or to run elsewhere before the case fails.
-pub const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// From a fault to the first stamp elsewhere: the formula of the leases.
 pub const FAILOVER_LIMIT: Duration = failover_time::LIMIT;
 /// From the end of a guard to the first stamp under another one. Measured are 70 to 85 ms.
@@ -53,7 +52,7 @@ impl<'a> Scene<'a> {
 
     /// The run that stamps now.
     pub fn run(&self) -> Result<Run, HarnessError> {
-        self.cluster.stamps().running(self.service, START_TIMEOUT)
+        self.cluster.stamps().running(self.service, PATIENCE)
     }
 
     /// Makes the host of the service the leader, or another one.
@@ -70,14 +69,14 @@ impl<'a> Scene<'a> {
 
     /// Waits for the next run after a wish, prints and judges the gap; the new run.
     pub fn moved(&self, old: &Run, what: &str) -> Result<Run, HarnessError> {
-        let (new, gap) = self.cluster.stamps().next_run(self.service, old, START_TIMEOUT)?;
+        let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         moved_in_time(&self.metronome, &format!("{what}: {} -> {}", old.node, new.node), &new, gap)?;
         Ok(new)
     }
 
     /// Waits for the next run after a fault, prints and judges the time since that; the new run.
     pub fn failed_over(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
-        let (new, gap) = self.cluster.stamps().next_run(self.service, old, START_TIMEOUT)?;
+        let (new, gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         let what = format!("{what}: {} -> {}, gap {:.1} ms", old.node, new.node, millis(gap));
         failed_over_in_time(&self.metronome, &what, &new, fault)?;
         Ok(new)
@@ -85,7 +84,7 @@ impl<'a> Scene<'a> {
 
     /// The same after the guard alone was killed: its successor proves that all is dead, and nobody waits for the lease.
     pub fn succeeded(&self, old: &Run, what: &str, fault: Moment) -> Result<Run, HarnessError> {
-        let (new, _gap) = self.cluster.stamps().next_run(self.service, old, START_TIMEOUT)?;
+        let (new, _gap) = self.cluster.stamps().next_run(self.service, old, PATIENCE)?;
         let what = format!("{what}: {} -> {}, after the fault", old.node, new.node);
         in_time(&self.metronome, &what, fault, Moment(new.first_ns), SUCCESSION_LIMIT)?;
         Ok(new)
@@ -104,7 +103,7 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played 
     let path = format!("/v1/services/{service}/leader");
     for host in cluster.hosts().iter().filter(|host| host.has_agent()) {
         let what = format!("what {} says of {service}", host.name());
-        wait::unless_wrong(START_TIMEOUT, &what, || {
+        wait::unless_wrong(PATIENCE, &what, || {
             let Ok(answer) = host.get(&path) else { return Ok(Err("no answer".to_owned())) };
             let says = |status: &str| answer.starts_with(&format!("HTTP/1.1 {status}"));
             match (on == Some(host.name()), says("200"), says("503")) {

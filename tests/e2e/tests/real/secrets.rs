@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const FIRST: &str = "correct-horse-battery-staple";
@@ -77,7 +77,7 @@ fn password(cluster: &mut Cluster) -> Played {
 
 /// Waits until the service wrote that value on that host, where it may have written another one before.
 fn sees(seen: &Path, host: &str, value: &str, before: &str) -> Played {
-    wait::unless_wrong(START_TIMEOUT, &format!("the service on {host} to see the value"), || {
+    wait::unless_wrong(PATIENCE, &format!("the service on {host} to see the value"), || {
         match std::fs::read_to_string(seen.join(host)) {
             Ok(text) if text == value => Ok(Ok(())),
             // It is about to be written.
@@ -90,7 +90,7 @@ fn sees(seen: &Path, host: &str, value: &str, before: &str) -> Played {
 
 /// Where the service runs now that its host is gone.
 fn successor(cluster: &Cluster, old: &str) -> Result<String, HarnessError> {
-    cluster.api().until(START_TIMEOUT, "the service to run elsewhere", |status| {
+    cluster.api().until(PATIENCE, "the service to run elsewhere", |status| {
         let service = status.services.iter().find(|service| service.name == "vault");
         let mut instances = service.into_iter().flat_map(|service| &service.instances);
         let found = instances.find(|instance| instance.state == "running" && instance.node != old);

@@ -8,6 +8,7 @@ use libtest_mimic::Trial;
 use muster_harness::client::{Client, Protocol, RedisWatch, Tally};
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, wait};
+use muster_test_support::PATIENCE;
 
 use crate::scene::{FAILOVER_LIMIT, PLANNED_LIMIT};
 use crate::stage::{Played, Stage};
@@ -16,8 +17,6 @@ const REDIS: &str = "/usr/bin/redis-server";
 const NGINX: &str = "/usr/sbin/nginx";
 const REDIS_PORT: u16 = 6379;
 const NGINX_PORT: u16 = 8080;
-/// How long a server may take to answer again before the case fails.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// What a client itself takes to give a server up and to find the next one, and Redis to start.
 const CLIENT: Duration = Duration::from_millis(450);
 /// For how long an exclusive server may not answer after a fault of its host, and when it is moved or only its guard died.
@@ -95,8 +94,8 @@ impl<'a> Servers<'a> {
         let nginx = Client::start(&switch, Protocol::Http, to(NGINX_PORT)?);
         let inside = cluster.hosts().iter().map(|h| (h.name().to_owned(), h.namespace().to_owned()));
         let watch = RedisWatch::start(inside.collect(), REDIS_PORT);
-        redis.answered(ANSWER_LIMIT)?;
-        nginx.answered(ANSWER_LIMIT)?;
+        redis.answered(PATIENCE)?;
+        nginx.answered(PATIENCE)?;
         cluster.whole()?;
         Ok(Self { cluster, redis, nginx, watch, metronome: Metronome::start(), rows: Vec::new() })
     }
@@ -119,8 +118,8 @@ impl<'a> Servers<'a> {
         self.redis.reset();
         self.nginx.reset();
         inflict(self.cluster, &host)?;
-        self.redis.answered(ANSWER_LIMIT)?;
-        self.nginx.answered(ANSWER_LIMIT)?;
+        self.redis.answered(PATIENCE)?;
+        self.nginx.answered(PATIENCE)?;
         self.cluster.whole()?;
         self.watch.never_two()?;
         let counted = (self.redis.tally(), self.nginx.tally());

@@ -3,11 +3,11 @@
 use libtest_mimic::Trial;
 use muster_harness::tool::{self, Finished};
 use muster_harness::{Cluster, HarnessError, stamps, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
 use crate::members::catches_up;
 use crate::mistakes::unknown_token;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -57,7 +57,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     cluster.form()?;
     let file = stamps::service(&cluster.binaries().muster, cluster.stamps().directory(), "steady", "");
     cluster.api().apply(&file)?;
-    let run = cluster.stamps().running("steady", START_TIMEOUT)?;
+    let run = cluster.stamps().running("steady", PATIENCE)?;
     let old_token = cluster.token().to_owned();
     let context = cluster.context().display().to_string();
     // The operator's own certificate is of the old CA, and holds its end up.
@@ -79,7 +79,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
     // Its secret is another one: until the first host shows its new chain, the token is refused as unknown.
     let stale = unknown_token(&old_token);
     let host = cluster.host(&new)?;
-    wait::unless_wrong(START_TIMEOUT, "the old CA to be shown no longer", || {
+    wait::unless_wrong(PATIENCE, "the old CA to be shown no longer", || {
         let refused = host.muster("join", &["--token", &stale, &first])?;
         if refused.status == 77 && refused.text().contains("not known here") {
             return Ok(Err(refused.text()));
@@ -94,7 +94,7 @@ fn replaced_ca(cluster: &mut Cluster) -> Played {
         host.stop_agent()?;
         host.start()?;
         // With two agents down at once, the leases would expire.
-        wait::until(START_TIMEOUT, &format!("the agent of {name} to be ready"), || host.ready())?;
+        wait::until(PATIENCE, &format!("the agent of {name} to be ready"), || host.ready())?;
     }
     let status = || cluster.musterctl(&["wait", "cluster", "--for", "quorum", "--timeout", "20s"]);
     says(&status()?, 0, &[])?;

@@ -3,12 +3,12 @@
 use libtest_mimic::Trial;
 use muster_harness::wait::Moment;
 use muster_harness::{Cluster, HarnessError, processes};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
 use crate::expect::says;
 use crate::members::catches_up;
-use crate::scene::{START_TIMEOUT, Scene};
+use crate::scene::Scene;
 use crate::stage::{Played, Stage};
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -16,9 +16,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
 }
 
 fn voters(cluster: &Cluster) -> Result<Vec<String>, HarnessError> {
-    cluster
-        .api()
-        .until(START_TIMEOUT, "the voters", |status| Ok(status.voting.clone().unwrap_or_default().voters))
+    cluster.api().until(PATIENCE, "the voters", |status| Ok(status.voting.clone().unwrap_or_default().voters))
 }
 
 fn set(cluster: &Cluster, count: usize) -> Played {

@@ -9,12 +9,11 @@ use std::sync::{Arc, OnceLock};
 use libtest_mimic::Trial;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, processes, stamps};
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 use nix::sys::signal::Signal;
 
-use self::device::{Device, TIMEOUT, Timer};
+use self::device::{Device, Timer};
 use crate::expect::comes_to_say;
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "watched";
@@ -44,14 +43,14 @@ fn failover(cluster: &mut Cluster) -> Played {
         watchdogs.insert(name.clone(), reboot_with_device(cluster, &name, &preload)?);
     }
     let words = [&format!("{WITHOUT_DEVICE} cannot run services with fence"), "does not exist"];
-    comes_to_say(START_TIMEOUT, &words, || cluster.musterctl(&["status"]))?;
+    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["status"]))?;
     let muster = cluster.binaries().muster.clone();
     let file = stamps::service(&muster, cluster.stamps().directory(), SERVICE, "fence = \"watchdog\"");
     cluster.api().apply(&format!("{file}clean_up = {{ command = [\"/bin/false\"] }}\n"))?;
-    let mut run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let mut run = cluster.stamps().running(SERVICE, PATIENCE)?;
     for round in 0..length::number("MUSTER_WATCHDOG_ROUNDS", 1, 4) {
         cluster.network().cut(&run.node)?;
-        let (new, gap) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT + 3 * TIMEOUT)?;
+        let (new, gap) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
         println!("    round {round}: running on {} after {:.0} ms", new.node, wait::millis(gap));
         let reset = watchdogs.remove(&run.node).and_then(|watchdog| watchdog.reset.get().copied());
         let survivor = watchdogs.get(&new.node).map(|watchdog| watchdog.device.timer());
@@ -87,12 +86,12 @@ fn reboot_with_device(cluster: &mut Cluster, name: &str, preload: &str) -> Resul
     });
     let device = device.map_err(HarnessError::io("creating the test device"))?;
     host.start_under(&["env", preload])?;
-    wait::until(START_TIMEOUT, &format!("{} to be armed", device.path.display()), || match device.timer() {
+    wait::until(PATIENCE, &format!("{} to be armed", device.path.display()), || match device.timer() {
         Timer::Running => Ok(()),
         timer => Err(format!("{timer:?}")),
     })?;
     cluster.whole()?;
     let words = ["Test Watchdog, timeout 2000 ms"];
-    comes_to_say(START_TIMEOUT, &words, || cluster.musterctl(&["node", "show", name]))?;
+    comes_to_say(PATIENCE, &words, || cluster.musterctl(&["node", "show", name]))?;
     Ok(Watchdog { device, reset })
 }

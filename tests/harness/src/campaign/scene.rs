@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_dev::demo_service::Run;
+use muster_test_support::PATIENCE;
 
 use super::counter::Counter;
 use super::ledger::Ledger;
@@ -13,11 +14,6 @@ use crate::history::Clients;
 use crate::wait::{self, Moment};
 use crate::{Cluster, HarnessError, Leases, Metronome};
 use muster_sim::rng::Rng;
-
-/// How long all services may take to start at first.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The last stamps of a busy machine may be that old.
-const PLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster and its watchers.
 #[derive(Debug)]
@@ -53,7 +49,7 @@ impl Scene {
         let ledger = Ledger::new(stamps)?;
         let leases = cluster.watch_leases()?;
         let scene = Self { clients, counter, ledger, leases, metronome: Metronome::start(), cluster };
-        scene.placed(START_TIMEOUT)?;
+        scene.placed(PATIENCE)?;
         Ok(scene)
     }
 
@@ -85,7 +81,7 @@ impl Scene {
     /// # Errors
     /// When it does not become so.
     pub fn placed_at_all(&self) -> Result<Moment, HarnessError> {
-        self.placed(PLACED_TIMEOUT)
+        self.placed(PATIENCE)
     }
 
     /// The runs of each service that stamp now.

@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 
 use super::operation::{Call, Operation, Value};
 use super::recorder::{Judged, Recorder};
@@ -22,8 +23,6 @@ const PAUSE_MS: u64 = 120;
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// Between two tries.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long the last look at the registers is tried; the cluster is whole then.
-const LAST_LOOK_LIMIT: Duration = Duration::from_secs(10);
 
 /// Values that are written repeatedly, so that some writes change nothing. All other values are written once.
 const REPEATED: std::ops::Range<u64> = 1..3;
@@ -81,7 +80,7 @@ impl Clients {
         let Shared { api, recorder, registers, .. } = &*self.shared;
         let mut current = registers.write().unwrap_or_else(PoisonError::into_inner);
         let (generation, old) = current.clone();
-        let (invoked, sight) = wait::until(LAST_LOOK_LIMIT, "a last look at the registers", || {
+        let (invoked, sight) = wait::until(PATIENCE, "a last look at the registers", || {
             let invoked = Moment::now();
             let looks = (0..api.agents()).find_map(|agent| old.read(api, agent));
             looks.map(|sight| (invoked, sight)).ok_or_else(|| "no agent answers".to_owned())

@@ -119,7 +119,7 @@ async fn an_engine_that_hangs_makes_no_container_unhealthy() {
     let logs = Logs { data_dir: PathBuf::new(), journal: false };
     let driver = UnderGuard::new(agent.guard.clone(), logs, world.safe.clone(), PathBuf::new());
     let id = TaskId { slot: slot("db"), task: TaskName::new("server").unwrap() };
-    let check = |verb: &str| driver.check(id.clone(), vec!["muster".into(), verb.into()], DEADLINE);
+    let check = |verb: &str| driver.check(id.clone(), vec!["muster".into(), verb.into()], PATIENCE);
     assert_eq!(check("in-container").await, Err(DriverError::Unknown(GuardError::TimedOut)));
     assert_eq!(check("other").await, Ok(None));
 }

@@ -11,11 +11,11 @@ use muster_dev::demo_service::Run;
 use muster_harness::engines::{self, Brand, IMAGE, Installed};
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Host, processes, stamping, wait};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use super::{Actor, Sign, exec, play};
 use crate::expect::comes_to_say;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 /// Limits of a container: the controller that they need, their line, and what engines know them as.
@@ -75,7 +75,7 @@ impl Actor for Container {
 
     /// Its image has to be found first.
     fn time_to_be_known(&self) -> Duration {
-        START_TIMEOUT
+        PATIENCE
     }
 
     fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
@@ -117,7 +117,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     cluster.api().apply(&format!(
         "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"main\"\n[service.task.container]\n{table}"
     ))?;
-    let old = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let old = cluster.stamps().running(SERVICE, PATIENCE)?;
     let host = cluster.host(&old.node)?;
     let guard = host.guard_pid().ok_or_else(|| HarnessError::broken("there is no guard"))?;
     let mut frozen = engines::processes(host)?;
@@ -125,7 +125,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     frozen.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
     let fault = Moment::now();
     // It fails if the two ever ran at once.
-    let next = cluster.stamps().next_run(SERVICE, &old, START_TIMEOUT);
+    let next = cluster.stamps().next_run(SERVICE, &old, PATIENCE);
     frozen.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
     next?;
     let runs = cluster.stamps().runs(SERVICE)?;
@@ -174,9 +174,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
         task("web", client, &format!("user = \"app\"\nports = [\"{PORT}:8081\"]\n")),
     );
     cluster.api().apply(&file)?;
-    comes_to_say(START_TIMEOUT, &["heard s3cret as 1000"], || {
-        cluster.musterctl(&["service", "logs", service])
-    })?;
+    comes_to_say(PATIENCE, &["heard s3cret as 1000"], || cluster.musterctl(&["service", "logs", service]))?;
     let (host, known) = cluster
         .hosts()
         .iter()
@@ -197,7 +195,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
             .run(std::path::Path::new("curl"), &["-sf", "-m", "2", &url])
             .map_err(|error| error.to_string())
     };
-    wait::until(START_TIMEOUT, "the published port to answer", || {
+    wait::until(PATIENCE, "the published port to answer", || {
         let heard = answer(host)?;
         if heard.stdout.trim() == "s3cret" { Ok(()) } else { Err(heard.text()) }
     })?;
@@ -207,7 +205,7 @@ fn company(cluster: &mut Cluster, brand: Brand) -> Played {
         return Err(HarnessError::broken(format!("secrets lie around: {}", left.stdout)));
     }
     cluster.api().remove_service(service)?;
-    wait::until(START_TIMEOUT, "its port to be free again", || {
+    wait::until(PATIENCE, "its port to be free again", || {
         let rules = host.machine().run(std::path::Path::new("iptables"), &["-w", "-t", "nat", "-S"]);
         let rules = rules.map_err(|error| error.to_string())?.text();
         if rules.contains(&PORT.to_string()) { Err(rules) } else { Ok(()) }
@@ -231,7 +229,7 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
     };
     let node = cluster.hosts()[0].name().to_owned();
     cluster.api().apply(&file(&node))?;
-    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let run = cluster.stamps().running(SERVICE, PATIENCE)?;
     let host = cluster.host(&node)?;
     let engine: Vec<_> = processes::inside(host.namespace())?
         .into_iter()
@@ -244,7 +242,7 @@ fn hang(cluster: &mut Cluster, brand: Brand) -> Played {
     let named = is_named(cluster, SERVICE, &run);
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
     named?;
-    cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT * 4)?;
+    cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     cluster.api().remove_service(SERVICE)
 }
 
@@ -252,7 +250,7 @@ fn is_named(cluster: &Cluster, service: &str, run: &Run) -> Played {
     cluster.stamps().untouched(service, run)?;
     // Its end needs no engine, its start does.
     cluster.musterctl(&["--timeout", "1s", "service", "restart", service])?;
-    comes_to_say(START_TIMEOUT * 2, &["does not respond"], || {
+    comes_to_say(PATIENCE, &["does not respond"], || {
         // In lines of no width.
         cluster.musterctl(&["--output", "json", "service", "explain", service])
     })

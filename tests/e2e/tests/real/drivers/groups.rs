@@ -1,11 +1,11 @@
 //! Tasks of several drivers in one instance, and services that belong together whatever drivers they use.
 
 use muster_harness::{Cluster, HarnessError, Host, processes, stamps, wait};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::vip::holder;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const SERVICE: &str = "group";
@@ -26,15 +26,15 @@ pub fn hold_together(cluster: &mut Cluster) -> Played {
         cluster.api().apply(&format!("{head}{address}[[service.task]]\non_failure = {on_failure:?}{server}"))
     };
     apply(cluster, "restart")?;
-    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let run = cluster.stamps().running(SERVICE, PATIENCE)?;
     let old = holds(cluster, SERVICE)?;
     end(cluster, SERVICE, &run.node, "stamp")?;
-    let (run, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (run, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     if holds(cluster, SERVICE)? != old {
         return Err(HarnessError::broken("the address was touched, which came before what failed"));
     }
     end(cluster, SERVICE, &run.node, "hold-address")?;
-    let (run, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (run, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     let new = holds(cluster, SERVICE)?;
     if (&new.0, new.1 == old.1) != (&old.0, false) || run.node != old.0 {
         return Err(HarnessError::broken(format!(
@@ -44,19 +44,19 @@ pub fn hold_together(cluster: &mut Cluster) -> Played {
     }
 
     apply(cluster, "restart-all")?;
-    let (run, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (run, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     let old = holds(cluster, SERVICE)?;
     end(cluster, SERVICE, &run.node, "stamp")?;
-    let (run, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (run, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     if holds(cluster, SERVICE)?.1 == old.1 {
         return Err(HarnessError::broken("the address was not started anew with the rest"));
     }
 
     belong(cluster, &run.node)?;
     apply(cluster, "move")?;
-    let (run, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (run, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     end(cluster, SERVICE, &run.node, "stamp")?;
-    let (moved, _) = cluster.stamps().next_run(SERVICE, &run, START_TIMEOUT)?;
+    let (moved, _) = cluster.stamps().next_run(SERVICE, &run, PATIENCE)?;
     if moved.node == run.node {
         return Err(HarnessError::broken("it did not move"));
     }
@@ -83,7 +83,7 @@ fn belong(cluster: &Cluster, node: &str) -> Played {
 
 /// Which host holds the address of a service, and by which process.
 fn holds(cluster: &Cluster, service: &str) -> Result<(String, Pid), HarnessError> {
-    wait::until(START_TIMEOUT, &format!("{service} to hold its address"), || {
+    wait::until(PATIENCE, &format!("{service} to hold its address"), || {
         let held = |host: &Host| Some((host.name().to_owned(), holder(host, service).ok().flatten()?));
         cluster.hosts().iter().find_map(held).ok_or_else(|| "nobody does".to_owned())
     })

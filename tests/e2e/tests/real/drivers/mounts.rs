@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use muster_harness::engines::{self, Brand};
 use muster_harness::{Cluster, HarnessError, Host, processes, stamping, tool, wait};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::groups::end;
 use crate::expect::comes_to_say;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const MIB: u64 = 1 << 20;
@@ -97,11 +97,9 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     cluster.api().apply(&users_of(cluster, service, (&device, &path), engine))?;
     let starts = |cluster: &Cluster, count: u32| {
         let said = format!("start {count}");
-        comes_to_say(START_TIMEOUT, &[&said], || {
-            cluster.musterctl(&["service", "logs", service, "--all-hosts"])
-        })
+        comes_to_say(PATIENCE, &[&said], || cluster.musterctl(&["service", "logs", service, "--all-hosts"]))
     };
-    let first = cluster.stamps().running(service, START_TIMEOUT)?;
+    let first = cluster.stamps().running(service, PATIENCE)?;
     starts(cluster, 1)?;
     if Path::new(&path).join("starts").exists() {
         return Err(HarnessError::broken("the host sees what is mounted for the service"));
@@ -110,14 +108,14 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     let before = all_written()?;
     let to = cluster.others(&[&first.node]).swap_remove(0);
     cluster.api().move_service(service, &to, false)?;
-    let (second, _gap) = cluster.stamps().next_run(service, &first, START_TIMEOUT)?;
+    let (second, _gap) = cluster.stamps().next_run(service, &first, PATIENCE)?;
     starts(cluster, 2)?;
     let moved = all_written()?;
     if moved - before < UNWRITTEN {
         return Err(HarnessError::broken("an orderly stop did not write what there was"));
     }
     cluster.network().cut(&second.node)?;
-    let third = cluster.stamps().next_run(service, &second, START_TIMEOUT);
+    let third = cluster.stamps().next_run(service, &second, PATIENCE);
     let after = all_written();
     cluster.network().heal(&second.node)?;
     let ((third, _gap), written) = (third?, after?.saturating_sub(moved));
@@ -128,11 +126,11 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     }
     cluster.whole()?;
     end(cluster, service, &third.node, "hold-mount")?;
-    let (fourth, _gap) = cluster.stamps().next_run(service, &third, START_TIMEOUT)?;
+    let (fourth, _gap) = cluster.stamps().next_run(service, &third, PATIENCE)?;
     starts(cluster, 4)?;
     let before = all_written()?;
     cluster.host(&fourth.node)?.kill_guard()?;
-    cluster.stamps().next_run(service, &fourth, START_TIMEOUT)?;
+    cluster.stamps().next_run(service, &fourth, PATIENCE)?;
     starts(cluster, 5)?;
     let written = all_written()?.saturating_sub(before);
     println!("    guard killed: {} MiB written of {}", written / MIB, UNWRITTEN / MIB);
@@ -178,7 +176,7 @@ fn users_of(cluster: &Cluster, service: &str, (device, path): (&str, &str), engi
 
 /// Waits until so many hosts have something in their own mounts that is lent for a container.
 fn lent_on(cluster: &Cluster, hosts: usize) -> Played {
-    wait::until(START_TIMEOUT, &format!("{hosts} hosts to see what is lent"), || {
+    wait::until(PATIENCE, &format!("{hosts} hosts to see what is lent"), || {
         let sees = |host: &&Host| {
             let found = host.machine().run(Path::new("grep"), &["-F", ".mounts+", "/proc/self/mounts"]);
             found.is_ok_and(|found| found.status == 0)
@@ -196,20 +194,20 @@ pub fn are_taken_back(cluster: &mut Cluster, brand: Brand) -> Played {
         "[[service]]\nname = {SERVICE:?}\nstop_timeout = \"1s\"\n[[service.task]]\nname = \"main\"\n\
          mounts = [{{ path = {path:?}, type = \"tmpfs\" }}]\n[service.task.container]\n{table}"
     ))?;
-    let old = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let old = cluster.stamps().running(SERVICE, PATIENCE)?;
     lent_on(cluster, 0)?;
     let to = cluster.others(&[&old.node]).swap_remove(0);
     let engine = engines::processes(cluster.host(&to)?)?;
     // Until it has found the image.
     let could_move = || cluster.musterctl(&["--output", "json", "service", "explain", SERVICE]);
-    wait::unless_wrong(START_TIMEOUT, "all hosts to have the image", || {
+    wait::unless_wrong(PATIENCE, "all hosts to have the image", || {
         Ok(Some(could_move()?.text()).filter(|text| text.contains(engines::IMAGE)).map_or(Ok(()), Err))
     })?;
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGSTOP));
     cluster.api().move_service(SERVICE, &to, false)?;
     lent_on(cluster, 1)?;
     cluster.network().cut(&to)?;
-    cluster.stamps().next_run(SERVICE, &old, START_TIMEOUT)?;
+    cluster.stamps().next_run(SERVICE, &old, PATIENCE)?;
     lent_on(cluster, 0)?;
     engine.iter().for_each(|pid| processes::signal(*pid, Signal::SIGCONT));
     cluster.network().heal(&to)?;
@@ -244,7 +242,7 @@ pub fn are_refused(cluster: &mut Cluster) -> Played {
         (format!("device = {device:?}, path = {path:?}, type = \"xfs\", local = true"), "contains no xfs"),
         (format!("device = {device:?}, path = {path:?}, type = \"ext4\""), "tune2fs -O mmp"),
     ] {
-        says(cluster, &mount, START_TIMEOUT, &[words])?;
+        says(cluster, &mount, PATIENCE, &[words])?;
     }
     tool::run("mount", &[other, &elsewhere])?.success()?;
     let refused =
@@ -278,7 +276,7 @@ impl Holder {
         let args = ["hold-mount", &disk.device, &path, "--type", kind, options, "--shared", "--fenced"];
         let process = tool::spawn(&cluster.binaries().muster, &args, &log)?;
         let holder = Self { root: format!("/proc/{}/root{path}", process.id()).into(), process };
-        wait::until(START_TIMEOUT, "the mount", || {
+        wait::until(PATIENCE, "the mount", || {
             let said = std::fs::read_to_string(&log).unwrap_or_default();
             if said.contains("is mounted at") { Ok(()) } else { Err(said) }
         })?;
@@ -295,7 +293,7 @@ impl Holder {
 
     fn stop(mut self, signal: Signal) -> Played {
         processes::signal(Pid::from_raw(self.process.id().cast_signed()), signal);
-        wait::until(START_TIMEOUT, "the holder to exit", || {
+        wait::until(PATIENCE, "the holder to exit", || {
             self.process.try_wait().ok().flatten().map(drop).ok_or_else(|| "it runs".to_owned())
         })
     }

@@ -5,9 +5,9 @@ use std::path::Path;
 use muster_harness::engines::{self, Brand, IMAGE, REGISTRY};
 use muster_harness::machine::Started;
 use muster_harness::{Cluster, HarnessError, Host, stamping, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::comes_to_say;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 pub const PROGRAM: &str = "/usr/bin/docker-registry";
@@ -31,7 +31,7 @@ fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessEr
     let log = host.dir().join("registry.log");
     let registry = host.machine().spawn(Path::new(PROGRAM), &["serve", &config], &log)?;
     let (who, url) = (format!("{USER}:{PASSWORD}"), format!("http://{REGISTRY}/v2/"));
-    comes_to_say(START_TIMEOUT, &["{}"], || {
+    comes_to_say(PATIENCE, &["{}"], || {
         host.machine()
             .run(Path::new("curl"), &["-s", "--retry", "5", "--retry-connrefused", "-u", &who, &url])
     })?;
@@ -40,7 +40,7 @@ fn start(host: &Host, store: &Path, asks_who: bool) -> Result<Started, HarnessEr
 
 /// The digest that the service's history names.
 fn pinned_digest(cluster: &Cluster, service: &str) -> Result<String, HarnessError> {
-    wait::until(START_TIMEOUT, "the image to be pinned", || {
+    wait::until(PATIENCE, "the image to be pinned", || {
         let history = cluster.musterctl(&["--output", "json", "service", "history", service]);
         let history = history.map_err(|error| error.to_string())?.stdout;
         let digest = history.rfind("sha256:").and_then(|at| history.get(at..at + DIGEST_CHARS));
@@ -73,7 +73,7 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     };
     let is_refused = |tag: &str, why: &str| {
         cluster.api().apply(&file(tag))?;
-        comes_to_say(START_TIMEOUT, &[why], || {
+        comes_to_say(PATIENCE, &[why], || {
             cluster.musterctl(&["--output", "json", "service", "explain", service])
         })
     };
@@ -83,7 +83,7 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
     }
     is_refused("mistyped", "manifest unknown")?;
     cluster.api().apply(&file("1"))?;
-    let old = cluster.stamps().running(service, START_TIMEOUT)?;
+    let old = cluster.stamps().running(service, PATIENCE)?;
     let pinned = format!("{name}@{}", pinned_digest(cluster, service)?);
     let exported = cluster.musterctl(&["service", "export", service])?.success()?.stdout;
     assert!(exported.contains(&format!("\"{name}:1\"")) && !exported.contains("sha256"), "{exported}");
@@ -92,14 +92,14 @@ pub fn is_asked_beforehand(cluster: &mut Cluster, brand: Brand) -> Played {
         cluster.hosts()[0].musterctl(&["service", "apply", "--detach", "-f", &path])?.success()?.stdout;
     assert!(applied.contains("unchanged"), "{applied}");
     for host in cluster.hosts() {
-        wait::until(START_TIMEOUT, &format!("{} to have the image", host.name()), || {
+        wait::until(PATIENCE, &format!("{} to have the image", host.name()), || {
             engines::ask(host, brand, &[&format!("http://engine/images/{pinned}/json")])
                 .map_err(|error| error.to_string())
         })?;
     }
     registries.iter_mut().try_for_each(|registry| registry.kill())?;
     cluster.network().cut(&old.node)?;
-    cluster.stamps().next_run(service, &old, START_TIMEOUT)?;
+    cluster.stamps().next_run(service, &old, PATIENCE)?;
     cluster.network().heal(&old.node)?;
     cluster.whole()?;
     cluster.api().remove_service(service)

@@ -4,19 +4,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_harness::{Cluster, HarnessError, Host, stamping, tool, wait};
+use muster_test_support::PATIENCE;
 
 use super::exec::Process;
 use super::{Actor, Sign};
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 /// What the real ones need on this machine.
 pub const PROGRAMS: [&str; 5] =
     ["/usr/bin/redis-server", "/usr/bin/redis-cli", "/usr/sbin/nginx", "/usr/sbin/haproxy", "/usr/bin/curl"];
 pub const RABBITMQ: &str = "/usr/sbin/rabbitmq-server";
-/// A server that is killed has to come back for this long.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// How long a move may take. It is below the default `stop_timeout` of 30 s, so a server that ends only when it is killed
+/// fails the case.
+const MOVE_LIMIT: Duration = Duration::from_secs(10);
 /// Erlang takes seconds of a processor for each start.
 const BROKER_LIMIT: Duration = Duration::from_secs(90);
 
@@ -54,9 +55,9 @@ pub fn is_missing(cluster: &mut Cluster) -> Played {
     let path = cluster.dir().join("late.service");
     cluster.api().apply(&service(SERVICE, &path.display().to_string()))?;
     let missing = format!("has no unit {}", path.display());
-    comes_to_say(START_TIMEOUT, &[&missing], || cluster.musterctl(&["service", "explain", SERVICE]))?;
+    comes_to_say(PATIENCE, &[&missing], || cluster.musterctl(&["service", "explain", SERVICE]))?;
     write(&path, "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/echo here it is\n")?;
-    comes_to_say(START_TIMEOUT, &["here it is"], || {
+    comes_to_say(PATIENCE, &["here it is"], || {
         cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
     })?;
     write(&path, "[Service]\nType=dbus\nBusName=a.b\nExecStart=/bin/a\nPrivateTmp=yes\n")?;
@@ -94,10 +95,10 @@ pub fn is_slow(cluster: &mut Cluster) -> Played {
     let directory = Path::new("/run").join(DIRECTORY);
     std::fs::create_dir_all(directory.join("old/older")).map_err(HarnessError::io("leaving something"))?;
     cluster.api().apply(&service(SERVICE, &unit.display().to_string()))?;
-    comes_to_say(START_TIMEOUT, &["finds []", "is up at last"], || {
+    comes_to_say(PATIENCE, &["finds []", "is up at last"], || {
         cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"])
     })?;
-    comes_to_say(START_TIMEOUT, &["1 healthy"], || cluster.musterctl(&["service", "show", SERVICE]))?;
+    comes_to_say(PATIENCE, &["1 healthy"], || cluster.musterctl(&["service", "show", SERVICE]))?;
     cluster.api().remove_service(SERVICE)?;
     std::fs::remove_dir_all(directory).map_err(HarnessError::io("removing what was left"))
 }
@@ -140,14 +141,12 @@ pub fn of_debian(cluster: &mut Cluster) -> Played {
         says(&cluster.musterctl(&["service", "reload", server.name])?, status, &[told])?;
         if status == 0 {
             // A stop does not wait for it.
-            comes_to_say(ANSWER_LIMIT, &["  reloaded"], || {
-                cluster.musterctl(&["service", "logs", server.name])
-            })?;
+            comes_to_say(PATIENCE, &["  reloaded"], || cluster.musterctl(&["service", "logs", server.name]))?;
         }
         let to = cluster.others(&[&here]).swap_remove(0);
         cluster.api().move_service(server.name, &to, false)?;
-        wait::until(ANSWER_LIMIT, &format!("{} to answer on {to}", server.name), || {
-            let there = server.answers(cluster).map_err(|error| error.to_string())?;
+        wait::until(MOVE_LIMIT, &format!("{} to answer on {to}", server.name), || {
+            let there = server.answering_host(cluster)?;
             if there == to { Ok(()) } else { Err(format!("{there} answers")) }
         })?;
         cluster.host(&to)?.kill_guard()?;
@@ -231,13 +230,15 @@ pub const REDIS: Server = Server {
 impl Server {
     /// The one host on which it answers.
     pub fn answers(&self, cluster: &Cluster) -> Result<String, HarnessError> {
-        wait::until(ANSWER_LIMIT, &format!("{} to answer", self.name), || {
-            let answering: Vec<&Host> = cluster.hosts().iter().filter(|host| self.answers_on(host)).collect();
-            match answering[..] {
-                [host] => Ok(host.name().to_owned()),
-                _ => Err(format!("{} hosts answer", answering.len())),
-            }
-        })
+        wait::until(PATIENCE, &format!("{} to answer", self.name), || self.answering_host(cluster))
+    }
+
+    fn answering_host(&self, cluster: &Cluster) -> Result<String, String> {
+        let answering: Vec<&Host> = cluster.hosts().iter().filter(|host| self.answers_on(host)).collect();
+        match answering[..] {
+            [host] => Ok(host.name().to_owned()),
+            _ => Err(format!("{} hosts answer", answering.len())),
+        }
     }
 
     fn answers_on(&self, host: &Host) -> bool {

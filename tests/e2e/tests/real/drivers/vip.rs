@@ -7,11 +7,11 @@ use std::time::Duration;
 use muster_harness::address::{self, Knocking};
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Host, Metronome, network, processes, tool, wait};
+use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use super::{Actor, Sign};
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const ADDRESS: &str = "10.77.0.50";
@@ -21,6 +21,9 @@ const ANSWER_TIME: Duration = Duration::from_millis(100);
 const FOLLOWED: Duration = Duration::from_millis(50);
 /// How long they may miss one of two that are moved. Measured are up to 240 ms beside a build.
 const MOVED: Duration = Duration::from_millis(500);
+/// How long a new holder may take to be reached. After this time the client's neighbour entry can expire, and the client
+/// would find the holder without an announcement.
+const ANNOUNCED: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub struct Address {
@@ -42,6 +45,10 @@ impl Actor for Address {
 
     fn greeting(&self) -> &'static str {
         "10.77.0.50 is held on eth0"
+    }
+
+    fn time_to_work_anew(&self) -> Duration {
+        ANNOUNCED
     }
 
     fn look(&self, cluster: &Cluster, service: &str) -> Result<Sign, String> {
@@ -124,16 +131,16 @@ pub fn moves(cluster: &mut Cluster) -> Played {
     let tasks = task(ADDRESS, "v4") + &task(ADDRESS_V6, "v6");
     cluster.api().apply(&format!("[[service]]\nname = {SERVICE:?}\n{tasks}"))?;
     for address in [ADDRESS, ADDRESS_V6] {
-        wait::until(START_TIMEOUT, &format!("{address} to answer"), || answers(&switch, address))?;
+        wait::until(PATIENCE, &format!("{address} to answer"), || answers(&switch, address))?;
     }
     for (name, address) in [("v4", ADDRESS), ("v6", ADDRESS_V6)] {
         let (metronome, address) = (Metronome::start(), address.parse().expect("it is one"));
         let (_stamping, client) = (address::stamp(cluster, name, address), Knocking::start(cluster, address));
         cluster.whole()?;
-        let old = cluster.stamps().running(name, START_TIMEOUT)?;
+        let old = cluster.stamps().running(name, PATIENCE)?;
         client.around(Moment::now())?;
         cluster.api().move_service(SERVICE, &cluster.others(&[&old.node])[0], false)?;
-        let (new, gap) = cluster.stamps().next_run(name, &old, START_TIMEOUT)?;
+        let (new, gap) = cluster.stamps().next_run(name, &old, PATIENCE)?;
         let (last, first) = client.around(address::amid(&new, gap))?;
         let (away, followed) = (first.since(last), first.since(Moment(new.first_ns)));
         let seen = format!(
@@ -160,7 +167,7 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
         "[[service]]\nname = {SERVICE:?}\n[[service.task]]\nname = \"address\"\n[service.task.vip]\naddress = {ADDRESS:?}\n"
     );
     let played = cluster.api().apply(&file).and_then(|()| {
-        comes_to_say(START_TIMEOUT, &["another machine has 10.77.0.50"], || {
+        comes_to_say(PATIENCE, &["another machine has 10.77.0.50"], || {
             cluster.musterctl(&["service", "explain", SERVICE])
         })?;
         let owner = word_behind("link/ether", &["-n", &switch, "-o", "link", "show", "sw0"]);
@@ -169,7 +176,7 @@ pub fn is_taken(cluster: &mut Cluster) -> Played {
         cluster.api().remove_service(SERVICE)?;
         cluster.api().apply(&format!("{file}conflict_check = false\n"))?;
         let logs = || cluster.musterctl(&["service", "logs", SERVICE, "--all-hosts"]);
-        comes_to_say(START_TIMEOUT, &["10.77.0.50 is held on eth0"], logs)
+        comes_to_say(PATIENCE, &["10.77.0.50 is held on eth0"], logs)
     });
     tool::ip(&format!("-n {switch} addr del {ADDRESS}/32 dev sw0"))?;
     cluster.api().remove_service(SERVICE)?;

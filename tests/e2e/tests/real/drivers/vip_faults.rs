@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, tool, wait};
+use muster_test_support::PATIENCE;
 
 use super::vip::{answers, holder};
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const SERVICE: &str = "front";
@@ -53,7 +53,7 @@ fn apply(cluster: &Cluster, vips: &[(&str, &str)]) -> Played {
 
 /// Waits until the client reaches these addresses, and returns the host that holds them.
 fn reached(cluster: &Cluster, addresses: &[&str]) -> Result<String, HarnessError> {
-    wait::until(START_TIMEOUT, &format!("{addresses:?} to answer"), || {
+    wait::until(PATIENCE, &format!("{addresses:?} to answer"), || {
         addresses.iter().try_for_each(|address| answers(&cluster.network().switch(), address))?;
         let host = cluster.hosts().iter().find(|host| matches!(holder(host, SERVICE), Ok(Some(_))));
         host.map(|host| host.name().to_owned()).ok_or_else(|| "no host holds them".to_owned())
@@ -86,14 +86,12 @@ fn recovers(
 }
 
 fn explains(cluster: &Cluster, words: &str) -> Played {
-    comes_to_say(START_TIMEOUT, &[words], || {
-        cluster.musterctl(&["-o", "json", "service", "explain", SERVICE])
-    })
+    comes_to_say(PATIENCE, &[words], || cluster.musterctl(&["-o", "json", "service", "explain", SERVICE]))
 }
 
 /// Tables wrap their cells, so texts are compared in JSON.
 fn status_shows(cluster: &Cluster, words: &str) -> Played {
-    comes_to_say(START_TIMEOUT, &[words], || cluster.musterctl(&["-o", "json", "status"]))
+    comes_to_say(PATIENCE, &[words], || cluster.musterctl(&["-o", "json", "status"]))
 }
 
 /// The service leaves a host without carrier, cannot be moved there, and returns when any host has one again.
@@ -177,7 +175,7 @@ pub fn repairs_itself(cluster: &mut Cluster) -> Played {
 
     // The instance is not stopped for an update that no host can serve.
     apply(cluster, &[(OUTSIDE[0], "interface = \"eth9\"")])?;
-    comes_to_say(START_TIMEOUT, &["was not touched", "no interface eth9"], || {
+    comes_to_say(PATIENCE, &["was not touched", "no interface eth9"], || {
         cluster.musterctl(&["-o", "json", "service", "history", SERVICE])
     })?;
     if holder(host, SERVICE)? != before {
@@ -191,7 +189,7 @@ pub fn repairs_itself(cluster: &mut Cluster) -> Played {
     reached(cluster, &OUTSIDE)?;
 
     cluster.api().remove_service(SERVICE)?;
-    wait::until(START_TIMEOUT, "the route to go with its holder", || {
+    wait::until(PATIENCE, "the route to go with its holder", || {
         let routes = ip("route show 10.88.0.0/20").map_err(|error| error.to_string())?;
         if routes.is_empty() { Ok(()) } else { Err(routes) }
     })

@@ -3,18 +3,16 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::time::Duration;
 
 use muster_harness::tool::Finished;
 use muster_harness::{Cluster, HarnessError, Host, processes, stamps, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
 use crate::stage::Played;
 
 /// The password of the strip.
 pub const PASSWORD: &str = "strip-horse-battery";
-/// The longest wait. It covers several starts of Python on a busy machine, and two retries of an automatic fence.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// An argument of the process that the agent starts in the mode `hang`.
 const HUNG_TOOL: &str = "hung-fence-tool";
 
@@ -105,7 +103,7 @@ impl<'a> Rig<'a> {
         what: &str,
         mut look: impl FnMut(&Cluster) -> Result<Option<T>, HarnessError>,
     ) -> Result<T, HarnessError> {
-        wait::unless_wrong(TIMEOUT, what, || {
+        wait::unless_wrong(PATIENCE, what, || {
             self.switch_plugs()?;
             Ok(look(self.cluster)?.ok_or_else(|| "it has not happened".to_owned()))
         })

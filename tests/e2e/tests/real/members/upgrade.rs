@@ -16,10 +16,10 @@ use muster_cluster::raft::SNAPSHOT_EVERY;
 use muster_harness::binaries::Binaries;
 use muster_harness::{Cluster, HarnessError, Host, stamps, wait};
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 use nix::unistd::Pid;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "upgraded";
@@ -112,7 +112,7 @@ fn upgrade(cluster: &mut Cluster, name: &str) -> Played {
 /// Waits until the process executes this program.
 fn runs(pid: Option<Pid>, program: &Path) -> Played {
     let pid = pid.ok_or_else(|| HarnessError::broken(format!("no process runs {}", program.display())))?;
-    wait::until(START_TIMEOUT, &format!("process {pid} to run {}", program.display()), || {
+    wait::until(PATIENCE, &format!("process {pid} to run {}", program.display()), || {
         let actual = std::fs::read_link(format!("/proc/{pid}/exe")).map_err(|error| error.to_string())?;
         if actual == program { Ok(()) } else { Err(format!("it runs {}", actual.display())) }
     })
@@ -120,7 +120,7 @@ fn runs(pid: Option<Pid>, program: &Path) -> Played {
 
 /// Writes one more annotation through each voter. Every earlier one must be there, also in each voter's own replica.
 fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, step: &str) -> Played {
-    let nodes = cluster.api().until(START_TIMEOUT, "the status", |status| Ok(status.nodes.clone()))?;
+    let nodes = cluster.api().until(PATIENCE, "the status", |status| Ok(status.nodes.clone()))?;
     let votes = |host: &&Host| nodes.iter().any(|node| node.name == host.name() && node.role == "voter");
     let voters: Vec<&Host> = cluster.hosts().iter().filter(votes).collect();
     if voters.is_empty() {
@@ -135,7 +135,7 @@ fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, ste
     for host in &voters {
         let read = ["-o", "json", "service", "show", SERVICE];
         says(&host.musterctl(&read)?, 0, &values)?;
-        comes_to_say(START_TIMEOUT, &values, || host.musterctl(&[&read[..], &["--stale"]].concat()))?;
+        comes_to_say(PATIENCE, &values, || host.musterctl(&[&read[..], &["--stale"]].concat()))?;
     }
     Ok(())
 }
@@ -159,7 +159,7 @@ fn fill_log(cluster: &Cluster, entries: u64) -> Played {
         writes.buffer_unordered(WRITERS).try_collect::<()>().await.map(tonic::Response::new)
     });
     filled.map_err(|status| HarnessError::Refused { call: "annotate", status: Box::new(status) })?;
-    wait::until(START_TIMEOUT, "a new snapshot", || {
+    wait::until(PATIENCE, "a new snapshot", || {
         if newest_snapshot(leader) > before { Ok(()) } else { Err(format!("the newest is {before:?}")) }
     })
 }
@@ -171,7 +171,7 @@ fn join_from_snapshot(cluster: &mut Cluster, binaries: Binaries) -> Played {
     cluster.join(&name, "auto")?;
     let sent = newest_snapshot(&cluster.hosts()[0]);
     let host = cluster.host(&name)?;
-    wait::until(START_TIMEOUT, &format!("{name} to install the snapshot {sent:?}"), || {
+    wait::until(PATIENCE, &format!("{name} to install the snapshot {sent:?}"), || {
         let received = newest_snapshot(host);
         if sent.is_some() && sent == received { host.ready() } else { Err(format!("it has {received:?}")) }
     })

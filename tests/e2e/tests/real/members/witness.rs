@@ -7,9 +7,10 @@ use muster_dev::demo_service::Run;
 use muster_harness::relay::{Relay, Weather};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, Metronome, stamps};
+use muster_test_support::PATIENCE;
 
 use super::make_leader;
-use crate::scene::{FAILOVER_LIMIT, START_TIMEOUT};
+use crate::scene::FAILOVER_LIMIT;
 use crate::stage::{Played, Stage};
 
 const SERVICE: &str = "two-hosts";
@@ -52,7 +53,7 @@ fn on_site(cluster: &mut Cluster, case: fn(&mut Cluster, Run) -> Played) -> Play
         SERVICE,
         "stop_timeout = \"2s\"",
     ))?;
-    let run = cluster.stamps().running(SERVICE, START_TIMEOUT)?;
+    let run = cluster.stamps().running(SERVICE, PATIENCE)?;
     witness_catches_up(cluster)?;
     case(cluster, run)?;
     cluster.stamps().never_two(SERVICE)?;
@@ -68,7 +69,7 @@ fn witness_catches_up(cluster: &mut Cluster) -> Played {
     const MARK: &str = "after-formation";
     cluster.api().annotate(SERVICE, "written", MARK)?;
     let witness = cluster.host(WITNESS)?;
-    wait::until(START_TIMEOUT, "the witness to apply the log", || {
+    wait::until(PATIENCE, "the witness to apply the log", || {
         let shown = witness.musterctl(&["--stale", "-o", "json", "service", "show", SERVICE]);
         let shown = shown.map_err(|error| error.to_string())?.stdout;
         if shown.contains(MARK) { Ok(()) } else { Err(format!("it shows {shown:?}")) }
@@ -92,7 +93,7 @@ fn main_hosts_fail(cluster: &mut Cluster, mut run: Run) -> Played {
 
 fn witness_fails(cluster: &mut Cluster, run: Run) -> Played {
     cluster.host(WITNESS)?.crash()?;
-    cluster.api().until(START_TIMEOUT, "the witness to be lost", |status| {
+    cluster.api().until(PATIENCE, "the witness to be lost", |status| {
         let state = status.nodes.iter().find(|node| node.name == WITNESS).map(|node| node.state.as_str());
         if state == Some("lost") { Ok(()) } else { Err(format!("it is {state:?}")) }
     })?;
@@ -123,7 +124,7 @@ fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
         return Err(HarnessError::broken(format!("{survivor} received an entry although it is separated")));
     }
     let new = crash_and_fail_over(cluster, &run, "leader, with the witness as its only successor")?;
-    cluster.api().until(START_TIMEOUT, "the witness to transfer the leadership", |status| {
+    cluster.api().until(PATIENCE, "the witness to transfer the leadership", |status| {
         if status.leader == survivor { Ok(()) } else { Err(format!("the leader is {:?}", status.leader)) }
     })?;
     let annotations = cluster.api().annotations(SERVICE)?;
@@ -141,7 +142,7 @@ fn other_main_host(cluster: &Cluster, run: &Run) -> String {
 fn crash_and_fail_over(cluster: &mut Cluster, old: &Run, case: &str) -> Result<Run, HarnessError> {
     let (metronome, fault) = (Metronome::start(), Moment::now());
     cluster.host(&old.node)?.crash()?;
-    let (new, _gap) = cluster.stamps().next_run(SERVICE, old, START_TIMEOUT)?;
+    let (new, _gap) = cluster.stamps().next_run(SERVICE, old, PATIENCE)?;
     let started = Moment(new.first_ns);
     let (took, late) = (started.since(fault), metronome.late(fault, started));
     let report =
@@ -159,7 +160,7 @@ fn crash_and_fail_over(cluster: &mut Cluster, old: &Run, case: &str) -> Result<R
 
 /// With one main host down, a write needs the witness. A faster write would show that the link is not slow.
 fn commit_crosses_the_link(cluster: &Cluster) -> Played {
-    let took = wait::until(START_TIMEOUT, "a write with one main host down", || {
+    let took = wait::until(PATIENCE, "a write with one main host down", || {
         let start = Moment::now();
         let written = cluster.api().annotate(SERVICE, "written", &start.0.to_string());
         written.map(|()| start.elapsed()).map_err(|error| error.to_string())

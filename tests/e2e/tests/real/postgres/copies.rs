@@ -4,9 +4,10 @@ use std::os::unix::fs::MetadataExt;
 
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError};
+use muster_test_support::PATIENCE;
 
 use super::scene::{Scene, rounds};
-use super::support::{Keys, SERVICE, TIMEOUT, ensure};
+use super::support::{Keys, SERVICE, ensure};
 use crate::expect::says;
 use crate::stage::Played;
 
@@ -125,7 +126,7 @@ fn full_disk(scene: &mut Scene) -> Played {
         1,
         &["No space left"],
     )?;
-    wait::until(TIMEOUT, "the primary to need a new WAL segment", || {
+    wait::until(PATIENCE, "the primary to need a new WAL segment", || {
         let switched =
             scene.sql(&node, "SELECT pg_logical_emit_message(false, 'test', 'x'); SELECT pg_switch_wal()");
         switched.map_or(Ok(()), |position| Err(format!("it has reached {position}")))

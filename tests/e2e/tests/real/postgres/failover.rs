@@ -2,10 +2,11 @@
 
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, address, processes};
+use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use super::scene::{Scene, rounds};
-use super::support::{Keys, Login, Session, TIMEOUT, ensure};
+use super::support::{Keys, Login, Session, ensure};
 use crate::stage::Played;
 
 /// The virtual IP of the primary.
@@ -80,14 +81,14 @@ fn postmaster_killed(scene: &mut Scene, old: &str) -> Played {
 /// A client on the switch reaches a writable server through the address, which two hosts have never had at once.
 fn address_reaches_primary(scene: &Scene) -> Played {
     let switch = scene.cluster.network().switch();
-    let in_recovery = wait::until(TIMEOUT, "a server at the virtual IP", || {
+    let in_recovery = wait::until(PATIENCE, "a server at the virtual IP", || {
         let session = Session::open_from(&switch, ADDRESS, &Login::default());
         session
             .and_then(|mut session| session.value("SELECT pg_is_in_recovery()"))
             .map_err(|error| error.to_string())
     })?;
     ensure(in_recovery == "f", "the virtual IP leads to a standby")?;
-    scene.cluster.stamps().running(STAMPS, TIMEOUT)?;
+    scene.cluster.stamps().running(STAMPS, PATIENCE)?;
     scene.cluster.stamps().never_two(STAMPS)
 }
 

@@ -6,9 +6,10 @@ use std::path::Path;
 use muster_harness::machine::Machine;
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError};
+use muster_test_support::PATIENCE;
 
 use super::scene::Scene;
-use super::support::{Keys, Login, SERVICE, Session, TIMEOUT, ensure};
+use super::support::{Keys, Login, SERVICE, Session, ensure};
 use crate::stage::Played;
 
 pub const HAPROXY: &str = "/usr/sbin/haproxy";
@@ -65,7 +66,7 @@ fn routes(scene: &Scene, port: u16, nodes: &[&str]) -> Played {
             Session::open_from(&network.switch(), "127.0.0.1", &Login { port, ..Login::default() })?;
         session.value("SELECT host(inet_server_addr())")
     };
-    wait::until(TIMEOUT, &format!("port {port} of HAProxy to lead to {nodes:?}"), || {
+    wait::until(PATIENCE, &format!("port {port} of HAProxy to lead to {nodes:?}"), || {
         let seen = (0..CONNECTIONS).map(|_| reached()).collect::<Result<BTreeSet<_>, _>>();
         let seen = seen.map_err(|error| error.to_string())?;
         if seen == expected { Ok(()) } else { Err(format!("it leads to {seen:?}")) }

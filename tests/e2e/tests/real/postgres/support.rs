@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use muster_harness::tool::Finished;
 use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_test_support::PATIENCE;
 use nix::unistd::User;
 
 pub use sql::{Login, Session};
@@ -38,8 +39,6 @@ pub const SECRET: &str = "db-replication";
 pub const PASSWORD: &str = "correct-horse-battery-staple";
 /// The port of the servers.
 pub const PORT: u16 = 5432;
-/// The limit of every wait. It is generous because `initdb` and crash recovery are slow on a loaded machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Lets the superuser connect from the test network without a password.
 pub const TRUST: &str = "host all postgres 10.77.0.0/24 trust";
 /// Directories that hosts must not share.
@@ -164,7 +163,7 @@ impl Database {
         what: &str,
         mut look: impl FnMut(&Replication) -> Option<T>,
     ) -> Result<T, HarnessError> {
-        let result = wait::until(TIMEOUT, what, || {
+        let result = wait::until(PATIENCE, what, || {
             let seen = Replication::read(cluster)
                 .and_then(|status| look(&status).ok_or_else(|| status.json.to_string()));
             // Each look starts a process, which competes with the servers.
@@ -200,7 +199,7 @@ impl Database {
 
     /// Waits until `query` returns `expected` on one node.
     pub fn until_sql(&self, cluster: &Cluster, node: &str, query: &str, expected: &str) -> Played {
-        let result = wait::until(TIMEOUT, &format!("{query:?} to return {expected:?} on {node}"), || {
+        let result = wait::until(PATIENCE, &format!("{query:?} to return {expected:?} on {node}"), || {
             let value = self.sql(cluster, node, query).map_err(|error| error.to_string());
             let seen = value.and_then(|value| if value == expected { Ok(()) } else { Err(value) });
             seen.inspect_err(|_| wait::pass(Duration::from_millis(50)))

@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use muster_harness::{Cluster, HarnessError, tool, wait};
+use muster_test_support::PATIENCE;
 
 use super::plain::{Plain, RUNUSER};
 use super::{command, everywhere, prepare, until_problem};
-use crate::postgres::support::{Database, Keys, TIMEOUT, create_owned, ensure};
+use crate::postgres::support::{Database, Keys, create_owned, ensure};
 use crate::stage::Played;
 
 pub const OPENSSL: &str = "/usr/bin/openssl";
@@ -76,7 +77,7 @@ fn keys(db: &Database, archive: &Path) -> Keys {
 }
 
 fn until_archived(archive: &Path, name: &str) -> Played {
-    wait::until(TIMEOUT, &format!("{name} to be archived"), || {
+    wait::until(PATIENCE, &format!("{name} to be archived"), || {
         archive.join(name).exists().then_some(()).ok_or_else(|| "it is missing".to_owned())
     })
 }
@@ -84,7 +85,7 @@ fn until_archived(archive: &Path, name: &str) -> Played {
 /// The steps of the manual.
 fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path, target: &str) -> Played {
     for node in super::nodes(cluster) {
-        wait::until(TIMEOUT, &format!("the server on {node} to stop"), || {
+        wait::until(PATIENCE, &format!("the server on {node} to stop"), || {
             if db.data(&node).join("postmaster.pid").exists() { Err("it runs".to_owned()) } else { Ok(()) }
         })?;
         std::fs::remove_dir_all(db.data(&node)).map_err(HarnessError::io("removing the data"))?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use muster_dev::demo_service::Run;
 use muster_harness::tool::Finished;
 use muster_harness::{Cluster, HarnessError, stamps, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const PASSWORD: &str = "correct-horse-battery-staple";
@@ -50,8 +50,8 @@ impl<'a> Site<'a> {
              command = [\"/bin/sh\", \"-c\", {script:?}]\nenv = {{ PASSWORD = {{ secret = \"password\" }} }}\n"
         );
         cluster.api().apply(&[stamping("db", ""), stamping("web", &web), vault].concat())?;
-        let generation = cluster.stamps().running("db", START_TIMEOUT)?.generation;
-        let web = cluster.stamps().running("web", START_TIMEOUT)?;
+        let generation = cluster.stamps().running("db", PATIENCE)?.generation;
+        let web = cluster.stamps().running("web", PATIENCE)?;
         let site = Self { cluster, web, generation, seen };
         site.secret_is_seen(None)?;
         site.cluster.whole()?;
@@ -93,7 +93,7 @@ impl<'a> Site<'a> {
 
     /// Follows as soon as the recovered agent listens.
     pub fn follow_when_ready(&self, host: &str, leader: &str, token: &str) -> Played {
-        comes_to_say(START_TIMEOUT, &["follows the recovered cluster"], || self.follow(host, leader, token))
+        comes_to_say(PATIENCE, &["follows the recovered cluster"], || self.follow(host, leader, token))
     }
 
     /// Returns the backup and its key.
@@ -136,7 +136,7 @@ impl<'a> Site<'a> {
     /// Waits until `vault` has started with its secret, on that node or on any.
     pub fn secret_is_seen(&self, on: Option<&str>) -> Played {
         let nodes = on.map_or_else(|| self.cluster.others(&[]), |node| vec![node.to_owned()]);
-        wait::until(START_TIMEOUT, "vault to see its secret", || {
+        wait::until(PATIENCE, "vault to see its secret", || {
             let sees = |node: &String| {
                 std::fs::read_to_string(self.seen.join(node)).is_ok_and(|seen| seen == PASSWORD)
             };
@@ -146,7 +146,7 @@ impl<'a> Site<'a> {
 
     /// Checks everything that must survive, and gives the operator a new certificate.
     pub fn check_recovered(&mut self, host: &str) -> Played {
-        let db = self.cluster.stamps().running("db", START_TIMEOUT)?;
+        let db = self.cluster.stamps().running("db", PATIENCE)?;
         ensure(db.generation > self.generation, "the fencing token did not increase")?;
         self.generation = db.generation;
         self.cluster.stamps().never_two("db")?;
@@ -164,7 +164,7 @@ impl<'a> Site<'a> {
     pub fn check_failover_from(&mut self, host: &str) -> Played {
         self.forget_seen()?;
         self.crash(&[host])?;
-        let db = self.cluster.stamps().running("db", START_TIMEOUT)?;
+        let db = self.cluster.stamps().running("db", PATIENCE)?;
         ensure(
             db.node != host && db.generation > self.generation,
             "db did not fail over with a higher token",

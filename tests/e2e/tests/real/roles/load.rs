@@ -7,9 +7,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use muster_harness::{Cluster, wait};
+use muster_test_support::PATIENCE;
 
 use super::engine::{EXISTING_ROW, Engine};
-use crate::postgres::support::{TIMEOUT, ensure};
+use crate::postgres::support::ensure;
 use crate::stage::Played;
 
 /// The rows that one run of a client inserts.
@@ -68,7 +69,7 @@ impl Load {
     /// Waits until a node has acknowledged a protected write that began after this call.
     pub fn progress(&self, node: &str) -> Played {
         let issued = EXISTING_ROW + BATCH * self.shared.batches.load(Ordering::Relaxed);
-        wait::until(TIMEOUT, &format!("{node} to acknowledge a protected write"), || {
+        wait::until(PATIENCE, &format!("{node} to acknowledge a protected write"), || {
             let last = self.shared.rows().get(node).and_then(|rows| rows.last().copied());
             last.filter(|last| *last > issued).map(drop).ok_or_else(|| format!("its last row is {last:?}"))
         })

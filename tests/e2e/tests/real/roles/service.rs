@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use muster_harness::tool::run_inside;
 use muster_harness::{Cluster, HarnessError, wait};
+use muster_test_support::PATIENCE;
 use nix::unistd::User;
 
 use super::engine::{Engine, PASSWORD};
 use super::load::Load;
-use crate::postgres::support::{Replication, SERVICE, TIMEOUT};
+use crate::postgres::support::{Replication, SERVICE};
 use crate::stage::Played;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
@@ -94,7 +95,7 @@ impl Service {
         what: &str,
         accepts: impl Fn(&Replication) -> bool,
     ) -> Result<String, HarnessError> {
-        let result = wait::until(TIMEOUT, what, || {
+        let result = wait::until(PATIENCE, what, || {
             let primary = Replication::read(cluster).and_then(|status| {
                 status.primary.clone().filter(|_| accepts(&status)).ok_or_else(|| status.json.to_string())
             });
@@ -127,7 +128,7 @@ impl Service {
         let primary = self.healthy(cluster)?;
         load.check(cluster, &primary)?;
         cluster.others(&[&primary]).iter().try_for_each(|node| {
-            wait::until(TIMEOUT, &format!("{node} to have the rows of {primary}"), || {
+            wait::until(PATIENCE, &format!("{node} to have the rows of {primary}"), || {
                 // The last insert of a killed client may still commit.
                 let expected = self.engine.rows(cluster, &primary).map_err(|error| error.to_string())?;
                 let rows = self.engine.rows(cluster, node).map_err(|error| error.to_string())?;

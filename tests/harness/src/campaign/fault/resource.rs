@@ -8,13 +8,12 @@ use crate::campaign::Scene;
 use crate::control_group::ControlGroup;
 use crate::{Cluster, HarnessError, wait};
 use muster_sim::rng::Rng;
+use muster_test_support::PATIENCE;
 
 /// What is left of one processor for a starved host.
 const STARVED_PERCENT: u64 = 3;
 /// Too little for an agent to start in.
 const MEMORY_BYTES: u64 = 4 << 20;
-/// How long its process may take to be there.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Too few for an agent to serve with.
 const DESCRIPTORS: &str = "--nofile=40:40";
 /// Processes that compute without end, on two processors.
@@ -96,7 +95,7 @@ impl Fault for MemoryExhausted {
         let limited = agent.dir().join("limited");
         let wait = format!("until [ -e {} ]; do sleep 0.02; done; exec \"$@\"", limited.display());
         agent.start_under(&["/bin/sh", "-c", &wait, "sh"])?;
-        let pid = wait::until(START_TIMEOUT, "the agent's process", || {
+        let pid = wait::until(PATIENCE, "the agent's process", || {
             agent.agent_pid().ok_or_else(|| "it is not there".to_owned())
         })?;
         group.take(pid)?;

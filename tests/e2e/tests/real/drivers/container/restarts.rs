@@ -6,9 +6,9 @@ use std::path::Path;
 use libtest_mimic::Trial;
 use muster_harness::engines::{self, Brand, IMAGE, Installed};
 use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::{first_output_with, says};
-use crate::scene::START_TIMEOUT;
 use crate::stage::{Played, Stage};
 
 const PERL: &str = "/usr/bin/perl";
@@ -75,7 +75,7 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
     };
     let address = format!("{}:5353", host.address());
     let answers = |expected: &str| {
-        wait::until(START_TIMEOUT, &format!("the answer '{expected}'"), || {
+        wait::until(PATIENCE, &format!("the answer '{expected}'"), || {
             let heard =
                 client.machine().run(Path::new(PERL), &["-MIO::Socket::INET", "-e", CLIENT, &address]);
             let heard = heard.map_err(|error| error.to_string())?;
@@ -99,7 +99,7 @@ fn restarts(cluster: &Cluster, brand: Brand, engine: &mut Installed) -> Played {
     let volume = "muster-keeper-0-main-data-f71d4d78";
     says(&cluster.musterctl(&["service", "logs", SERVICE])?, 0, &[volume])?;
     cluster.api().remove_service(SERVICE)?;
-    wait::until(START_TIMEOUT, "the container to be removed", || {
+    wait::until(PATIENCE, "the container to be removed", || {
         let all = engines::ask(host, brand, &["http://engine/containers/json?all=1"]);
         let all = all.map_err(|error| error.to_string())?;
         if all.contains(SERVICE) { Err(all) } else { Ok(()) }
@@ -126,7 +126,7 @@ fn reason(cluster: &Cluster, brand: Brand, _: &mut Installed) -> Played {
     let status = (&["-o", "json", "status"][..], [&expected[..], &["service_unplaced"]].concat());
     let explain = (&["-o", "json", "service", "explain", SERVICE][..], expected.to_vec());
     for (command, words) in [status, explain] {
-        let text = first_output_with(START_TIMEOUT, &words, || cluster.musterctl(command))?;
+        let text = first_output_with(PATIENCE, &words, || cluster.musterctl(command))?;
         if ["s3cret", "\\u001b", "service logs"].iter().any(|unwanted| text.contains(unwanted)) {
             return Err(HarnessError::broken(text));
         }

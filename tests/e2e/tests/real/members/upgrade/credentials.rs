@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use muster_harness::tool::{self, Finished};
 use muster_harness::{Cluster, HarnessError, Host, wait};
+use muster_test_support::PATIENCE;
 
 use crate::expect::says;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 const SECRET: &str = "from-the-release";
@@ -44,7 +44,7 @@ impl Credentials {
             says(&run("victor", &["status"])?, 0, &["quorum"])?;
             says(&run("victor", &annotate)?, DENIED, &["operator"])?;
             // The agent closes the connection of a revoked user, sometimes before it has sent the refusal.
-            wait::unless_wrong(START_TIMEOUT, "the revoked user to be refused", || {
+            wait::unless_wrong(PATIENCE, "the revoked user to be refused", || {
                 let refused = run("mallory", &["status"])?;
                 if refused.met_an_obstacle() {
                     return Ok(Err(refused.text()));
@@ -87,15 +87,10 @@ impl Credentials {
         let apply = ["service", "apply", "-f", &write(cluster, "reader.toml", &declaration)?];
         says(&as_user(cluster, &self.musterctl, voter, "operator", &apply)?, 0, &[&service])?;
         for host in cluster.hosts() {
-            wait::until(
-                START_TIMEOUT,
-                &format!("the task on {} to receive the secret", host.name()),
-                || {
-                    let value =
-                        std::fs::read_to_string(seen(host.name())).map_err(|error| error.to_string())?;
-                    if value == VALUE { Ok(()) } else { Err(format!("it has {value:?}")) }
-                },
-            )?;
+            wait::until(PATIENCE, &format!("the task on {} to receive the secret", host.name()), || {
+                let value = std::fs::read_to_string(seen(host.name())).map_err(|error| error.to_string())?;
+                if value == VALUE { Ok(()) } else { Err(format!("it has {value:?}")) }
+            })?;
         }
         cluster.api().remove_service(&service)
     }

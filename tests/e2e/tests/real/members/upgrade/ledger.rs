@@ -8,9 +8,9 @@ use muster_harness::api::is_final;
 use muster_harness::client::Repeated;
 use muster_harness::{Api, Cluster, HarnessError, wait};
 use muster_proto::v1;
+use muster_test_support::PATIENCE;
 use tonic::Status;
 
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 /// The writes are annotations of stopped services, and a service has at most 64 annotations.
@@ -80,16 +80,12 @@ impl Ledger {
         for agent in 0..voters {
             for stale in [false, true] {
                 let what = format!("all writes to be readable through n{} (stale: {stale})", agent + 1);
-                wait::unless_wrong(START_TIMEOUT, &what, || {
-                    match missing(api, agent, stale, &acknowledged) {
-                        Ok(lost) if lost.is_empty() => Ok(Ok(())),
-                        Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
-                        Ok(lost) => {
-                            Err(HarnessError::broken(format!("acknowledged writes are lost: {lost:?}")))
-                        }
-                        Err(status) if is_final(&status) => Err(refused("service list", status)),
-                        Err(status) => Ok(Err(status.message().to_owned())),
-                    }
+                wait::unless_wrong(PATIENCE, &what, || match missing(api, agent, stale, &acknowledged) {
+                    Ok(lost) if lost.is_empty() => Ok(Ok(())),
+                    Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
+                    Ok(lost) => Err(HarnessError::broken(format!("acknowledged writes are lost: {lost:?}"))),
+                    Err(status) if is_final(&status) => Err(refused("service list", status)),
+                    Err(status) => Ok(Err(status.message().to_owned())),
                 })?;
             }
         }
@@ -138,7 +134,7 @@ fn write(api: &Api, number: usize) -> Played {
 fn missing(api: &Api, agent: usize, stale: bool, expected: &[usize]) -> Result<Vec<usize>, Status> {
     let request = v1::ListServicesRequest { stale, ..Default::default() };
     let reply =
-        api.ask_agent(agent, START_TIMEOUT, |mut client| async move { client.list_services(request).await })?;
+        api.ask_agent(agent, PATIENCE, |mut client| async move { client.list_services(request).await })?;
     let found: BTreeMap<_, _> = reply.services.into_iter().flat_map(|service| service.annotations).collect();
     let is_missing = |number: &usize| {
         let (_service, key, value) = entry(*number);

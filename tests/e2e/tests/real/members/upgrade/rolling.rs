@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_dev::demo_service::Run;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1;
-use muster_test_support::length;
+use muster_test_support::{PATIENCE, length};
 
 use super::credentials::Credentials;
 use super::ledger::Ledger;
@@ -13,7 +13,6 @@ use super::workload::Workload;
 use super::{SERVICE, form_with_release, release, upgrade, write_and_read};
 use crate::expect::says;
 use crate::members::make_leader;
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 /// The first hosts are the voters.
@@ -53,7 +52,7 @@ pub fn rolling(cluster: &mut Cluster) -> Played {
         replace_leader(cluster, LAST)?;
     }
     let level = supported_level(cluster)?;
-    wait::unless_wrong(START_TIMEOUT, &format!("feature level {level} to become active"), || {
+    wait::unless_wrong(PATIENCE, &format!("feature level {level} to become active"), || {
         Ok(if was_activated(cluster, level)? { Ok(()) } else { Err("there is no such event".to_owned()) })
     })?;
     // The new version decrypts the released secret and encrypts it with a new key.
@@ -63,7 +62,7 @@ pub fn rolling(cluster: &mut Cluster) -> Played {
     // The upgraded guard can stop a task that the released one started.
     let target = cluster.others(&[&checks.run.node]).swap_remove(0);
     cluster.api().move_service(SERVICE, &target, false)?;
-    cluster.stamps().next_run(SERVICE, &checks.run, START_TIMEOUT)?;
+    cluster.stamps().next_run(SERVICE, &checks.run, PATIENCE)?;
     cluster.stamps().never_two(SERVICE)
 }
 
@@ -80,7 +79,7 @@ impl Checks {
         cluster.whole()?;
         let writes = length::number("MUSTER_UPGRADE_WRITES", 20, 500);
         Ok(Self {
-            run: cluster.stamps().running(SERVICE, START_TIMEOUT)?,
+            run: cluster.stamps().running(SERVICE, PATIENCE)?,
             workload: Workload::start(cluster, &released.muster)?,
             credentials: Credentials::create(cluster, &released.musterctl)?,
             ledger: Ledger::start(cluster)?,
@@ -114,7 +113,7 @@ impl Checks {
 /// Kills the leader's agent, waits for another leader, and starts the agent again.
 fn replace_leader(cluster: &mut Cluster, leader: &str) -> Played {
     cluster.host(leader)?.kill_agent()?;
-    cluster.api().until(START_TIMEOUT, "another leader", |status| {
+    cluster.api().until(PATIENCE, "another leader", |status| {
         if [leader, ""].contains(&status.leader.as_str()) {
             return Err(format!("the leader is {:?}", status.leader));
         }
@@ -128,7 +127,7 @@ fn replace_leader(cluster: &mut Cluster, leader: &str) -> Played {
 fn supported_level(cluster: &Cluster) -> Result<u32, HarnessError> {
     let request = v1::GetRaftRequest { stale: true };
     let view =
-        cluster.api().ask_agent(0, START_TIMEOUT, |mut client| async move { client.get_raft(request).await });
+        cluster.api().ask_agent(0, PATIENCE, |mut client| async move { client.get_raft(request).await });
     view.map(|view| view.feature_level)
         .map_err(|status| HarnessError::Refused { call: "raft status", status: Box::new(status) })
 }

@@ -6,8 +6,8 @@ use muster_dev::demo_service::Run;
 use muster_harness::client::{Client, Protocol, RedisWatch};
 use muster_harness::wait::{self, Moment, millis};
 use muster_harness::{Cluster, HarnessError, stamps};
+use muster_test_support::PATIENCE;
 
-use crate::scene::START_TIMEOUT;
 use crate::stage::Played;
 
 pub const REDIS: &str = "/usr/bin/redis-server";
@@ -39,11 +39,11 @@ impl Workload {
             hosts.iter().map(|host| format!("{}:{REDIS_PORT}", host.address()).parse()).collect();
         let servers = servers.map_err(|error| HarnessError::broken(format!("an address: {error}")))?;
         let client = Client::start(&cluster.network().switch(), Protocol::Redis, servers);
-        client.answered(START_TIMEOUT)?;
+        client.answered(PATIENCE)?;
         client.reset();
         let inside = hosts.iter().map(|host| (host.name().to_owned(), host.namespace().to_owned()));
         let watch = RedisWatch::start(inside.collect(), REDIS_PORT);
-        let runs = wait::unless_wrong(START_TIMEOUT, "a task on every host", || {
+        let runs = wait::unless_wrong(PATIENCE, "a task on every host", || {
             let runs = cluster.stamps().runs(EVERYWHERE)?;
             Ok(if runs.len() == hosts.len() { Ok(runs) } else { Err(format!("there are {}", runs.len())) })
         })?;
@@ -52,7 +52,7 @@ impl Workload {
 
     /// Checks that the original processes, and no others, have run since the start and are still running.
     pub fn verify(&self, cluster: &Cluster) -> Played {
-        self.client.answered(START_TIMEOUT)?;
+        self.client.answered(PATIENCE)?;
         // A busy machine can delay a response, and the client then tries the hosts that do not run the server.
         let tally = self.client.tally();
         let others = u64::try_from(cluster.hosts().len()).unwrap_or(u64::MAX);
@@ -64,7 +64,7 @@ impl Workload {
             return Err(HarnessError::broken(format!("expected one Redis process, saw {sightings:?}")));
         }
         let asked = Moment::now();
-        wait::unless_wrong(START_TIMEOUT, "the task on every host to write a stamp", || {
+        wait::unless_wrong(PATIENCE, "the task on every host to write a stamp", || {
             cluster.stamps().only(EVERYWHERE, &self.runs.iter().collect::<Vec<_>>())?;
             let silent = cluster.stamps().runs(EVERYWHERE)?.into_iter().find(|run| run.last_ns < asked.0);
             Ok(silent.map_or(Ok(()), |run| Err(format!("the task on {} does not", run.node))))

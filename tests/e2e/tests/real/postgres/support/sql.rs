@@ -4,10 +4,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use muster_harness::{Cluster, HarnessError, client, network};
+use muster_test_support::PATIENCE;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-use super::{PORT, TIMEOUT};
+use super::PORT;
 
 /// How often a waiting session asks whether to give up.
 const POLL: Duration = Duration::from_millis(50);
@@ -53,7 +54,7 @@ impl Session {
         };
         let stream = std::thread::scope(|scope| scope.spawn(connect).join());
         let stream = stream.map_err(|_| HarnessError::broken("the connecting thread panicked"))??;
-        Self::over(stream, login, &|waited| waited > TIMEOUT)
+        Self::over(stream, login, &|waited| waited > PATIENCE)
     }
 
     /// Logs in over an established connection, unless `give_up` returns true for the time waited.
@@ -82,7 +83,7 @@ impl Session {
 
     /// Runs statements and returns their rows.
     pub fn rows(&mut self, statements: &str) -> Result<Rows, HarnessError> {
-        self.rows_unless(statements, &|waited| waited > TIMEOUT)
+        self.rows_unless(statements, &|waited| waited > PATIENCE)
     }
 
     /// Runs statements and returns the first value of the last row, or an empty string.

@@ -12,8 +12,9 @@ use std::time::Duration;
 use muster_harness::client::{self, Repeated};
 use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, Host};
+use muster_test_support::PATIENCE;
 
-use super::{Database, Login, PORT, Session, TIMEOUT, ensure};
+use super::{Database, Login, PORT, Session, ensure};
 use crate::stage::Played;
 
 /// The pause between two statements of one client.
@@ -92,7 +93,7 @@ impl Writer {
     /// Waits until rows that are sent from now on are acknowledged, and returns the node that acknowledged the last one.
     pub fn progress(&self) -> Result<String, HarnessError> {
         let start = Moment::now();
-        wait::until(TIMEOUT, "new rows to be acknowledged", || {
+        wait::until(PATIENCE, "new rows to be acknowledged", || {
             let acks = lock(&self.shared.acks);
             let new: Vec<&Ack> = acks.iter().rev().take_while(|ack| ack.sent > start).collect();
             let last = new.first().filter(|_| new.len() >= PROGRESS_ROWS);

@@ -2,44 +2,12 @@
 
 use std::time::Duration;
 
-use muster_dev::demo_service::monotonic_ns;
+pub use muster_test_support::Moment;
 
 use super::HarnessError;
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-
-/// A moment of `CLOCK_MONOTONIC`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(pub u64);
-
-impl Moment {
-    /// The present.
-    #[must_use]
-    pub fn now() -> Self {
-        Self(monotonic_ns())
-    }
-
-    /// Time since then.
-    #[must_use]
-    pub fn elapsed(self) -> Duration {
-        Self::now().since(self)
-    }
-
-    /// Time from `earlier` until this moment; zero if it is the other way round.
-    #[must_use]
-    pub fn since(self, earlier: Self) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
-    }
-}
-
-impl std::ops::Add<Duration> for Moment {
-    type Output = Self;
-
-    fn add(self, time: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)))
-    }
-}
 
 /// Looks until there is something to see. `look` says what it saw instead as its `Err`.
 ///

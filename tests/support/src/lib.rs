@@ -4,9 +4,14 @@
 //! selects the long forms (see [`length`]).
 
 pub mod length;
+mod metronome;
+mod moment;
 
 use std::io::Write;
 use std::time::Duration;
+
+pub use metronome::Metronome;
+pub use moment::Moment;
 
 /// How long a test waits for something that must happen. Only a fault may reach it, so it is far above the time that a
 /// busy machine needs.

@@ -1,11 +1,11 @@
-//! How late this machine wakes who sleeps: a bound in time that a busy machine broke is no fault of Muster's.
+//! Measures how late this machine wakes a sleeping thread, so that tests can tell its stalls from delays of Muster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::wait::{self, Moment};
+use crate::Moment;
 
 /// Between two beats.
 const BEAT: Duration = Duration::from_millis(2);
@@ -29,7 +29,7 @@ impl Metronome {
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 let before = Moment::now();
-                wait::pass(BEAT);
+                std::thread::sleep(BEAT);
                 let late = before.elapsed().saturating_sub(BEAT);
                 if late > NOTICED {
                     kept.lock().unwrap_or_else(PoisonError::into_inner).push((before, late));

@@ -26,12 +26,14 @@ pub(crate) fn apart(test: impl FnOnce()) {
 
 /// Like [`apart`], for a test that needs root and permission to create namespaces. Skips the test otherwise.
 pub(crate) fn as_root(test: impl FnOnce()) {
+    let unshare = || nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS);
+    // The skip must be recorded in this process. A mount namespace that a thread creates ends with that thread.
+    if std::thread::spawn(unshare).join().unwrap().is_err() {
+        return muster_test_support::skip_or_panic("needs root");
+    }
     apart(|| {
-        if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).is_ok() {
-            return test();
-        }
-        // Another thread may have held the lock of the standard error stream at the fork, so this child must not take it.
-        report!("{}", muster_test_support::skip_message("this test needs root").unwrap());
+        unshare().unwrap();
+        test();
     });
 }
 

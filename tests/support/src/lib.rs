@@ -6,12 +6,13 @@
 pub mod length;
 mod metronome;
 mod moment;
+mod skips;
 
-use std::io::Write;
 use std::time::Duration;
 
 pub use metronome::Metronome;
 pub use moment::Moment;
+pub use skips::{noting_skip, skip, skip_or_panic};
 
 /// How long a test waits for something that must happen. Only a fault may reach it, so it is far above the time that a
 /// busy machine needs.
@@ -28,36 +29,4 @@ fn is_set(variable: &str) -> bool {
 #[must_use]
 pub fn all_required() -> bool {
     is_set("MUSTER_REQUIRE_ALL")
-}
-
-/// Decides whether a test with a missing prerequisite may skip, and returns the line that reports the skip.
-///
-/// # Errors
-/// Returns the reason if all tests are required.
-pub fn skip_message(reason: &str) -> Result<String, String> {
-    if all_required() {
-        return Err(format!("cannot run here, and MUSTER_REQUIRE_ALL=1: {reason}"));
-    }
-    Ok(format!("SKIPPED: {reason}"))
-}
-
-/// Reports that a test is skipped because a prerequisite is missing.
-///
-/// # Errors
-/// Returns the reason if all tests are required.
-pub fn skip(reason: &str) -> Result<(), String> {
-    let message = skip_message(reason)?;
-    // The test runner captures `eprintln!` and shows it only for failed tests.
-    writeln!(std::io::stderr(), "{message}").ok();
-    Ok(())
-}
-
-/// Calls [`skip`] from a test that does not return a result.
-///
-/// # Panics
-/// If all tests are required.
-pub fn skip_or_panic(reason: &str) {
-    if let Err(error) = skip(reason) {
-        panic!("{error}");
-    }
 }

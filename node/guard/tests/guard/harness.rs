@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Failed, Trial};
+use libtest_mimic::{Completion, Failed, Trial};
 use muster_core::id::{ClusterId, Generation, Incarnation, NodeId};
 use muster_core::id::{ServiceName, SessionId, SlotId, TaskName};
 use muster_core::lease::{Grant, SessionIdentity};
@@ -40,7 +40,7 @@ static MACHINE: RwLock<()> = RwLock::new(());
 
 /// A test; `needs_root` ones are skipped, or fail if everything is required, where there is no root.
 pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
-    Trial::test(name, move || {
+    Trial::ignorable_test(name, move || {
         let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
         run(needs_root, test)
     })
@@ -48,15 +48,17 @@ pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> 
 
 /// The same for a test that has the machine for itself.
 pub fn alone(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
-    Trial::test(name, move || {
+    Trial::ignorable_test(name, move || {
         let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
         run(needs_root, test)
     })
     .with_kind(ALONE)
 }
 
-fn run(needs_root: bool, test: fn() -> TestResult) -> TestResult {
-    if needs_root && !nix::unistd::geteuid().is_root() { skipped("this needs root") } else { test() }
+fn run(needs_root: bool, test: impl FnOnce() -> TestResult) -> Result<Completion, Failed> {
+    let can_run = !needs_root || nix::unistd::geteuid().is_root();
+    let skip = muster_test_support::noting_skip(|| if can_run { test() } else { skipped("needs root") })?;
+    Ok(skip.map_or(Completion::Completed, Completion::ignored_with))
 }
 
 /// Says that the rest of a test can't run here; it fails if everything is required.

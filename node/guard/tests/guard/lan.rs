@@ -24,11 +24,12 @@ fn apart(test: fn() -> TestResult) -> TestResult {
         let is_up =
             || Command::new("ip").args(["link", "set", "lo", "up"]).status().is_ok_and(|end| end.success());
         if unshare(CloneFlags::CLONE_NEWNET).is_err() || !is_up() || !std::fs::exists("/dev/net/tun")? {
-            return skipped("this needs a network namespace, ip and /dev/net/tun");
+            return Ok(false);
         }
-        test()
+        test().map(|()| true)
     });
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let has_run = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    if has_run { Ok(()) } else { skipped("needs a network namespace, ip and /dev/net/tun") }
 }
 
 fn a_device_ends_with_its_descriptor() -> TestResult {

@@ -110,12 +110,12 @@ impl Stage {
                 muster_test_support::skip(&obstacle)?;
                 return Ok(Completion::ignored_with(obstacle));
             }
-            case().inspect_err(|failed| {
+            let skip = muster_test_support::noting_skip(case).inspect_err(|failed| {
                 let told = failed.message().unwrap_or_default();
                 let reason = told.rsplit_once(REASON).map_or(told, |(_logs, reason)| reason);
                 reasons.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{called}: {reason}"));
             })?;
-            Ok(Completion::Completed)
+            Ok(skip.map_or(Completion::Completed, Completion::ignored_with))
         })
     }
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use muster_harness::campaign::{self, Options, fault};
 use muster_harness::{Cluster, HarnessError, binaries, processes, tool, wait};
-use muster_test_support::{PATIENCE, length};
+use muster_test_support::{PATIENCE, length, repeat_after_stall, safety_violation};
 use muster_tools::soak::{Report, campaign::section};
 
 /// The plan of every day.
@@ -93,6 +93,11 @@ fn faults() -> Result<Completion, Failed> {
     if let Some(obstacle) = binaries::obstacle() {
         return skipped(obstacle);
     }
+    repeat_after_stall("campaign::of_faults", play)?;
+    Ok(Completion::Completed)
+}
+
+fn play() -> Result<(), String> {
     let options = Options {
         seed: length::number_from("MUSTER_CAMPAIGN_SEED").unwrap_or(SEED),
         rounds: length::number("MUSTER_CAMPAIGN_ROUNDS", FEW_ROUNDS, ROUNDS),
@@ -100,19 +105,23 @@ fn faults() -> Result<Completion, Failed> {
         told: true,
         pairs_percent: campaign::options::PAIRS_PERCENT,
     };
-    let tally = campaign::play(&options, || false)?;
+    let tally = campaign::play(&options, || false).map_err(|error| error.to_string())?;
     let section = section("campaign on real processes", &tally);
     let mut report = Report::new(&muster_tools::soak::Options { seed: options.seed, ..Default::default() });
     report.sections = vec![section];
     println!("{report}");
-    if tally.rounds < options.rounds.max(1) || report.violations() > 0 {
-        return Err(format!(
-            "{} rounds of {}, {} violations",
-            tally.rounds,
-            options.rounds,
-            report.violations()
-        )
-        .into());
+    if tally.rounds >= options.rounds.max(1) && report.violations() == 0 {
+        return Ok(());
     }
-    Ok(Completion::Completed)
+    let mut failure =
+        format!("{} rounds of {}, {} violations", tally.rounds, options.rounds, report.violations());
+    for violation in tally.violations.iter().map(|found| &found.violation) {
+        failure.push('\n');
+        failure += &if violation.is_about_availability() {
+            violation.to_string()
+        } else {
+            safety_violation(violation)
+        };
+    }
+    Err(failure)
 }

@@ -80,4 +80,9 @@ impl HarnessError {
     pub fn broken(why: impl Into<String>) -> Self {
         Self::Broken(why.into())
     }
+
+    /// There were two holders, a task outlived its lease, or a write was lost. A case that fails so is never repeated.
+    pub fn safety(why: impl std::fmt::Display) -> Self {
+        Self::Broken(muster_test_support::safety_violation(why))
+    }
 }

@@ -153,7 +153,7 @@ impl Leases {
         let lease = self.under(run)?;
         match outlived(&lease, run) {
             None => Ok(lease.end.since(Moment(run.last_ns))),
-            Some(why) => Err(HarnessError::broken(format!("what ran on {} {why}", run.node))),
+            Some(why) => Err(HarnessError::safety(format!("what ran on {} {why}", run.node))),
         }
     }
 }

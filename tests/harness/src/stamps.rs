@@ -76,7 +76,7 @@ impl Stamps {
         let old_last = old.map_or(before.last_ns, |run| run.last_ns);
         if new.first_ns <= old_last {
             let both = Duration::from_nanos(old_last - new.first_ns);
-            return Err(HarnessError::broken(format!(
+            return Err(HarnessError::safety(format!(
                 "{service} ran twice for at least {:.1} ms: on {} and {}",
                 wait::millis(both),
                 before.node,
@@ -98,7 +98,7 @@ impl Stamps {
             return Ok(());
         }
         let list: Vec<String> = runs.iter().map(line).collect();
-        Err(HarnessError::broken(format!(
+        Err(HarnessError::safety(format!(
             "{service} ran twice for {:.1} ms:\n{}",
             wait::millis(overlap),
             list.join("\n")

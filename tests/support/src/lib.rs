@@ -1,4 +1,4 @@
-//! Decides for all tests whether they may skip and how long they run.
+//! Decides for all tests whether they may skip, how long they run and wait, and when they are repeated.
 //!
 //! The two settings are independent: `MUSTER_REQUIRE_ALL=1` turns every skip into a failure, and `MUSTER_LONG=1`
 //! selects the long forms (see [`length`]).
@@ -7,12 +7,14 @@ pub mod length;
 mod metronome;
 mod moment;
 mod skips;
+mod stall;
 
 use std::time::Duration;
 
 pub use metronome::Metronome;
 pub use moment::Moment;
 pub use skips::{noting_skip, skip, skip_or_panic};
+pub use stall::{repeat_after_stall, safety_violation};
 
 /// How long a test waits for something that must happen. Only a fault may reach it, so it is far above the time that a
 /// busy machine needs.

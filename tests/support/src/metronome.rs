@@ -45,6 +45,21 @@ impl Metronome {
         let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
         stalls.iter().filter(|(at, _)| *at >= from && *at <= to).map(|(_, late)| *late).sum()
     }
+
+    /// The longest total delay of the beats that began within any period of this length.
+    #[must_use]
+    pub fn worst_stall(&self, period: Duration) -> Duration {
+        worst_stall(&self.stalls.lock().unwrap_or_else(PoisonError::into_inner), period)
+    }
+}
+
+/// `stalls` holds the start and the length of each stall, in the order of time.
+fn worst_stall(stalls: &[(Moment, Duration)], period: Duration) -> Duration {
+    let from = |first: usize| {
+        let within = stalls[first..].iter().take_while(|(at, _)| at.since(stalls[first].0) <= period);
+        within.map(|(_, late)| *late).sum()
+    };
+    (0..stalls.len()).map(from).max().unwrap_or_default()
 }
 
 impl Drop for Metronome {
@@ -53,5 +68,19 @@ impl Drop for Metronome {
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             eprintln!("the metronome panicked");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_stalls_within_one_period_add_up() {
+        let ms = Duration::from_millis;
+        let stalls = [(0, 300), (2000, 400), (2500, 200), (3100, 100)];
+        let stalls = stalls.map(|(at, late)| (Moment(0) + ms(at), ms(late)));
+        assert_eq!(worst_stall(&stalls, ms(1000)), ms(600));
+        assert_eq!(worst_stall(&[], ms(1000)), Duration::ZERO);
     }
 }

@@ -7,7 +7,9 @@ use muster_guard::protocol::{Binding, Enforcement, LeasePhase, Refusal, TaskSpec
 use nix::sys::signal::Signal;
 
 use crate::ending::stamping_below;
-use crate::harness::{Container, Host, TestResult, descendants, eventually, runs, shell, signal, trial};
+use crate::harness::{
+    Container, Host, TestResult, assert_dead, descendants, eventually, runs, shell, signal, trial,
+};
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -50,7 +52,8 @@ fn nothing_starts_that_is_not_in_the_note() -> TestResult {
     eventually("the successor sends Fenced", || {
         (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(())
     })?;
-    assert!(!runs(first) && !runs(second));
+    assert_dead(first, "its session has ended");
+    assert_dead(second, "its session has ended");
     Ok(())
 }
 
@@ -97,7 +100,7 @@ fn a_guard_sees_its_family_in_a_hidden_proc() -> TestResult {
     eventually("the successor sends Fenced", || {
         (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(())
     })?;
-    assert!(!runs(pid));
+    assert_dead(pid, "its session has ended");
     Ok(())
 }
 
@@ -148,9 +151,10 @@ fn a_successor_ends_what_is_its_own(mut host: Host, mut other: Host, user: Optio
     assert!(runs(own.0) && runs(foreign.0), "nothing else ends them");
     host.start_guard()?;
     host.connect()?;
-    assert!(!runs(own.0) && runs(foreign.0));
+    assert_dead(own.0, "its session has ended");
+    assert!(runs(foreign.0));
     other.start_guard()?;
     other.connect()?;
-    assert!(!runs(foreign.0));
+    assert_dead(foreign.0, "its session has ended");
     Ok(())
 }

@@ -8,11 +8,12 @@ use muster_guard::client::ClientError;
 use muster_guard::protocol::{
     Binding, ClientRole, Enforcement, Event, LeasePhase, Refusal, Request, TaskSpec,
 };
+use muster_test_support::safety_violation;
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, NOBODY, TTL_MS, TestResult, boottime_ns, descendants, eventually, last_stamp_ns, parent_of, runs,
-    shell, signal, skipped, slot, trial,
+    Host, NOBODY, TTL_MS, TestResult, assert_dead, boottime_ns, descendants, dies, eventually, last_stamp_ns,
+    parent_of, runs, shell, signal, skipped, slot, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -56,11 +57,11 @@ pub const MS: u64 = 1_000_000;
 /// Waits until the task stamps no more, and fails unless its last stamp is before the lease's end: at most a
 /// TTL after `no_renewal_since_ns`.
 pub fn dies_in_time(host: &Host, file: &str, pid: i32, no_renewal_since_ns: u64) -> TestResult {
-    eventually("the task is dead", || (!runs(pid)).then_some(()))?;
+    dies(pid)?;
     let last_ns = last_stamp_ns(&host.path(file)).ok_or("no stamp")?;
     let late_ns = last_ns.saturating_sub(no_renewal_since_ns + u64::from(TTL_MS) * MS);
     if late_ns > 0 {
-        return Err(format!("the task ran {late_ns} ns longer than its lease").into());
+        return Err(safety_violation(format!("the task ran {late_ns} ns longer than its lease")).into());
     }
     Ok(())
 }
@@ -79,7 +80,7 @@ fn a_lease_that_ends_kills_and_fences() -> TestResult {
     host.voter.acks.store(false, Ordering::Relaxed);
     let stopped_ns = boottime_ns();
     host.wait_for_phase(LeasePhase::Lapsed)?;
-    assert!(!runs(pid), "lapsed means that nothing is left");
+    assert_dead(pid, "the lease has lapsed");
     dies_in_time(&host, "db", pid, stopped_ns)?;
     eventually("Fenced was sent again", || (host.voter.fenced.load(Ordering::Relaxed) > 2).then_some(()))?;
     host.voter.acks.store(true, Ordering::Relaxed);
@@ -157,7 +158,7 @@ fn a_closed_session_kills_at_once() -> TestResult {
     host.voter.closed.store(true, Ordering::Relaxed);
     let closed_ns = boottime_ns();
     host.wait_for_phase(LeasePhase::Ended)?;
-    assert!(!runs(pid));
+    assert_dead(pid, "its session has ended");
     assert!(boottime_ns() - closed_ns < u64::from(TTL_MS) * MS, "long before the deadline");
     assert!(descendants(host.pid(), "muster-shim").is_empty(), "it was waited for");
     Ok(())
@@ -174,7 +175,7 @@ fn an_agent_ends_its_own_session() -> TestResult {
     let asked_ns = boottime_ns();
     host.call(Request::CloseSession { session })?;
     eventually("Fenced was sent", || (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(()))?;
-    assert!(!runs(pid));
+    assert_dead(pid, "its session has ended");
     assert!(boottime_ns() - asked_ns < u64::from(TTL_MS) * MS, "long before the deadline");
     Ok(())
 }
@@ -306,7 +307,7 @@ fn a_frozen_init_keeps_no_revoked_task_alive() -> TestResult {
     let pid = host.start_stamping("db", "stamp")?;
     descendants(host.pid(), "muster-init").into_iter().for_each(|init| signal(init, Signal::SIGSTOP));
     host.call(Request::Revoke { slot: slot("db"), generation: Generation(5) })?;
-    assert!(!runs(pid));
+    assert_dead(pid, "it was revoked");
     Ok(())
 }
 
@@ -321,7 +322,8 @@ fn without_namespaces_a_killed_init_leaves_nothing() -> TestResult {
     let other = host.start_task(order)?;
     signal(init, Signal::SIGKILL);
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
-    assert!(!runs(daemon) && runs(other));
+    assert_dead(daemon, "its task is reported as exited");
+    assert!(runs(other));
     Ok(())
 }
 
@@ -342,7 +344,7 @@ fn a_guard_told_to_end_ends_in_order() -> TestResult {
     })?;
     signal(host.pid(), Signal::SIGTERM);
     eventually("Fenced was sent", || (host.voter.fenced.load(Ordering::Relaxed) > 0).then_some(()))?;
-    assert!(!runs(pid));
+    assert_dead(pid, "its session has ended");
     assert_eq!(std::fs::read_to_string(file)?, "goodbye\n");
     host.voter.closed.store(true, Ordering::Relaxed);
     let told_ns = boottime_ns();
@@ -427,6 +429,6 @@ fn without_namespaces_tasks_die_too() -> TestResult {
     let stopped_ns = boottime_ns();
     host.wait_for_phase(LeasePhase::Lapsed)?;
     dies_in_time(&host, "db", simple, stopped_ns)?;
-    assert!(stamping_below(&host).into_iter().all(|pid| !runs(pid)));
+    stamping_below(&host).into_iter().for_each(|pid| assert_dead(pid, "the lease has lapsed"));
     Ok(())
 }

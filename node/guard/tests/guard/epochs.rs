@@ -7,12 +7,13 @@ use muster_core::id::Epoch;
 use muster_core::lease::terms::{AckTerms, LeaseReport};
 use muster_guard::client::ClientError;
 use muster_guard::protocol::{ClientRole, LeasePhase, Refusal, Request};
+use muster_test_support::safety_violation;
 use nix::sys::signal::Signal;
 
 use crate::ending::MS;
 use crate::harness::{
-    HEARTBEAT_MS, Host, KILL_BUDGET_MS, TTL_MS, TestResult, boottime_ns, descendants, eventually,
-    last_stamp_ns, runs, signal, trial,
+    HEARTBEAT_MS, Host, KILL_BUDGET_MS, TTL_MS, TestResult, assert_dead, boottime_ns, descendants, dies,
+    eventually, last_stamp_ns, runs, signal, trial,
 };
 use crate::upgrading::own_exe;
 
@@ -84,7 +85,7 @@ fn a_long_grant_survives_silent_voters() -> TestResult {
     task_runs_for(&host, TTL_MS * 3 / 2)?;
     host.voter.acks.store(false, Ordering::Relaxed);
     host.wait_for_phase(LeasePhase::Lapsed)?;
-    assert!(!runs(pid));
+    assert_dead(pid, "the lease has lapsed");
     Ok(())
 }
 
@@ -99,9 +100,12 @@ fn shortened_lease_is_enforced(stopped: &str) -> TestResult {
         signal(pid, Signal::SIGSTOP);
     }
     let deadline_ns = boottime_ns() + u64::from(TTL_MS) * MS;
-    eventually("the task is dead", || (!runs(pid)).then_some(()))?;
+    dies(pid)?;
     let last_ns = last_stamp_ns(&host.path("db")).ok_or("no stamp")?;
-    assert!(last_ns < deadline_ns, "it ran {} ms past the short deadline", (last_ns - deadline_ns) / MS);
+    if last_ns >= deadline_ns {
+        let late_ms = (last_ns - deadline_ns) / MS;
+        return Err(safety_violation(format!("it ran {late_ms} ms past the short deadline")).into());
+    }
     Ok(())
 }
 
@@ -119,7 +123,8 @@ fn a_stopped_shim_delays_confirmation() -> TestResult {
     assert_eq!(
         host.voter.report().map(|report| report.epoch),
         Some(Epoch(1)),
-        "the shim's timer is still long"
+        "{}",
+        safety_violation("the epoch was confirmed while the shim's timer was still long")
     );
     signal(shim, Signal::SIGCONT);
     reported(&host, "the upgraded guard confirms epoch 2", |report| report.epoch == Epoch(2))?;

@@ -17,7 +17,7 @@ use muster_guard::protocol::{
     Binding, ClientRole, Event, LeasePhase, Prepared, Refusal, Reply, Request, SessionGrant, StartTask,
     TaskSpec,
 };
-use muster_test_support::PATIENCE;
+use muster_test_support::{PATIENCE, repeat_after_stall, safety_violation};
 
 pub use self::processes::{descendants, parent_of, processor_time, runs, scheduling, signal};
 use crate::voter::Voter;
@@ -42,11 +42,12 @@ static MACHINE: RwLock<()> = RwLock::new(());
 pub fn trial(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
     Trial::ignorable_test(name, move || {
         let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-        run(needs_root, test)
+        let once = || test().map_err(|failed| failed.message().unwrap_or_default().to_owned());
+        run(needs_root, || Ok(repeat_after_stall(name, once)?))
     })
 }
 
-/// The same for a test that has the machine for itself.
+/// The same for a test that has the machine for itself. It is never repeated, because it may stall the machine on purpose.
 pub fn alone(name: &'static str, needs_root: bool, test: fn() -> TestResult) -> Trial {
     Trial::ignorable_test(name, move || {
         let _nobody = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
@@ -114,6 +115,18 @@ pub fn eventually<T>(what: &str, mut reached: impl FnMut() -> Option<T>) -> Resu
         }
         std::thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Asserts that a process has ended which must not run any longer. A failure is never repeated.
+#[track_caller]
+pub fn assert_dead(pid: i32, why: &str) {
+    assert!(!runs(pid), "{}", safety_violation(format!("process {pid} still runs, although {why}")));
+}
+
+/// Waits for the end of a task whose lease is not renewed. A failure is never repeated.
+pub fn dies(pid: i32) -> TestResult {
+    eventually("the task is dead", || (!runs(pid)).then_some(()))
+        .map_err(|_| safety_violation("the task outlives its lease").into())
 }
 
 /// A guard, its directories and the connection of an agent.

@@ -7,8 +7,8 @@ use muster_guard::protocol::{Binding, Event, LeasePhase, Reply, Request};
 
 use crate::ending::MS;
 use crate::harness::{
-    HEARTBEAT_MS, Host, KILL_BUDGET_MS, TTL_MS, TestResult, boottime_ns, descendants, eventually,
-    processor_time, runs, shell, trial,
+    HEARTBEAT_MS, Host, KILL_BUDGET_MS, TTL_MS, TestResult, assert_dead, boottime_ns, descendants,
+    eventually, processor_time, runs, shell, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -80,7 +80,8 @@ fn a_recovered_cluster_uses_a_running_guard() -> TestResult {
     host.follow_recovery(BASE);
     host.open_session()?;
     host.start_task(host.order("db", BASE + 20, Binding::Exclusive, shell("exec sleep 1000")))?;
-    assert!(runs(free) && !runs(exclusive));
+    assert_dead(exclusive, "its session has ended");
+    assert!(runs(free));
     let status = host.call(Request::LeaseStatus)?;
     let Reply::Lease(status) = status else { return Err(format!("{status:?}").into()) };
     let [link] = &status.links[..] else { return Err(format!("{status:?}").into()) };

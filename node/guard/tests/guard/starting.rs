@@ -12,8 +12,8 @@ use muster_guard::protocol::{
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, NOBODY, TestResult, descendants, eventually, runs, scheduling, shell, skipped, slot, task_name,
-    trial,
+    Host, NOBODY, TestResult, assert_dead, descendants, eventually, runs, scheduling, shell, skipped, slot,
+    task_name, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -339,7 +339,7 @@ fn revoked_generations_and_busy_slots_are_refused() -> TestResult {
     let forgotten = host.call(Request::ForgetSlot { slot: slot("db") });
     assert!(matches!(forgotten, Err(ClientError::Refused(Refusal::SlotBusy { .. }))), "{forgotten:?}");
     host.call(Request::Revoke { slot: slot("db"), generation: Generation(5) })?;
-    assert!(!runs(pid), "the answer comes only when nothing runs");
+    assert_dead(pid, "the guard has reported its end");
     let again = order(&host, 5);
     assert_eq!(host.refusal(again)?, Refusal::GenerationRevoked { revoked: Generation(5) });
     host.start_task(next)?;

@@ -12,8 +12,8 @@ use muster_guard::protocol::{
 use nix::sys::signal::Signal;
 
 use crate::harness::{
-    Host, TestResult, alone, boottime_ns, descendants, eventually, last_stamp_ns, runs, shell, signal, slot,
-    task_name, trial,
+    Host, TestResult, alone, assert_dead, boottime_ns, descendants, eventually, last_stamp_ns, runs, shell,
+    signal, slot, task_name, trial,
 };
 
 pub fn trials() -> Vec<Trial> {
@@ -70,7 +70,7 @@ fn an_upgrade_keeps_tasks_lease_and_connections() -> TestResult {
     // And the end of the lease still kills.
     host.voter.acks.store(false, Ordering::Relaxed);
     host.wait_for_phase(LeasePhase::Lapsed)?;
-    assert!(!runs(pid));
+    assert_dead(pid, "the lease has lapsed");
     Ok(())
 }
 
@@ -162,7 +162,7 @@ fn a_successor_fences() -> TestResult {
     eventually("the successor sends Fenced", || {
         (host.voter.fenced.load(Ordering::Relaxed) > 2).then_some(())
     })?;
-    assert!(!runs(pid), "only after everything is gone");
+    assert_dead(pid, "its session is reported as fenced");
     host.voter.closed.store(true, Ordering::Relaxed);
     let count = eventually("a voter answered", || {
         let count = host.voter.fenced.load(Ordering::Relaxed);

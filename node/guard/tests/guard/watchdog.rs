@@ -11,6 +11,7 @@ use muster_guard::client::ClientError;
 use muster_guard::protocol::{
     ArmedWatchdog, Binding, CleanUp, LeasePhase, Refusal, Reply, Request, StartTask, TaskSpec, WatchdogConfig,
 };
+use muster_test_support::safety_violation;
 use nix::sys::signal::Signal;
 
 use self::device::{Device, TIMEOUT, Timer};
@@ -89,7 +90,11 @@ fn is_reset(device: &Device) -> TestResult {
     let since = Instant::now();
     reaches(device, Timer::Expired)?;
     let limit = Duration::from_millis(TTL_MS.into()) + 2 * TIMEOUT;
-    assert!(since.elapsed() < limit, "the reset came after {:?}", since.elapsed());
+    assert!(
+        since.elapsed() < limit,
+        "{}",
+        safety_violation(format!("the reset came after {:?}", since.elapsed()))
+    );
     Ok(())
 }
 

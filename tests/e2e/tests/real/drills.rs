@@ -10,7 +10,7 @@ use muster_proto::v1;
 use muster_test_support::{PATIENCE, length};
 use serde_json::Value;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, ensure_safe, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -109,7 +109,7 @@ fn check_phases(record: &v1::Recovery, fault: Moment, new: &Run) -> Played {
     println!("    {seen}");
     require(phases.is_sorted() && record.total_ms == Some(healthy - heartbeat), format!("{record:?}"))?;
     require(heartbeat.abs_diff(fault) <= TOLERANCE_MS, format!("the last heartbeat is wrong; {seen}"))?;
-    require(detected >= heartbeat + 1000, format!("the session was closed within its lease; {seen}"))?;
+    ensure_safe(detected >= heartbeat + 1000, format!("the session was closed within its lease; {seen}"))?;
     require(
         placed <= stamp + 1 && started.abs_diff(stamp) <= TOLERANCE_MS,
         format!("the start is wrong; {seen}"),

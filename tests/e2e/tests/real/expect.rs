@@ -13,6 +13,11 @@ pub fn says(finished: &Finished, status: i32, words: &[&str]) -> Played {
     said(&finished.command, finished.status, &text, status, words)
 }
 
+/// Fails with [`HarnessError::safety`] unless `holds`.
+pub fn ensure_safe(holds: bool, otherwise: impl std::fmt::Display) -> Played {
+    if holds { Ok(()) } else { Err(HarnessError::safety(otherwise)) }
+}
+
 /// Waits until a command says all of this. Before that it may say something else, or find nobody who can answer; whatever else
 /// it ends with is wrong at once.
 pub fn comes_to_say(

@@ -9,7 +9,7 @@ use muster_harness::{Cluster, HarnessError};
 use muster_test_support::{PATIENCE, length};
 
 use self::rig::{PASSWORD, Rig};
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, ensure_safe, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -129,7 +129,7 @@ fn stays_held(rig: &Rig<'_>, old: &Run, words: &[&str]) -> Played {
     let survivor = rig.survivor_of(&old.node)?;
     comes_to_say(PATIENCE, words, || survivor.musterctl(&["service", "explain", "db"]))?;
     let is_placed = rig.cluster.stamps().runs("db")?.iter().any(|run| run.generation > old.generation);
-    require(!is_placed, "the service was started before its previous host was fenced")
+    ensure_safe(!is_placed, "the service was started before its previous host was fenced")
 }
 
 /// The host is cut off but runs. The device fails at first, and works at the next try.

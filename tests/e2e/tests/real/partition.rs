@@ -82,7 +82,7 @@ fn not_clean(cluster: &mut Cluster) -> Played {
     let early = watch.under(&old)?.fenced;
     std::fs::write(&may_end, "").map_err(HarnessError::io("ending the clean-up"))?;
     if early.is_some() {
-        return Err(HarnessError::broken("the voters were told that nothing is left, and something was"));
+        return Err(HarnessError::safety("the voters were told that nothing is left, and something was"));
     }
     wait::unless_wrong(FENCED_TIMEOUT, "the voters to be told that nothing is left", || {
         Ok(watch.under(&old)?.fenced.map(drop).ok_or_else(|| "nobody has told them".to_owned()))

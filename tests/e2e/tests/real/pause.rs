@@ -60,7 +60,7 @@ fn network_maintenance(cluster: &mut Cluster) -> Played {
     says(&scene.cluster.musterctl(&["cluster", "resume"])?, 0, &[])?;
     let (next, _gap) = scene.cluster.stamps().next_run("orders", &run, PATIENCE)?;
     if Moment(next.first_ns).since(began) < length {
-        return Err(HarnessError::broken(
+        return Err(HarnessError::safety(
             "the service was replaced before the pause would have ended".to_owned(),
         ));
     }

@@ -122,7 +122,7 @@ fn kill_all_agents(cluster: &mut Cluster) -> Played {
     let lost: Vec<_> = acknowledged.iter().filter(|key| !kept.contains_key(*key)).collect();
     println!("    {} writes acknowledged, {} kept", acknowledged.len(), kept.len());
     if !lost.is_empty() || acknowledged.is_empty() {
-        return Err(HarnessError::broken(format!("acknowledged writes were lost: {lost:?}")));
+        return Err(HarnessError::safety(format!("acknowledged writes were lost: {lost:?}")));
     }
     scene.cluster.api().remove_service("goes-on")?;
     scene.close()

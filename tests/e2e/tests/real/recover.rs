@@ -11,7 +11,7 @@ use muster_test_support::PATIENCE;
 use nix::sys::signal::Signal;
 
 use self::site::{Site, ensure};
-use crate::expect::{comes_to_say, said, says};
+use crate::expect::{comes_to_say, ensure_safe, said, says};
 use crate::members::make_leader;
 use crate::stage::{Played, Stage};
 
@@ -104,7 +104,10 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
             .find(|run| run.node != "n1" && run.first_ns > back.0)
             .ok_or_else(|| "no run".to_owned())
     })?;
-    ensure(stale.generation < site.generation, "the old cluster issued a token above the recovered one's")?;
+    ensure_safe(
+        stale.generation < site.generation,
+        "the old cluster issued a token above the recovered one's",
+    )?;
 
     let healed = Moment::now();
     for host in ["n1", "n2", "n3"] {
@@ -134,7 +137,7 @@ fn old_majority_returns(site: &mut Site<'_>) -> Played {
             .ok_or(ended.text())
     })?;
     let runs = site.cluster.stamps().runs("db")?;
-    ensure(runs.iter().all(|run| run.node == "n1" || run.last_ns < stopped.0), "the old copy still runs")
+    ensure_safe(runs.iter().all(|run| run.node == "n1" || run.last_ns < stopped.0), "the old copy still runs")
 }
 
 fn from_backup(cluster: &mut Cluster) -> Played {

@@ -13,6 +13,7 @@ use libtest_mimic::Trial;
 use muster_harness::{Cluster, HarnessError, Host};
 use muster_test_support::length;
 
+use crate::expect::ensure_safe;
 use crate::postgres::support::ensure;
 use crate::stage::{Played, Stage};
 use engine::Engine;
@@ -66,7 +67,10 @@ fn failovers(cluster: &mut Cluster, engine: Engine) -> Played {
     service.command(cluster, "stop", &[])?;
     service.command(cluster, "start", &[])?;
     let after = service.verify(cluster, &load)?;
-    ensure(before == after, format!("{after} was promoted after a restart, not the last primary {before}"))?;
+    ensure_safe(
+        before == after,
+        format!("{after} was promoted after a restart, not the last primary {before}"),
+    )?;
     service.verify_all(cluster, load)
 }
 
@@ -126,7 +130,7 @@ fn crash(cluster: &mut Cluster, service: &Service, load: &Load, engine: Engine) 
     load.progress(&old)?;
     cluster.host(&old)?.crash()?;
     let new = service.successor(cluster, &old).and_then(|new| {
-        ensure(new != behind, format!("{behind} was promoted although it lacks writes"))?;
+        ensure_safe(new != behind, format!("{behind} was promoted although it lacks writes"))?;
         Ok(new)
     })?;
     cluster.network().heal(&behind)?;
@@ -148,7 +152,7 @@ fn partition(cluster: &Cluster, service: &Service, load: &Load, engine: Engine) 
     // Replication is cut first, so that the primary is sure to have a write that no standby has.
     cluster.others(&[&old]).iter().try_for_each(|other| service.block_replication(cluster, other))?;
     let written = engine.write(&cluster.network().switch(), &cluster.network().address(&old)?, UNUSED_ROWS);
-    ensure(written.is_empty(), format!("{old} confirmed a write that no standby has received"))?;
+    ensure_safe(written.is_empty(), format!("{old} confirmed a write that no standby has received"))?;
     cluster.others(&[&old]).iter().try_for_each(|other| cluster.network().separate(&old, other))?;
     let new = service.successor(cluster, &old)?;
     cluster.others(&[&old]).iter().try_for_each(|other| cluster.network().heal(other))?;
@@ -185,7 +189,7 @@ fn adoption(cluster: &mut Cluster, engine: Engine) -> Played {
         })?;
         let written =
             engine.write(&cluster.network().switch(), &cluster.network().address(&source)?, UNUSED_ROWS);
-        ensure(written.is_empty(), "MariaDB acknowledged a commit with confirmed_by = 2")?;
+        ensure_safe(written.is_empty(), "MariaDB acknowledged a commit with confirmed_by = 2")?;
         service.apply(cluster, 1, &adopt)?;
         service.verify(cluster, &load)?;
     }

@@ -110,6 +110,7 @@ pub fn only_leads(cluster: &Cluster, service: &str, on: Option<&str>) -> Played 
                 (true, true, _) | (false, _, true) => Ok(Ok(())),
                 // It may not have heard yet that its own task runs.
                 (true, _, true) => Ok(Err(answer)),
+                (false, true, _) => Err(HarnessError::safety(format!("{path} on {}: {answer}", host.name()))),
                 _ => Err(HarnessError::broken(format!("{path} on {}: {answer}", host.name()))),
             }
         })?;

@@ -84,17 +84,17 @@ impl Stage {
     /// A case on hosts of its own that have neither joined nor started; it need not leave them whole.
     pub fn own(&self, name: &str, hosts: usize, case: fn(&mut Cluster) -> Played) -> Trial {
         self.beside(name, move || {
-            let mut cluster = Cluster::prepare(hosts)?;
+            let mut cluster = Cluster::prepare(hosts).map_err(|error| error.to_string())?;
             case(&mut cluster).map_err(|error| explain(&error, &cluster))
         })
     }
 
     /// A case without a cluster of the harness.
     pub fn alone(&self, name: &str, case: fn() -> Played) -> Trial {
-        self.beside(name, move || case().map_err(|error| error.to_string().into()))
+        self.beside(name, move || case().map_err(|error| error.to_string()))
     }
 
-    fn beside(&self, name: &str, case: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
+    fn beside(&self, name: &str, case: impl FnMut() -> Result<(), String> + Send + 'static) -> Trial {
         let called = name.to_owned();
         let trial = self.trial(name, move || {
             let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
@@ -142,7 +142,7 @@ fn play_shared(
     timed(name, || {
         let mut cluster = match shared.take() {
             Some(cluster) => cluster,
-            None => Cluster::start(HOSTS)?,
+            None => Cluster::start(HOSTS).map_err(|error| error.to_string())?,
         };
         play(&mut cluster, case)?;
         *shared = Some(cluster);
@@ -150,19 +150,36 @@ fn play_shared(
     })
 }
 
-fn timed(name: &str, case: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {
+/// Runs a case, a second time after a stall of the machine, and prints its duration.
+fn timed(name: &str, case: impl FnMut() -> Result<(), String>) -> Result<(), Failed> {
     let start = Moment::now();
-    case()?;
+    muster_test_support::repeat_after_stall(name, case)?;
     println!("    {name} took {:.1} s", millis(start.elapsed()) / 1000.0);
     Ok(())
 }
 
-fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> Played) -> Result<(), Failed> {
+fn play(cluster: &mut Cluster, case: fn(&mut Cluster) -> Played) -> Result<(), String> {
     let played = case(cluster).and_then(|()| cluster.whole());
     played.map_err(|error| explain(&error, cluster))
 }
 
 /// The reason comes last, where it is seen without scrolling.
-fn explain(error: &HarnessError, cluster: &Cluster) -> Failed {
-    format!("{}{REASON}{error}", cluster.logs(LOG_LINES)).into()
+fn explain(error: &HarnessError, cluster: &Cluster) -> String {
+    let overlap = never_two(cluster).err().map(|error| {
+        format!(
+            "
+the stamps also show: {error}"
+        )
+    });
+    format!("{}{REASON}{error}{}", cluster.logs(LOG_LINES), overlap.unwrap_or_default())
+}
+
+/// Checks the stamps of all exclusive services. A failed case has not reached its own check, and must not be repeated if
+/// that check would have failed.
+fn never_two(cluster: &Cluster) -> Played {
+    let status = cluster.hosts().iter().find_map(|host| cluster.api().stale_status(host.name()).ok());
+    let services = status.into_iter().flat_map(|status| status.services);
+    services
+        .filter(|service| service.mode == "exclusive")
+        .try_for_each(|service| cluster.stamps().never_two(&service.name))
 }

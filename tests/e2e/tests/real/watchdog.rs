@@ -55,7 +55,7 @@ fn failover(cluster: &mut Cluster) -> Played {
         let reset = watchdogs.remove(&run.node).and_then(|watchdog| watchdog.reset.get().copied());
         let survivor = watchdogs.get(&new.node).map(|watchdog| watchdog.device.timer());
         if reset.is_none_or(|reset| reset.0 >= new.first_ns) || survivor != Some(Timer::Running) {
-            return Err(HarnessError::broken(format!(
+            return Err(HarnessError::safety(format!(
                 "{} was reset at {reset:?}; the service started at {} on {}, whose watchdog is {survivor:?}",
                 run.node, new.first_ns, new.node
             )));

@@ -24,6 +24,9 @@ pub mod nothing_for_nothing;
 pub mod placed_again;
 pub mod replicas_agree;
 
+/// The invariant that a round violates if its fault cannot be injected or healed.
+pub const RUNS_AGAIN: &str = "everything runs again";
+
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -56,6 +59,12 @@ impl Violation {
     #[must_use]
     pub fn late(invariant: &'static str, text: String) -> Self {
         Self { invariant, severity: Severity::Late, text }
+    }
+
+    /// Whether it concerns only availability, which a stall of the machine can interrupt.
+    #[must_use]
+    pub fn is_about_availability(&self) -> bool {
+        self.severity == Severity::Late || [nothing_for_nothing::NAME, RUNS_AGAIN].contains(&self.invariant)
     }
 }
 

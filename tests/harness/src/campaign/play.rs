@@ -81,7 +81,7 @@ impl Campaign {
             Ok(found) => found,
             Err(error) => {
                 self.is_lost = true;
-                vec![Violation::wrong("everything runs again", error.to_string())]
+                vec![Violation::wrong(invariants::RUNS_AGAIN, error.to_string())]
             }
         };
         for violation in found {

@@ -133,7 +133,7 @@ fn freeze(cluster: &mut Cluster, brand: Brand) -> Played {
     let lived = Duration::from_nanos(last.saturating_sub(fault.0));
     println!("    {} and guard frozen: last sign of life after {:.1} ms", brand.name(), millis(lived));
     if lived > LEASE {
-        return Err(HarnessError::broken(format!("it outlived its lease: {:.1} ms", millis(lived))));
+        return Err(HarnessError::safety(format!("it outlived its lease: {:.1} ms", millis(lived))));
     }
     cluster.whole()?;
     cluster.api().remove_service(SERVICE)

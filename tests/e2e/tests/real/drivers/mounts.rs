@@ -122,7 +122,7 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     println!("    cut off: {} MiB written of {}", written / MIB, UNWRITTEN / MIB);
     starts(cluster, 3)?;
     if written > UNWRITTEN / 2 {
-        return Err(HarnessError::broken(format!("{written} bytes were written after the lease")));
+        return Err(HarnessError::safety(format!("{written} bytes were written after the lease")));
     }
     cluster.whole()?;
     end(cluster, service, &third.node, "hold-mount")?;
@@ -135,7 +135,7 @@ pub fn go_along(cluster: &mut Cluster, engine: Option<Brand>) -> Played {
     let written = all_written()?.saturating_sub(before);
     println!("    guard killed: {} MiB written of {}", written / MIB, UNWRITTEN / MIB);
     if written > UNWRITTEN / 2 {
-        return Err(HarnessError::broken(format!("{written} bytes were written after the guard's end")));
+        return Err(HarnessError::safety(format!("{written} bytes were written after the guard's end")));
     }
     cluster.stamps().never_two(service)?;
     cluster.whole()?;
@@ -334,7 +334,7 @@ pub fn lingering_mount_writes_nothing(cluster: &mut Cluster, kind: &str) -> Play
     let lost: Vec<&str> = NAMES.into_iter().filter(is_lost).collect();
     if late > 0 || !lost.is_empty() {
         let seen = format!("the old host wrote {late} bytes after its lease; lost files: {lost:?}");
-        return Err(HarnessError::broken(seen));
+        return Err(HarnessError::safety(seen));
     }
     Ok(())
 }

@@ -195,7 +195,7 @@ pub fn of_rabbitmq(cluster: &mut Cluster) -> Played {
     let left =
         tool::run_inside(cluster.host(&second)?.namespace(), Path::new("ss"), &["-ltnp"])?.success()?.stdout;
     if left.contains("beam") || left.contains("epmd") {
-        return Err(HarnessError::broken(format!("it goes on without a lease: {left}")));
+        return Err(HarnessError::safety(format!("it goes on without a lease: {left}")));
     }
     cluster.network().heal(&second)?;
     cluster.whole()?;

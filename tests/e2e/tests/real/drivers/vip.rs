@@ -69,7 +69,7 @@ impl Actor for Address {
 
     fn never_two(&self, _cluster: &Cluster, service: &str) -> Played {
         if self.had_two.load(Ordering::Relaxed) {
-            return Err(HarnessError::broken(format!("two hosts held the address of {service}")));
+            return Err(HarnessError::safety(format!("two hosts held the address of {service}")));
         }
         Ok(())
     }

@@ -134,7 +134,7 @@ fn write_and_read(cluster: &Cluster, written: &mut BTreeMap<String, String>, ste
     let values: Vec<&str> = written.values().map(String::as_str).collect();
     for host in &voters {
         let read = ["-o", "json", "service", "show", SERVICE];
-        says(&host.musterctl(&read)?, 0, &values)?;
+        says(&host.musterctl(&read)?.success()?, 0, &values).map_err(HarnessError::safety)?;
         comes_to_say(PATIENCE, &values, || host.musterctl(&[&read[..], &["--stale"]].concat()))?;
     }
     Ok(())

@@ -129,7 +129,7 @@ fn witness_is_elected(cluster: &mut Cluster, run: Run) -> Played {
     })?;
     let annotations = cluster.api().annotations(SERVICE)?;
     if annotations.get("written").is_none_or(|value| value != "while-separated") {
-        return Err(HarnessError::broken(format!("an acknowledged write is lost: {annotations:?}")));
+        return Err(HarnessError::safety(format!("an acknowledged write is lost: {annotations:?}")));
     }
     cluster.stamps().untouched(SERVICE, &new)
 }

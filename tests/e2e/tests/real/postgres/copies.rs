@@ -8,7 +8,7 @@ use muster_test_support::PATIENCE;
 
 use super::scene::{Scene, rounds};
 use super::support::{Keys, SERVICE, ensure};
-use crate::expect::says;
+use crate::expect::{ensure_safe, says};
 use crate::stage::Played;
 
 /// A value that only the diverged primary has.
@@ -38,7 +38,7 @@ fn lagging_standby(scene: &mut Scene) -> Played {
     scene.cluster.network().cut(&old)?;
     scene.cluster.network().heal(behind)?;
     let new = scene.replaced(&old, "one standby lags", start)?;
-    ensure(new == *current, format!("{new} was promoted although {current} was ahead"))?;
+    ensure_safe(new == *current, format!("{new} was promoted although {current} was ahead"))?;
     scene.cluster.network().heal(&old)?;
     scene.start(&old)
 }

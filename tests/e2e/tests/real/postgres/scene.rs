@@ -6,7 +6,8 @@ use muster_harness::wait::{Moment, millis};
 use muster_harness::{Cluster, HarnessError, tool};
 use muster_test_support::length;
 
-use super::support::{Database, Keys, PORT, Replication, Writer, ensure};
+use super::support::{Database, Keys, PORT, Replication, Writer};
+use crate::expect::ensure_safe;
 use crate::stage::Played;
 
 /// How often a case repeats its faults.
@@ -115,7 +116,7 @@ impl<'a> Scene<'a> {
     /// Checks that no row sent after `since` was acknowledged.
     pub fn nothing_acknowledged(&self, since: Moment) -> Played {
         let late = self.writer.acks().into_iter().find(|ack| ack.sent > since);
-        ensure(late.is_none(), format!("a row was acknowledged without a standby: {late:?}"))
+        ensure_safe(late.is_none(), format!("a row was acknowledged without a standby: {late:?}"))
     }
 
     /// Waits until the election is blocked for a reason that contains all of `words`. Fails if anybody is promoted.
@@ -127,6 +128,6 @@ impl<'a> Scene<'a> {
                 && status.instances.iter().any(|instance| instance.state == "detached");
             (is_blocked || status.primary.is_some()).then(|| status.primary.clone())
         })?;
-        ensure(promoted.is_none(), format!("{promoted:?} was promoted without enough responses"))
+        ensure_safe(promoted.is_none(), format!("{promoted:?} was promoted without enough responses"))
     }
 }

@@ -8,7 +8,8 @@ use muster_test_support::PATIENCE;
 
 use super::plain::{Plain, RUNUSER};
 use super::{command, everywhere, prepare, until_problem};
-use crate::postgres::support::{Database, Keys, create_owned, ensure};
+use crate::expect::ensure_safe;
+use crate::postgres::support::{Database, Keys, create_owned};
 use crate::stage::Played;
 
 pub const OPENSSL: &str = "/usr/bin/openssl";
@@ -101,7 +102,7 @@ fn recover(cluster: &mut Cluster, db: &Database, backup: &Plain, archive: &Path,
     restored.start(cluster)?;
     db.until_sql(cluster, &restored.node, "SELECT pg_is_in_recovery()", "f")?;
     let rows = db.sql(cluster, &restored.node, ROWS)?;
-    ensure(rows == "a b c d", format!("the restore has the rows {rows:?}"))?;
+    ensure_safe(rows == "a b c d", format!("the restore has the rows {rows:?}"))?;
     restored.stop(cluster)?;
 
     let archive = db.root().join("new-archive");

@@ -8,7 +8,7 @@ use muster_harness::tool::Finished;
 use muster_harness::{Cluster, HarnessError, stamps, wait};
 use muster_test_support::PATIENCE;
 
-use crate::expect::{comes_to_say, says};
+use crate::expect::{comes_to_say, ensure_safe, says};
 use crate::stage::Played;
 
 const PASSWORD: &str = "correct-horse-battery-staple";
@@ -122,7 +122,7 @@ impl<'a> Site<'a> {
     }
 
     pub fn exclusive_is_down(&self) -> Played {
-        ensure(
+        ensure_safe(
             self.cluster.stamps().running("db", SILENCE).is_err(),
             "an exclusive service runs during the hold",
         )
@@ -147,7 +147,7 @@ impl<'a> Site<'a> {
     /// Checks everything that must survive, and gives the operator a new certificate.
     pub fn check_recovered(&mut self, host: &str) -> Played {
         let db = self.cluster.stamps().running("db", PATIENCE)?;
-        ensure(db.generation > self.generation, "the fencing token did not increase")?;
+        ensure_safe(db.generation > self.generation, "the fencing token did not increase")?;
         self.generation = db.generation;
         self.cluster.stamps().never_two("db")?;
         self.secret_is_seen(None)?;

@@ -10,7 +10,7 @@ use muster_harness::{Cluster, wait};
 use muster_test_support::PATIENCE;
 
 use super::engine::{EXISTING_ROW, Engine};
-use crate::postgres::support::ensure;
+use crate::expect::ensure_safe;
 use crate::stage::Played;
 
 /// The rows that one run of a client inserts.
@@ -81,7 +81,7 @@ impl Load {
         let present = self.engine.rows(cluster, node)?;
         let lost: Vec<_> = protected.difference(&present).collect();
         let (count, first) = (protected.len(), lost.first());
-        ensure(
+        ensure_safe(
             lost.is_empty(),
             format!("{node} lacks {} of {count} protected rows, first {first:?}", lost.len()),
         )

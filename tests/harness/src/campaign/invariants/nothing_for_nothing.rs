@@ -7,7 +7,7 @@ use super::{Round, Violation};
 use crate::campaign::services::{Copies, SERVICES, Service};
 use crate::wait::{Moment, millis};
 
-const NAME: &str = "nothing for nothing";
+pub(super) const NAME: &str = "nothing for nothing";
 
 /// Judges a round.
 pub fn judge(round: &Round<'_>) -> Vec<Violation> {

@@ -83,7 +83,7 @@ impl Ledger {
                 wait::unless_wrong(PATIENCE, &what, || match missing(api, agent, stale, &acknowledged) {
                     Ok(lost) if lost.is_empty() => Ok(Ok(())),
                     Ok(lost) if stale => Ok(Err(format!("the replica lacks {lost:?}"))),
-                    Ok(lost) => Err(HarnessError::broken(format!("acknowledged writes are lost: {lost:?}"))),
+                    Ok(lost) => Err(HarnessError::safety(format!("acknowledged writes are lost: {lost:?}"))),
                     Err(status) if is_final(&status) => Err(refused("service list", status)),
                     Err(status) => Ok(Err(status.message().to_owned())),
                 })?;

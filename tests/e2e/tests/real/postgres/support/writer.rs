@@ -14,7 +14,8 @@ use muster_harness::wait::{self, Moment};
 use muster_harness::{Cluster, HarnessError, Host};
 use muster_test_support::PATIENCE;
 
-use super::{Database, Login, PORT, Session, ensure};
+use super::{Database, Login, PORT, Session};
+use crate::expect::ensure_safe;
 use crate::stage::Played;
 
 /// The pause between two statements of one client.
@@ -131,7 +132,7 @@ impl Writer {
         for (index, a) in all.iter().enumerate() {
             let overlaps = |b: &&Writable| a.node != b.node && a.from.max(b.from) < a.to.min(b.to);
             if let Some(b) = all[index + 1..].iter().find(overlaps) {
-                return Err(HarnessError::broken(format!(
+                return Err(HarnessError::safety(format!(
                     "two primaries were writable at once: {a:?} and {b:?}"
                 )));
             }
@@ -141,10 +142,13 @@ impl Writer {
 
     /// Waits for new rows, then checks that the primary has every acknowledged row and that there never were two primaries.
     pub fn verify(&self, cluster: &Cluster, db: &Database) -> Played {
-        let primary = self.progress().map_err(|error| db.with_logs(cluster, &error))?;
+        let progress = self.progress();
+        // A lack of progress may be repeated after a stall, so it must not hide two primaries.
+        self.never_two()?;
+        let primary = progress.map_err(|error| db.with_logs(cluster, &error))?;
         let missing = self.missing_on(cluster, &primary)?;
         let (count, first) = (missing.len(), missing.first());
-        ensure(
+        ensure_safe(
             count == 0,
             format!("{count} acknowledged rows are missing on {primary}; the first is {first:?}"),
         )?;

@@ -110,14 +110,17 @@ fn shortened_lease_is_enforced(stopped: &str) -> TestResult {
 }
 
 fn a_stopped_shim_delays_confirmation() -> TestResult {
+    // A resumed shim first applies the oldest timer value in its socket, and is killed if that time has passed. The
+    // shortened lease must therefore outlast the time for which the shim is stopped.
+    const SHORTER_MS: u32 = LONG_MS / 3;
     let (mut host, pid) = paused_host()?;
     let [shim] = descendants(host.pid(), "muster-shim")[..] else { return Err("expected one shim".into()) };
     signal(shim, Signal::SIGSTOP);
     let is_stopped =
         || std::fs::read_to_string(format!("/proc/{shim}/stat")).is_ok_and(|s| s.contains(") T "));
     eventually("the shim is stopped", || is_stopped().then_some(()))?;
-    host.voter.grant(terms(2, TTL_MS));
-    reported(&host, "the deadline is cut", |report| report.remaining_ms <= TTL_MS)?;
+    host.voter.grant(terms(2, SHORTER_MS));
+    reported(&host, "the deadline is cut", |report| report.remaining_ms <= SHORTER_MS)?;
     host.call(Request::Reload { exe: own_exe() })?;
     heartbeats_pass(&host, 10)?;
     assert_eq!(

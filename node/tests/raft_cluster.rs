@@ -27,7 +27,7 @@ use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;
 use muster_test_support::PATIENCE;
 use prost::Message;
-use toy::{GROUP, Node, Told, UNKNOWN, leader, propose, three, until};
+use toy::{GROUP, NO_ELECTIONS, Node, Setup, Told, UNKNOWN, hand_over, leader, propose, three, until};
 
 fn directories() -> [tempfile::TempDir; 3] {
     std::array::from_fn(|_| tempfile::tempdir().unwrap())
@@ -40,7 +40,7 @@ fn command(number: u32) -> Bytes {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_reach_every_node_in_one_order() {
     let directories = directories();
-    let nodes = three(&directories, 10_000).await;
+    let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     let proposals = (0..200).map(|number| nodes[0].raft.propose(command(number)));
     let applied = futures::future::join_all(proposals).await;
     let mut indices = BTreeSet::new();
@@ -62,7 +62,7 @@ async fn commands_reach_every_node_in_one_order() {
         nodes[1].raft.propose(command(0)).await,
         Err(ProposeError::NotLeader { leader: Some(1) })
     ));
-    nodes[0].raft.read_barrier().await.unwrap();
+    toy::read_barrier(&nodes[0]).await;
     assert_eq!(nodes[1].raft.read_barrier().await, Err(ReadError::NotLeader { leader: Some(1) }));
     let status = nodes[0].raft.status();
     assert_eq!(status.role, Role::Leader);
@@ -73,11 +73,9 @@ async fn commands_reach_every_node_in_one_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leadership_moves_on_request_and_when_the_leader_is_gone() {
     let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
+    let mut nodes = three(&directories, Timing::LAN, 10_000).await;
     until("node 2 has caught up", || nodes[1].raft.status().applied == nodes[0].raft.status().applied).await;
-    until("it can take over", || nodes[0].raft.successors().contains(&2)).await;
-    nodes[0].raft.transfer_leader(2).await.unwrap();
-    until("node 2 leads", || nodes[1].raft.status().role == Role::Leader).await;
+    hand_over(&nodes, 2).await;
     propose(&nodes, command(1)).await;
 
     nodes.remove(1).vanish().await;
@@ -91,15 +89,12 @@ async fn the_leadership_moves_on_request_and_when_the_leader_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_led_before_is_elected_again() {
     let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
+    let mut nodes = three(&directories, Timing::LAN, 10_000).await;
     for successor in [2, 3] {
         let old = &nodes[leader(&nodes).await].raft;
         let position = old.status().applied;
         until("all have caught up", || nodes.iter().all(|node| node.raft.status().applied >= position)).await;
-        until("it can take over", || old.successors().contains(&successor)).await;
-        old.transfer_leader(successor).await.unwrap();
-        let leads = |node: &Node| node.raft.id() == successor && node.raft.status().role == Role::Leader;
-        until("the successor leads", || nodes.iter().any(leads)).await;
+        hand_over(&nodes, successor).await;
     }
     // Both others have led, so their ticks were off for a time.
     nodes.remove(2).vanish().await;
@@ -168,7 +163,7 @@ fn leader_of(nodes: &[Node]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_is_named_a_successor_who_has_fallen_silent() {
     let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
+    let mut nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     until("both can take over", || nodes[0].raft.successors().len() == 2).await;
     nodes.remove(1).vanish().await;
     until("one is silent", || nodes[0].raft.successors() == [3]).await;
@@ -185,7 +180,9 @@ async fn a_leader_follows_its_peers_to_new_addresses() {
         let locate =
             Arc::new(move |id| book.lock().unwrap().get(&id).cloned().into_iter().collect::<Vec<_>>());
         let directory = directories[id as usize - 1].path();
-        let node = Node::start_with(locate, GROUP, id, directory, None, 10_000).await.unwrap();
+        // The leader abandons a silent connection after an election timeout, so that must be long but reachable.
+        let setup = Setup { timing: Timing::WAN, locate, ..Setup::default() };
+        let node = Node::start_with(id, directory, setup).await.unwrap();
         known.lock().unwrap().insert(id, node.address.to_string());
         node
     };
@@ -212,7 +209,7 @@ async fn a_leader_follows_its_peers_to_new_addresses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_do_not_wake_a_watch_of_the_leadership() {
     let directories = directories();
-    let nodes = three(&directories, 10_000).await;
+    let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     let follower = &nodes[1].raft;
     let replicate = async |number| {
         let index = nodes[0].raft.propose(command(number)).await.unwrap().index;
@@ -229,8 +226,9 @@ async fn appends_do_not_wake_a_watch_of_the_leadership() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_follower_stops_naming_its_leader() {
     let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
-    until("all know the leader", || nodes.iter().all(|node| node.raft.status().leader == Some(1))).await;
+    let mut nodes = three(&directories, Timing::LAN, 10_000).await;
+    let first = leader(&nodes).await;
+    nodes.swap(0, first);
     nodes.remove(2).vanish().await;
     nodes.remove(0).vanish().await;
     until("nobody is known to lead", || nodes[0].raft.status().leader.is_none()).await;
@@ -240,8 +238,9 @@ async fn a_lone_follower_stops_naming_its_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_quorum_does_not_count_as_one() {
     let directories = directories();
-    let mut nodes = three(&directories, 10_000).await;
-    until("the leader has a quorum", || nodes[0].raft.status().leader == Some(1)).await;
+    let mut nodes = three(&directories, Timing::LAN, 10_000).await;
+    let first = leader(&nodes).await;
+    nodes.swap(0, first);
     nodes.remove(2).vanish().await;
     nodes.remove(1).vanish().await;
     until("the quorum is lost", || nodes[0].raft.status().leader.is_none()).await;
@@ -250,7 +249,7 @@ async fn a_leader_without_a_quorum_does_not_count_as_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_come_back_with_everything_acknowledged() {
     let directories = directories();
-    let mut nodes = three(&directories, 50).await;
+    let mut nodes = three(&directories, Timing::LAN, 50).await;
     for number in 0..120 {
         propose(&nodes, command(number)).await;
     }
@@ -369,7 +368,8 @@ async fn a_node_of_another_incarnation_gets_nothing() {
     let first = Node::start(1, directories[0].path(), None, 10_000).await.unwrap();
     first.raft.initialize_single(first.peer()).await.unwrap();
     let other = Group { incarnation: 2, ..GROUP };
-    let stranger = Node::start_in(other, 2, directories[1].path(), None, 10_000).await.unwrap();
+    let stranger =
+        Node::start_with(2, directories[1].path(), Setup { group: other, ..Setup::default() }).await.unwrap();
     first.raft.add_learner(2, stranger.peer()).await.unwrap();
     first.raft.propose(command(1)).await.unwrap();
     until("the leader has tried", || first.raft.status().matched.contains_key(&2)).await;
@@ -394,11 +394,11 @@ async fn a_second_address_is_used_when_the_first_is_dead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
     let directories = directories();
-    let nodes = three(&directories, 10_000).await;
+    let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     let refused = nodes[0].raft.change_voters(BTreeSet::from([1, 2, 9])).await;
     assert!(matches!(refused, Err(ChangeError::Refused { .. })), "{refused:?}");
-    nodes[0].raft.change_voters(BTreeSet::from([1, 2])).await.unwrap();
-    nodes[0].raft.remove_learner(3).await.unwrap();
+    toy::change(&nodes, async |raft| raft.change_voters(BTreeSet::from([1, 2])).await).await;
+    toy::change(&nodes, async |raft| raft.remove_learner(3).await).await;
     assert_eq!(nodes[0].raft.status().voters, [BTreeSet::from([1, 2])]);
     let removed = nodes[0].raft.remove_learner(2).await;
     assert!(matches!(removed, Err(ChangeError::Refused { .. })), "{removed:?}");
@@ -407,7 +407,7 @@ async fn a_stranger_cannot_become_a_voter_and_a_voter_cannot_be_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gate_is_told_of_each_membership_entry_and_again_at_start() {
     let directories = directories();
-    let nodes = three(&directories, 10_000).await;
+    let nodes = three(&directories, NO_ELECTIONS, 10_000).await;
     for node in &nodes {
         until("the change is applied", || node.published().membership.configs == [BTreeSet::from([1, 2, 3])])
             .await;

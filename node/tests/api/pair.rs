@@ -7,7 +7,7 @@ use muster_tls::Subject;
 use prost::Message;
 
 use crate::access::status;
-use crate::solo::{CLUSTER, Solo, found, until};
+use crate::solo::{CLUSTER, Solo, change, found, until};
 
 async fn state_in_raft(mut api: v1::cluster_client::ClusterClient<tonic::transport::Channel>) -> String {
     api.get_raft(v1::GetRaftRequest { stale: true }).await.unwrap().into_inner().state
@@ -23,7 +23,7 @@ async fn a_standby_is_told_from_a_worker() {
 
 async fn two_voters() -> [Solo; 2] {
     let [first, second] = Solo::pair().await;
-    first.handles.raft.change_voters([1, second.handles.me.0].into()).await.unwrap();
+    change(async || first.handles.raft.change_voters([1, second.handles.me.0].into()).await).await;
     until("both vote", async || first.state().membership.contains(second.handles.me)).await;
     [first, second]
 }

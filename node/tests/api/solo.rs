@@ -62,7 +62,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-pub use self::support::{between, credentials, exec_service, found, meta, until};
+pub use self::support::{between, change, credentials, exec_service, found, meta, until};
 
 pub const CLUSTER: ClusterId = ClusterId(0x5010);
 const ME: NodeId = NodeId(1);
@@ -207,7 +207,7 @@ impl Solo {
         let member =
             Member { id, name: "n2", timing: Timing::WAN, authority: first.authority.clone(), address };
         let second = Self::launch(member, id, listener).await;
-        first.handles.raft.add_learner(id.0, peer).await.unwrap();
+        change(async || first.handles.raft.add_learner(id.0, peer.clone()).await).await;
         until("it follows", async || second.state().standbys.contains(&id)).await;
         [first, second]
     }

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::time::Timing;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::RwLock;
 
-use crate::toy::{GROUP, Node, unite, until};
+use crate::toy::{Node, Setup, read_barrier, unite, until};
 use crate::{command, directories};
 
 /// Bytes wait while somebody holds it for writing.
@@ -46,23 +47,25 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, valve: Valve) -> 
 async fn answers_to_what_was_sent_before_a_read_do_not_confirm_it() {
     // On a slow machine less is seen in that time; nothing fails for it.
     const MOMENT: Duration = Duration::from_millis(10);
+    // The read fails when the leader gives up on its followers, so the timeouts are long but can be reached.
+    let setup = || Setup { timing: Timing::WAN, ..Setup::default() };
     let directories = directories();
     let (there, backs) = (Valve::default(), [Valve::default(), Valve::default()]);
     let (mut nodes, mut relays) = (Vec::new(), Vec::new());
     for (id, back) in (2..).zip(&backs) {
-        let node = Node::start(id, directories[id as usize - 1].path(), None, 10_000).await.unwrap();
+        let node = Node::start_with(id, directories[id as usize - 1].path(), setup()).await.unwrap();
         relays.push(relay(node.address, Arc::clone(&there), Arc::clone(back)).await);
         nodes.push(node);
     }
     let locate = Arc::new(move |id: u64| vec![relays[id as usize % 2].clone()]);
-    nodes.insert(0, Node::start_with(locate, GROUP, 1, directories[0].path(), None, 10_000).await.unwrap());
+    nodes.insert(0, Node::start_with(1, directories[0].path(), Setup { locate, ..setup() }).await.unwrap());
     unite(&nodes).await;
     let raft = &nodes[0].raft;
     until("all have caught up", || {
         nodes.iter().all(|node| node.raft.status().applied == raft.status().applied)
     })
     .await;
-    raft.read_barrier().await.unwrap();
+    read_barrier(&nodes[0]).await;
 
     let held_answers = [backs[0].write().await, backs[1].write().await];
     tokio::time::timeout(MOMENT, raft.propose(command(1))).await.unwrap_err();

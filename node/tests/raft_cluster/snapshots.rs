@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::command;
-use crate::toy::{GROUP, Node, until};
+use crate::toy::{GROUP, Node, Setup, until};
 
 const FOLLOWER: u64 = 2;
 const LEADER: v1::RaftVote = v1::RaftVote { term: 1, node: 1, committed: true };
@@ -138,7 +138,9 @@ async fn a_snapshot_is_not_acknowledged_before_the_entries_that_it_covers_are_sy
     let stall = Arc::new(RwLock::new(()));
     let log = Log::open(&directory.path().join(muster_cluster::raft::LOG_DIRECTORY)).unwrap();
     let log = Arc::new(SlowLog { log, stall: Arc::clone(&stall) });
-    let node = Node::start_on(log, FOLLOWER, directory.path()).await.unwrap();
+    let node = Node::start_with(FOLLOWER, directory.path(), Setup { log: Some(log), ..Setup::default() })
+        .await
+        .unwrap();
     let stalled = stall.write().await;
     let _responses = replicate(&node).await;
 

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use muster_cluster::raft::{
-    FatalApply, Frozen, Group, Locate, MembershipView, Options, Peer, Position, RaftHandle, RecordReader,
-    RecordWriter, Replica, Reply, SnapshotError, StartError, VoterGate,
+    ChangeError, FatalApply, Frozen, Group, Locate, MembershipView, Options, Peer, Position, ProposeError,
+    RaftHandle, ReadError, RecordReader, RecordWriter, Replica, Reply, Role, SnapshotError, StartError,
+    TransferError, VoterGate,
 };
 use muster_core::time::Timing;
 use muster_storage::log::EntryLog;
@@ -24,6 +25,12 @@ pub const GROUP: Group = Group { cluster_id: 7, incarnation: 1 };
 pub const UNKNOWN: &[u8] = b"a command of the future";
 /// After so many bytes of commands a snapshot is taken.
 pub const SNAPSHOT_BYTES: u64 = 4 << 20;
+/// Election timeouts that are longer than any wait of a test. The leader changes only on request, however busy the
+/// machine is.
+pub const NO_ELECTIONS: Timing =
+    Timing { raft_election_min_ms: 600_000, raft_election_max_ms: 1_200_000, ..Timing::LAN };
+/// The pause before a refused request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The toy's state, as published.
 #[derive(Clone, Default, Debug)]
@@ -155,6 +162,26 @@ pub struct Node {
     server: tokio::task::JoinHandle<()>,
 }
 
+/// The options of a node that only some tests set.
+pub struct Setup {
+    pub group: Group,
+    pub timing: Timing,
+    /// Provides further addresses of the peers.
+    pub locate: Locate,
+    /// A log that the test has opened.
+    pub log: Option<Arc<dyn EntryLog>>,
+    /// The address of a node that is restarted.
+    pub address: Option<SocketAddr>,
+    pub snapshot_every: u64,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        let locate = Arc::new(|_| Vec::new());
+        Self { group: GROUP, timing: Timing::LAN, locate, log: None, address: None, snapshot_every: 10_000 }
+    }
+}
+
 impl Node {
     /// Starts a node on a loopback port; `address` is for one that comes back.
     pub async fn start(
@@ -163,45 +190,11 @@ impl Node {
         address: Option<SocketAddr>,
         snapshot_every: u64,
     ) -> Result<Self, StartError> {
-        Self::start_in(GROUP, id, directory, address, snapshot_every).await
+        Self::start_with(id, directory, Setup { address, snapshot_every, ..Setup::default() }).await
     }
 
-    pub async fn start_in(
-        group: Group,
-        id: u64,
-        directory: &Path,
-        address: Option<SocketAddr>,
-        snapshot_every: u64,
-    ) -> Result<Self, StartError> {
-        Self::start_with(Arc::new(|_| Vec::new()), group, id, directory, address, snapshot_every).await
-    }
-
-    /// With somebody to ask where the others are.
-    pub async fn start_with(
-        locate: Locate,
-        group: Group,
-        id: u64,
-        directory: &Path,
-        address: Option<SocketAddr>,
-        snapshot_every: u64,
-    ) -> Result<Self, StartError> {
-        Self::launch(None, locate, group, id, directory, address, snapshot_every).await
-    }
-
-    /// Starts a node on a log that the test has opened.
-    pub async fn start_on(log: Arc<dyn EntryLog>, id: u64, directory: &Path) -> Result<Self, StartError> {
-        Self::launch(Some(log), Arc::new(|_| Vec::new()), GROUP, id, directory, None, 10_000).await
-    }
-
-    async fn launch(
-        log: Option<Arc<dyn EntryLog>>,
-        locate: Locate,
-        group: Group,
-        id: u64,
-        directory: &Path,
-        address: Option<SocketAddr>,
-        snapshot_every: u64,
-    ) -> Result<Self, StartError> {
+    pub async fn start_with(id: u64, directory: &Path, setup: Setup) -> Result<Self, StartError> {
+        let Setup { group, timing, locate, log, address, snapshot_every } = setup;
         let address = address.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -210,7 +203,7 @@ impl Node {
         let options = Options {
             id,
             group,
-            timing: Timing::LAN,
+            timing,
             directory: directory.to_owned(),
             storage_key: Arc::new(muster_storage::keys::storage_key(directory).unwrap()),
             dialer: Arc::new(PlainDial),
@@ -285,11 +278,12 @@ pub async fn leader(nodes: &[Node]) -> usize {
     found
 }
 
-/// Three voters; the first made the cluster.
-pub async fn three(directories: &[tempfile::TempDir; 3], snapshot_every: u64) -> Vec<Node> {
+/// Three voters; the first made the cluster and leads.
+pub async fn three(directories: &[tempfile::TempDir; 3], timing: Timing, snapshot_every: u64) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (id, directory) in (1..).zip(directories) {
-        nodes.push(Node::start(id, directory.path(), None, snapshot_every).await.unwrap());
+        let setup = Setup { timing, snapshot_every, ..Setup::default() };
+        nodes.push(Node::start_with(id, directory.path(), setup).await.unwrap());
     }
     unite(&nodes).await;
     nodes
@@ -300,21 +294,95 @@ pub async fn unite(nodes: &[Node]) {
     let first = &nodes[0];
     first.raft.initialize_single(first.peer()).await.unwrap();
     for node in &nodes[1..] {
-        first.raft.add_learner(node.id, node.peer()).await.unwrap();
+        change(nodes, async |raft| raft.add_learner(node.id, node.peer()).await).await;
     }
-    first.raft.change_voters(nodes.iter().map(|node| node.id).collect()).await.unwrap();
+    change(nodes, async |raft| raft.change_voters(nodes.iter().map(|node| node.id).collect()).await).await;
+    hand_over(nodes, first.id).await;
 }
 
-/// Proposes on whichever node leads, as a client would.
-pub async fn propose(nodes: &[Node], command: Bytes) {
+/// Changes the membership on whichever node leads, and repeats the request after a retryable refusal.
+pub async fn change(nodes: &[Node], request: impl AsyncFn(&RaftHandle) -> Result<(), ChangeError>) {
+    let (deadline, mut refusal) = (Instant::now() + PATIENCE, None);
+    loop {
+        for node in nodes.iter().filter(|node| node.raft.status().role == Role::Leader) {
+            match request(&node.raft).await {
+                Ok(()) => return,
+                Err(
+                    error @ (ChangeError::Refused { .. } | ChangeError::Propose(ProposeError::Fatal { .. })),
+                ) => {
+                    panic!("{error}")
+                }
+                Err(error) => refusal = Some(error),
+            }
+        }
+        assert!(Instant::now() < deadline, "no leader accepts the change: {refusal:?}");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Requests the leadership for a node until it has it.
+///
+/// The leader refuses after a late heartbeat, and names another voter if the requested one is slow.
+pub async fn hand_over(nodes: &[Node], to: u64) {
+    let take_over_time = Duration::from_millis(2 * u64::from(Timing::LAN.raft_heartbeat_ms));
     let deadline = Instant::now() + PATIENCE;
     loop {
+        let old = &nodes[leader(nodes).await];
+        if old.id == to {
+            return;
+        }
+        assert!(Instant::now() < deadline, "node {to} does not take over");
+        let (term, asked) = (old.raft.status().term, Instant::now());
+        match old.raft.transfer_leader(to).await {
+            Ok(()) => {
+                until("an election begins", || old.raft.status().term > term).await;
+                let new = nodes[leader(nodes).await].id;
+                assert!(
+                    new == to || asked.elapsed() >= take_over_time,
+                    "node {new} took over instead of {to}"
+                );
+            }
+            Err(TransferError::Fatal(reason)) => panic!("{reason}"),
+            Err(TransferError::NotLeader { .. } | TransferError::Silent(_)) => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+        }
+    }
+}
+
+/// Confirms the leadership for a read, and repeats that while the followers respond too late.
+pub async fn read_barrier(node: &Node) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match node.raft.read_barrier().await {
+            Err(ReadError::NoQuorum) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
+            outcome => return outcome.unwrap(),
+        }
+    }
+}
+
+/// Proposes on whichever node leads, as a client would. The command must differ from all earlier ones.
+pub async fn propose(nodes: &[Node], command: Bytes) {
+    let (deadline, mut may_be_applied) = (Instant::now() + PATIENCE, false);
+    loop {
         for node in nodes {
-            if node.raft.propose(command.clone()).await.is_ok() {
-                return;
+            // The toy has no request IDs, so an unknown outcome is resolved by a read before the command is repeated.
+            if may_be_applied {
+                if node.raft.read_barrier().await.is_err() {
+                    continue;
+                }
+                if node.published().commands.contains(&command) {
+                    return;
+                }
+            }
+            match node.raft.propose(command.clone()).await {
+                Ok(_) => return,
+                Err(ProposeError::NotLeader { .. }) => {}
+                Err(ProposeError::Retry | ProposeError::TimedOut) => may_be_applied = true,
+                Err(error) => panic!("{error}"),
             }
         }
         assert!(Instant::now() < deadline, "nobody takes the command");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -20,6 +20,19 @@ pub async fn found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
     tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("waited in vain until {what}"))
 }
 
+/// Changes the membership, and repeats the request after a retryable refusal.
+pub async fn change(request: impl AsyncFn() -> Result<(), raft::ChangeError>) {
+    until("the membership is changed", async || match request().await {
+        Ok(()) => true,
+        Err(
+            raft::ChangeError::Busy { .. }
+            | raft::ChangeError::Propose(raft::ProposeError::Retry | raft::ProposeError::TimedOut),
+        ) => false,
+        Err(error) => panic!("{error}"),
+    })
+    .await;
+}
+
 /// Credentials that hold from yesterday until tomorrow.
 pub fn credentials(authority: &Authority, subject: Subject, certificate: u64) -> Credentials {
     let now = clock::wall_now();

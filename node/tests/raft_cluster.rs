@@ -101,6 +101,10 @@ async fn who_led_before_is_elected_again() {
     leader(&nodes).await;
 }
 
+async fn without_elections(id: u64, directory: &std::path::Path) -> Node {
+    Node::start_with(id, directory, Setup { timing: NO_ELECTIONS, ..Setup::default() }).await.unwrap()
+}
+
 /// Runs a node in a thread of its own, which stops whenever it is told: to its peers, a process that is stopped.
 struct Apart {
     node: Node,
@@ -115,7 +119,7 @@ impl Apart {
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                tell.send(Node::start(id, &directory, None, 10_000).await.unwrap()).unwrap();
+                tell.send(without_elections(id, &directory).await).unwrap();
                 loop {
                     match wishes.try_recv() {
                         Ok(thaw) => drop(thaw.recv()),
@@ -131,26 +135,30 @@ impl Apart {
     }
 }
 
+/// No election timer can expire here, so node 3 is elected only if the leader names it as the next successor.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_when_a_successor_freezes_before_it_takes_over() {
     let directories = directories();
     let second = Apart::start(2, directories[1].path().to_owned());
     let freeze = second.freeze.clone();
-    let mut nodes = vec![Node::start(1, directories[0].path(), None, 10_000).await.unwrap(), second.node];
-    nodes.push(Node::start(3, directories[2].path(), None, 10_000).await.unwrap());
+    let mut nodes = vec![without_elections(1, directories[0].path()).await, second.node];
+    nodes.push(without_elections(3, directories[2].path()).await);
     toy::unite(&nodes).await;
-    until("both can take over", || nodes[0].raft.successors().len() == 2).await;
     let frozen = nodes.remove(1);
-    let (thaw, wish) = std::sync::mpsc::sync_channel(1);
-    freeze.send(wish).unwrap();
-    nodes[0].raft.transfer_leader(frozen.id).await.unwrap();
-    let began = std::time::Instant::now();
+    let transfer = async {
+        loop {
+            until("both can take over", || nodes[0].raft.successors().len() == 2).await;
+            let (thaw, wish) = std::sync::mpsc::sync_channel(1);
+            freeze.send(wish).unwrap();
+            match nodes[0].raft.transfer_leader(frozen.id).await {
+                Ok(()) => return thaw,
+                // Its last response had become too old before the request was made.
+                Err(refusal) => assert_eq!(refusal, TransferError::Silent(frozen.id)),
+            }
+        }
+    };
+    let thaw = tokio::time::timeout(PATIENCE, transfer).await.expect("the transfer is accepted");
     propose(&nodes, command(1)).await;
-    // An election for want of a leader would begin after that at the earliest.
-    let first_timer =
-        Duration::from_millis(u64::from(Timing::LAN.raft_election_min_ms + Timing::LAN.raft_election_max_ms));
-    let took = began.elapsed();
-    assert!(took < first_timer, "no write for {took:?}");
     assert_eq!(nodes[leader_of(&nodes)].id, 3);
     drop(thaw);
     until("the frozen one has caught up", || frozen.published().commands == [command(1)]).await;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
+use muster_test_support::PATIENCE;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use super::{HarnessError, Operator, network};
+use super::{HarnessError, Operator, network, wait};
 
 /// How long one call to one agent may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,6 +77,25 @@ impl Api {
             }
         }
         Err(HarnessError::Refused { call, status: Box::new(last) })
+    }
+
+    /// Like [`Api::ask`], but repeats the request while no agent can answer it, as `musterctl` does. The request must be
+    /// idempotent or have a request ID.
+    ///
+    /// # Errors
+    /// A refusal, or [`HarnessError::TimedOut`] with the last obstacle.
+    pub fn ask_until_answered<T, F, Fut>(&self, call: &'static str, request: F) -> Result<T, HarnessError>
+    where
+        T: Send + 'static,
+        F: Fn(Client) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+    {
+        wait::unless_wrong(PATIENCE, &format!("an answer to '{call}'"), || match self.ask(call, &request) {
+            Err(HarnessError::Refused { status, .. }) if !is_final(&status) => {
+                Ok(Err(status.message().to_owned()))
+            }
+            outcome => outcome.map(Ok),
+        })
     }
 
     /// How many agents it knows.

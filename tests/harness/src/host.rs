@@ -236,7 +236,10 @@ impl Host {
     /// # Errors
     /// When `muster join` fails.
     pub fn join(&self, token: &str, endpoint: &str) -> Result<(), HarnessError> {
-        self.muster("join", &["--token", token, endpoint])?.success().map(|_| ())
+        wait::unless_wrong(PATIENCE, &format!("{} to join", self.name), || {
+            let joined = self.muster("join", &["--token", token, endpoint])?;
+            if joined.met_an_obstacle() { Ok(Err(joined.text())) } else { joined.success().map(|_| Ok(())) }
+        })
     }
 
     /// Starts the agent, which starts the guard if none answers.

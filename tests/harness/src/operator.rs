@@ -26,6 +26,11 @@ pub fn declarations(file: &str) -> Result<Vec<v1::ServiceSpec>, HarnessError> {
     Ok(specs.iter().map(muster_wire::spec_to_proto).collect())
 }
 
+/// Returns the ID of a new client's first request.
+fn new_request_id() -> v1::RequestId {
+    v1::RequestId { client: wait::Moment::now().0, seq: 1 }
+}
+
 impl Api {
     /// Declares the services of a service file.
     ///
@@ -37,7 +42,7 @@ impl Api {
             let request = request.clone();
             async move { c.apply(request).await }
         };
-        self.ask("apply", apply).map(|_| ())
+        self.ask_until_answered("apply", apply).map(|_| ())
     }
 
     /// Looks at the status until there is something to see.
@@ -148,7 +153,16 @@ impl Api {
     /// # Errors
     /// When it is refused or something of it stays.
     pub fn remove_service(&self, service: &str) -> Result<(), HarnessError> {
-        self.act_on_service(service, v1::act_on_service_request::Act::Remove(true))?;
+        let request = v1::ActOnServiceRequest {
+            request: Some(new_request_id()),
+            service: service.to_owned(),
+            act: Some(v1::act_on_service_request::Act::Remove(true)),
+            conditions: None,
+        };
+        self.ask_until_answered("service remove", |mut c| {
+            let request = request.clone();
+            async move { c.act_on_service(request).await }
+        })?;
         self.until(REMOVAL_LIMIT, &format!("{service} to be gone"), |s| {
             let left = s.services.iter().find(|s| s.name == service);
             left.map_or(Ok(()), |s| Err(format!("it is {}", s.state)))
@@ -218,6 +232,6 @@ impl Api {
             uses,
         };
         let ask = move |mut c: Client| async move { c.create_token(request).await };
-        self.ask("token create", ask).map(|reply| reply.token)
+        self.ask_until_answered("token create", ask).map(|reply| reply.token)
     }
 }

@@ -34,19 +34,19 @@ impl Binaries {
         Ok(Self { muster: named("muster")?, musterctl: named("musterctl")? })
     }
 
-    /// The binaries of the newest release. Each release is a directory, named after its commit, in `MUSTER_RELEASED`.
-    /// The default is `../shared/released`, relative to the repository. Returns `None` if the variable is not set and the
-    /// default directory does not exist.
+    /// The binaries of the releases, newest first. Each release is a directory, named after its commit, in
+    /// `MUSTER_RELEASED`. The default is `../shared/released`, relative to the repository. The list is empty if the variable is
+    /// not set and the default directory does not exist.
     ///
     /// # Errors
     /// If the directory cannot be read, or the newest release in it cannot be determined.
-    pub fn newest_release() -> Result<Option<Self>, HarnessError> {
+    pub fn releases() -> Result<Vec<Self>, HarnessError> {
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let default = repository.join("../shared/released");
         let dir = match std::env::var_os("MUSTER_RELEASED") {
             Some(dir) => PathBuf::from(dir),
             None if default.exists() => default,
-            None => return Ok(None),
+            None => return Ok(Vec::new()),
         };
         let failed = || HarnessError::io(format!("reading the releases in {}", dir.display()));
         let entries = std::fs::read_dir(&dir).map_err(failed())?.flatten();
@@ -55,24 +55,31 @@ impl Binaries {
         // A source archive has no history; a single release needs none.
         let log = tool::run("git", &["-C", &repository.to_string_lossy(), "rev-list", "HEAD"]);
         let commits = log.map(|log| log.stdout).unwrap_or_default();
-        let Some(name) = newest(&names, &commits) else {
+        let ordered = newest_first(&names, &commits);
+        if ordered.is_empty() {
             return Err(HarnessError::broken(format!(
                 "none of the releases {names:?} in {} is an ancestor of this commit; set MUSTER_RELEASED to a \
                  directory that contains exactly one release",
                 dir.display()
             )));
+        }
+        let binaries = |name: &String| {
+            let release = dir.join(name).canonicalize().map_err(failed())?;
+            Ok(Self { muster: release.join("muster"), musterctl: release.join("musterctl") })
         };
-        let release = dir.join(name).canonicalize().map_err(failed())?;
-        Ok(Some(Self { muster: release.join("muster"), musterctl: release.join("musterctl") }))
+        ordered.into_iter().map(binaries).collect()
     }
 }
 
-/// Returns the only release, or the one whose name abbreviates the earliest line of `commits`, which are newest first.
-fn newest<'a>(releases: &'a [String], commits: &str) -> Option<&'a String> {
+/// Returns the only release, or those whose names abbreviate a line of `commits`, in the order of these lines.
+fn newest_first<'a>(releases: &'a [String], commits: &str) -> Vec<&'a String> {
     if let [only] = releases {
-        return Some(only);
+        return vec![only];
     }
-    commits.lines().find_map(|commit| releases.iter().find(|name| commit.starts_with(name.as_str())))
+    commits
+        .lines()
+        .filter_map(|commit| releases.iter().find(|name| commit.starts_with(name.as_str())))
+        .collect()
 }
 
 /// Why tests with real processes can't run here; `None`: they can. Found out once: several stages may ask at once.
@@ -118,9 +125,9 @@ mod tests {
     #[test]
     fn the_history_decides_which_release_is_the_newest() {
         let releases = ["aa1".to_owned(), "bb2".to_owned(), "cc3".to_owned()];
-        assert_eq!(newest(&releases, "ff0000\nbb2000\naa1000\n"), Some(&releases[1]));
-        assert_eq!(newest(&releases, "ff0000\n"), None);
-        assert_eq!(newest(&releases[..1], ""), Some(&releases[0]));
-        assert_eq!(newest(&[], "aa1000\n"), None);
+        assert_eq!(newest_first(&releases, "ff0000\nbb2000\naa1000\n"), ["bb2", "aa1"]);
+        assert!(newest_first(&releases, "ff0000\n").is_empty());
+        assert_eq!(newest_first(&releases[..1], ""), ["aa1"]);
+        assert!(newest_first(&[], "aa1000\n").is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Clusters in which the newest release and this build work together.
+//! Clusters in which a release and this build work together.
 
 mod credentials;
 mod ledger;
@@ -29,21 +29,35 @@ const WRITERS: usize = 64;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Positions in [`Binaries::releases`]. Directly after a release, the newest one has the feature level and the formats of
+/// this build, and only the upgrade from the previous one changes them.
+const NEWEST: usize = 0;
+const PREVIOUS: usize = 1;
+
 pub fn trials(stage: &Stage) -> Vec<Trial> {
-    let mut trials = vec![stage.needing(&[workload::REDIS]).own(
-        "members::upgrade::one_host_at_a_time_interrupts_nothing",
-        3,
-        rolling::rolling,
-    )];
-    if muster_test_support::length::is_long() {
-        trials.push(stage.own(
-            "members::upgrade::each_version_installs_snapshots_of_the_other",
-            1,
-            snapshots,
-        ));
+    let (with_redis, is_long) = (stage.needing(&[workload::REDIS]), muster_test_support::length::is_long());
+    let count = Binaries::releases().map(|releases| releases.len()).ok();
+    let mut trials =
+        vec![with_redis.own("members::upgrade::one_host_at_a_time_interrupts_nothing", 3, |c| {
+            rolling::rolling(c, &release(NEWEST)?)
+        })];
+    if is_long {
+        trials.push(stage.own("members::upgrade::each_version_installs_snapshots_of_the_other", 1, |c| {
+            snapshots(c, &release(NEWEST)?)
+        }));
     }
-    if matches!(Binaries::newest_release(), Ok(None)) {
+    if count == Some(0) {
         return trials.iter().map(|trial| skipped(trial.name())).collect();
+    }
+    if count > Some(PREVIOUS) {
+        trials.push(with_redis.own("members::upgrade::from_the_previous_release", 3, |c| {
+            rolling::rolling(c, &release(PREVIOUS)?)
+        }));
+        trials.extend(is_long.then(|| {
+            stage.own("members::upgrade::snapshots_of_the_previous_release", 1, |c| {
+                snapshots(c, &release(PREVIOUS)?)
+            })
+        }));
     }
     trials
 }
@@ -58,33 +72,33 @@ fn skipped(name: &str) -> Trial {
     })
 }
 
-/// The release from which clusters are upgraded.
-fn release() -> Result<Binaries, HarnessError> {
-    Binaries::newest_release()?.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
+/// The release at this position, from which a cluster is upgraded.
+fn release(position: usize) -> Result<Binaries, HarnessError> {
+    let release = Binaries::releases()?.into_iter().nth(position);
+    release.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
 }
 
-fn snapshots(cluster: &mut Cluster) -> Played {
-    form_with_release(cluster)?;
+fn snapshots(cluster: &mut Cluster, released: &Binaries) -> Played {
+    form_with_release(cluster, released)?;
     let mut written = BTreeMap::new();
     write_and_read(cluster, &mut written, "released")?;
     // The log is first purged at the third snapshot.
     fill_log(cluster, SNAPSHOT_EVERY * 3 + SNAPSHOT_EVERY / 10)?;
     // A released worker keeps the feature level down, so that a released voter can still join later.
     let worker = cluster.add_host()?;
-    cluster.host(&worker)?.install(release()?);
+    cluster.host(&worker)?.install(released.clone());
     cluster.join(&worker, "worker")?;
     join_from_snapshot(cluster, cluster.binaries().clone())?;
     // The leader restarts from a snapshot file that the release wrote.
-    upgrade(cluster, "n1")?;
+    upgrade(cluster, "n1", released)?;
     fill_log(cluster, SNAPSHOT_EVERY)?;
-    join_from_snapshot(cluster, release()?)?;
+    join_from_snapshot(cluster, released.clone())?;
     cluster.whole()?;
     write_and_read(cluster, &mut written, "finished")
 }
 
 /// Forms a cluster of the release and declares an exclusive service.
-fn form_with_release(cluster: &mut Cluster) -> Played {
-    let released = release()?;
+fn form_with_release(cluster: &mut Cluster, released: &Binaries) -> Played {
     for host in cluster.hosts_mut() {
         host.install(released.clone());
     }
@@ -94,11 +108,11 @@ fn form_with_release(cluster: &mut Cluster) -> Played {
 }
 
 /// Replaces the guard in place and restarts the agent.
-fn upgrade(cluster: &mut Cluster, name: &str) -> Played {
+fn upgrade(cluster: &mut Cluster, name: &str, released: &Binaries) -> Played {
     let binaries = cluster.binaries().clone();
     let host = cluster.host(name)?;
     let guard = host.guard_pid();
-    runs(guard, &release()?.muster)?;
+    runs(guard, &released.muster)?;
     host.install(binaries.clone());
     let run_dir = host.run_dir().display().to_string();
     says(&host.muster_plain(&["guard", "--upgrade", "--run-dir", &run_dir])?, 0, &[])?;

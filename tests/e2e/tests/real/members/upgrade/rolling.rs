@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_dev::demo_service::Run;
+use muster_harness::binaries::Binaries;
 use muster_harness::{Cluster, HarnessError, wait};
 use muster_proto::v1;
 use muster_test_support::{PATIENCE, length};
@@ -10,7 +11,7 @@ use muster_test_support::{PATIENCE, length};
 use super::credentials::Credentials;
 use super::ledger::Ledger;
 use super::workload::Workload;
-use super::{SERVICE, form_with_release, release, upgrade, write_and_read};
+use super::{SERVICE, form_with_release, upgrade, write_and_read};
 use crate::expect::says;
 use crate::members::make_leader;
 use crate::stage::Played;
@@ -31,8 +32,8 @@ struct Checks {
     writes_per_stage: usize,
 }
 
-pub fn rolling(cluster: &mut Cluster) -> Played {
-    let mut checks = Checks::prepare(cluster)?;
+pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
+    let mut checks = Checks::prepare(cluster, released)?;
     checks.verify(cluster, "released")?;
     let released_level = supported_level(cluster)?;
     let order = [vec![FIRST.to_owned()], cluster.others(&[FIRST, LAST]), vec![LAST.to_owned()]].concat();
@@ -42,7 +43,7 @@ pub fn rolling(cluster: &mut Cluster) -> Played {
             make_leader(cluster, LAST)?;
             level_is_not_raised(cluster, released_level)?;
         }
-        upgrade(cluster, host)?;
+        upgrade(cluster, host, released)?;
         cluster.whole()?;
         for leader in [FIRST, LAST] {
             make_leader(cluster, leader)?;
@@ -68,9 +69,8 @@ pub fn rolling(cluster: &mut Cluster) -> Played {
 
 impl Checks {
     /// Forms the cluster with the release, and starts the services and the load.
-    fn prepare(cluster: &mut Cluster) -> Result<Self, HarnessError> {
-        let released = release()?;
-        form_with_release(cluster)?;
+    fn prepare(cluster: &mut Cluster, released: &Binaries) -> Result<Self, HarnessError> {
+        form_with_release(cluster, released)?;
         for _ in 0..length::number("MUSTER_UPGRADE_WORKERS", 0, 2) {
             let worker = cluster.add_host()?;
             cluster.host(&worker)?.install(released.clone());

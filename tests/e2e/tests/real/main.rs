@@ -37,16 +37,16 @@ mod watchdog;
 
 use std::process::ExitCode;
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Arguments;
 use muster_harness::binaries;
-use stage::{BESIDE, Stage, UNTIMED};
+use stage::Stage;
 
-/// So many cases at most, of those that run beside each other.
+/// So many cases at most, of those that run beside each other, unless `--test-threads` is given.
 const AT_ONCE: usize = 3;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
-    arguments.test_threads = Some(AT_ONCE);
+    arguments.test_threads.get_or_insert(AT_ONCE);
     let obstacle = if arguments.list { None } else { binaries::obstacle() };
     let stage = Stage::new(obstacle);
     let trials = [
@@ -83,9 +83,7 @@ fn main() -> ExitCode {
         calls::trials,
     ];
     let untimed = untimed.iter().flat_map(|of| of(&stage.untimed()));
-    let mut trials: Vec<Trial> = untimed.chain(trials.iter().flat_map(|of| of(&stage))).collect();
-    // The cases on the first shared cluster have no kind, and come last.
-    trials.sort_by_key(|trial| (trial.kind() != BESIDE, trial.kind() != UNTIMED));
+    let trials = stage.order(untimed.chain(trials.iter().flat_map(|of| of(&stage))).collect());
     let conclusion = libtest_mimic::run(&arguments, trials);
     stage.close();
     binaries::end(&arguments, &conclusion)

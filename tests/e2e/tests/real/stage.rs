@@ -4,6 +4,7 @@
 //! judged in milliseconds, so nothing else runs meanwhile. The second shared cluster takes the cases that assert no time
 //! limit; see [`Stage::untimed`].
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -19,9 +20,9 @@ const REASON: &str = "--- why it failed\n";
 const HOSTS: usize = 3;
 
 /// The kind of the cases that are played beside each other.
-pub const BESIDE: &str = "beside";
+const BESIDE: &str = "beside";
 /// The kind of the cases that assert no time limit. `.ci/run` selects them with the filter `[untimed]`.
-pub const UNTIMED: &str = "untimed";
+const UNTIMED: &str = "untimed";
 
 /// What a case returns.
 pub type Played = Result<(), HarnessError>;
@@ -34,6 +35,8 @@ static MACHINE: RwLock<()> = RwLock::new(());
 pub struct Stage {
     first: Arc<Mutex<Option<Cluster>>>,
     second: Arc<Mutex<Option<Cluster>>>,
+    /// The names of the cases that use `second`.
+    on_second: Arc<Mutex<Vec<String>>>,
     is_untimed: bool,
     obstacle: Option<String>,
     /// Of the cases that failed, each with its name.
@@ -45,6 +48,7 @@ impl Stage {
         Self {
             first: Arc::default(),
             second: Arc::default(),
+            on_second: Arc::default(),
             is_untimed: false,
             obstacle,
             reasons: Arc::default(),
@@ -68,6 +72,7 @@ impl Stage {
     pub fn shared(&self, name: &str, case: fn(&mut Cluster) -> Played) -> Trial {
         let (first, second, called) = (Arc::clone(&self.first), Arc::clone(&self.second), name.to_owned());
         if self.is_untimed {
+            self.on_second.lock().unwrap_or_else(PoisonError::into_inner).push(name.to_owned());
             let trial = self.trial(name, move || {
                 let _others = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
                 play_shared(&called, &second, case)
@@ -117,6 +122,24 @@ impl Stage {
             })?;
             Ok(skip.map_or(Completion::Completed, Completion::ignored_with))
         })
+    }
+
+    /// Returns the cases in the order in which they start: timed cases with hosts of their own, untimed cases, and then the
+    /// cases on the first shared cluster.
+    ///
+    /// Cases on the second shared cluster alternate with the other untimed cases. In a row, they would occupy all threads
+    /// while only one of them runs.
+    pub fn order(&self, trials: Vec<Trial>) -> Vec<Trial> {
+        let on_second = self.on_second.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = BTreeMap::new();
+        let mut ranked = Vec::from_iter(trials.into_iter().map(|trial| {
+            let phase = (trial.kind() != BESIDE, trial.kind() != UNTIMED);
+            let is_on_second = on_second.iter().any(|name| name == trial.name());
+            let position = *counts.entry((phase, is_on_second)).and_modify(|count| *count += 1).or_insert(0);
+            ((phase, position), trial)
+        }));
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, trial)| trial).collect()
     }
 
     /// Ends the shared clusters, and says once more why cases failed: the logs of one hide the reason of the one before.

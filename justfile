@@ -21,6 +21,10 @@ verify:
     cargo clippy --workspace --all-targets --all-features -- -D warnings
     cargo test --workspace
 
+# Runs the Rust tests that use real time beside eight busy loops; further arguments go to the test executables.
+test-busy ROUNDS="1" *ARGS:
+    .ci/busy {{ROUNDS}} {{ARGS}}
+
 # Runs the long forms of the tests and the tests of the tools, as a release requires; needs root and '.ci/install vm'.
 test-long:
     .ci/long-forms all

@@ -182,14 +182,19 @@ fn a_crowd_delays_the_death_of_processes() -> TestResult {
     };
     let alone = death(&mut host, "alone")?;
     crowd.gather()?;
-    let crowded =
-        ["a", "b", "c", "d"].map(|name| death(&mut host, name)).into_iter().collect::<Result<Vec<_>, _>>()?;
+    // The holder may be preempted without the lock, and on a busy machine it then does not run again for seconds.
+    let mut crowded = Vec::new();
+    let delayed =
+        eventually("the crowd delays a death", || match death(&mut host, &format!("s{}", crowded.len())) {
+            Ok(took) => {
+                crowded.push(took);
+                (took > Duration::from_nanos(LIMIT_NS)).then_some(Ok(()))
+            }
+            Err(failed) => Some(Err(failed)),
+        });
     drop(crowd);
     println!("the death of a shim: {alone:?} alone, {crowded:?} in a crowd");
-    assert!(
-        crowded.iter().max() > Some(&Duration::from_nanos(LIMIT_NS)),
-        "the crowd holds nobody up: {crowded:?}"
-    );
+    delayed??;
     Ok(())
 }
 

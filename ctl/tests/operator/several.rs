@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use muster_proto::v1 as pb;
 
 use crate::fake::{Fake, service};
-use crate::run::spawn;
+use crate::run::{Ended, spawn};
 
 fn line(instance: &str, time_ms: u64, line: &str) -> pb::LogLine {
     pb::LogLine {
@@ -64,14 +64,17 @@ fn output_beyond_the_limit_for_sorting_is_printed_before_the_stream_ends() {
     fake.scene().lines = (0..64).map(|at| line("web/0", at, &long)).collect();
     fake.scene().lines_by_hand = Some(written);
     let endpoint = fake.address.to_string();
-    let mut child = spawn(&["--endpoint", &endpoint, "service", "logs", "web", "-o", "name"]);
+    // The time limit includes printing, and an unoptimised build needs seconds of CPU time to print 64 MiB.
+    let mut child =
+        spawn(&["--endpoint", &endpoint, "--timeout", "5m", "service", "logs", "web", "-o", "name"]);
     let mut shown = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(shown.by_ref().take(64).filter(|line| line.len() == 1 << 20).count(), 64);
     // It is written only now.
     write.blocking_send(Ok(line("web/0", 2000, "two\n"))).unwrap();
     drop(write);
-    assert_eq!(shown.next().as_deref(), Some("two"));
-    assert!(child.wait().unwrap().success());
+    let last = shown.next();
+    Ended::from(child.wait_with_output().unwrap()).expect(0);
+    assert_eq!(last.as_deref(), Some("two"));
 }
 
 #[test]

@@ -52,10 +52,7 @@ pub fn rolling(cluster: &mut Cluster, released: &Binaries) -> Played {
         // After the first upgrade the election needs a vote of each version.
         replace_leader(cluster, LAST)?;
     }
-    let level = supported_level(cluster)?;
-    wait::unless_wrong(PATIENCE, &format!("feature level {level} to become active"), || {
-        Ok(if was_activated(cluster, level)? { Ok(()) } else { Err("there is no such event".to_owned()) })
-    })?;
+    level_is_raised(cluster, released_level)?;
     // The new version decrypts the released secret and encrypts it with a new key.
     says(&cluster.musterctl(&["secret", "rotate-key"])?, 0, &[])?;
     checks.verify(cluster, "finished")?;
@@ -141,6 +138,18 @@ fn level_is_not_raised(cluster: &Cluster, released_level: u32) -> Played {
         )));
     }
     Ok(())
+}
+
+/// A level that the release does not support must become active once no host runs the release.
+fn level_is_raised(cluster: &Cluster, released_level: u32) -> Played {
+    let level = supported_level(cluster)?;
+    // The release created the cluster with its own level active, for which there is no event.
+    if level == released_level {
+        return Ok(());
+    }
+    wait::unless_wrong(PATIENCE, &format!("feature level {level} to become active"), || {
+        Ok(if was_activated(cluster, level)? { Ok(()) } else { Err("there is no such event".to_owned()) })
+    })
 }
 
 fn was_activated(cluster: &Cluster, level: u32) -> Result<bool, HarnessError> {

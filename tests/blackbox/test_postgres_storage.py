@@ -242,6 +242,38 @@ def test_a_new_database_gets_its_wal_directory_and_shares_none(site):
     site.ctl("service", "remove", "new")
 
 
+def test_a_server_that_is_slow_to_load_keeps_its_copy(site):
+    programs = site.dir / "slow"
+    programs.mkdir()
+    for program in BIN.iterdir():
+        if program.name != "postgres":
+            (programs / program.name).symlink_to(program)
+    # Only the start of a server is delayed. It has no signal handlers when the runner enables the archive.
+    (programs / "postgres").write_text(
+        f'#!/bin/sh\ncase "$*" in *" -C "*) ;; *--config-file=*) sleep 3 ;; esac\nexec {BIN}/postgres "$@"\n'
+    )
+    (programs / "postgres").chmod(0o755)
+    site.apply(f"""
+        [[service]]
+        name = "slow"
+        mode = "promotable"
+        count = 2
+        [[service.task]]
+        name = "server"
+        [service.task.postgres]
+        bin = "{programs}"
+        port = 5434
+        data = "{site.mounts}/data/slow"
+        password = {{ secret = "password" }}
+        archive_command = "true"
+        restore_command = "false %f %p"
+        parameters = {{ shared_buffers = "16MB" }}
+        """)
+    log = site.run("service", "logs", "slow", "--tail", "10000").stdout
+    assert "the server has exited" not in log and log.count("copying the primary's data") == 1, log
+    site.ctl("service", "remove", "slow")
+
+
 @pytest.mark.long
 def test_the_wal_of_a_copy_is_released_at_its_limit(site):
     apply(site, 'copy_rate = "3M"', 'max_slot_wal_keep_size = "8MB"')

@@ -23,6 +23,14 @@ pub(super) fn title(pid: Pid) -> String {
     String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).into_owned()
 }
 
+/// Whether a process is known to have no handler for a signal.
+pub(super) fn lacks_handler(pid: Pid, signal: Signal) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+    let caught = caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    caught.is_some_and(|mask| mask & (1_u64 << (signal as i32 - 1)) == 0)
+}
+
 /// Sends SIGKILL to all descendants except `spared`. One that waits for a disk exits only when that wait ends, but runs no
 /// further instruction.
 pub(super) fn kill_descendants(spared: Option<Pid>) {

@@ -15,7 +15,7 @@ use super::config::{self, Inputs};
 use super::{POLL_INTERVAL, Postgres, archive, replace_file, tools};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::write_durably;
-use crate::replica::say;
+use crate::replica::{process_tree, say};
 
 /// The last valid settings, in the state directory.
 const ACCEPTED_FILE: &str = "settings.json";
@@ -274,7 +274,10 @@ impl Postgres {
         self.settings.resolve_peers(directive).await;
         self.running.note_standby_names(config::standby_names(&directive.quorum, &self.role));
         self.write_files(&self.files(directive))?;
-        self.server.signal(Signal::SIGHUP);
+        // The signal would kill a postmaster that has no handler yet. It installs one before it reads the files.
+        if self.server.pid().is_some_and(|pid| !process_tree::lacks_handler(pid, Signal::SIGHUP)) {
+            self.server.signal(Signal::SIGHUP);
+        }
         self.session.ping().await
     }
 

@@ -242,6 +242,22 @@ def test_a_new_database_gets_its_wal_directory_and_shares_none(site):
     site.ctl("service", "remove", "new")
 
 
+def test_a_tablespace_can_be_created_during_a_copy(site):
+    apply(site, 'copy_rate = "8M"')
+    primary, host, _ = site.settle()
+    # This table is sent first, and delays the data directory with its links by two seconds.
+    primary.sql("CREATE TABLE filler TABLESPACE fast AS SELECT repeat('x', 1000) FROM generate_series(1, 14000)")
+    reinit(site, host)
+    sending = "SELECT count(*) FROM pg_stat_progress_basebackup WHERE phase = 'streaming database files'"
+    wait_for(lambda: primary.sql(sending) == "1", "the copy to begin", interval=0.1)
+    primary.sql(f"CREATE TABLESPACE late LOCATION '{site.mounts}/small'", "DROP TABLE filler")
+    primary.sql("CREATE TABLE late TABLESPACE late AS SELECT 1 id")
+    wait_for(lambda: host.sql("SELECT id FROM late") == "1", "the standby to have the tablespace")
+    primary.sql("DROP TABLE late", "CHECKPOINT", "DROP TABLESPACE late", "CHECKPOINT")
+    apply(site)
+    site.settle()
+
+
 def test_a_server_that_is_slow_to_load_keeps_its_copy(site):
     programs = site.dir / "slow"
     programs.mkdir()

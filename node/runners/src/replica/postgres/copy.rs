@@ -63,6 +63,14 @@ impl Postgres {
         {
             return Err(Error::Failed(tablespaces::undeclared(location)));
         }
+        // The primary lists the tablespaces at the start of a copy, and sends their links at its end.
+        let links = layout.external.links(target, external::incoming)?;
+        if let Some(link) = links.iter().find(|link| link.is_tablespace() && link.entries.is_empty()) {
+            return Err(Error::Failed(format!(
+                "the copy lacks the tablespace in {}, which may have been created meanwhile; copying again",
+                link.directory.display()
+            )));
+        }
         self.hold = hold;
         Ok(())
     }

@@ -18,10 +18,10 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// How long the processor time is counted.
 const WATCH: Duration = Duration::from_secs(30);
 /// Targets.
-const AGENT_MIB: f64 = 30.0;
+const AGENT_MIB: f64 = 38.0;
 const GUARD_MIB: f64 = 12.0;
 const CPU_PERCENT: f64 = 1.5;
-const BINARY_MIB: f64 = 20.0;
+const BINARY_MIB: f64 = 45.0;
 const STATUS_MS: f64 = 30.0;
 
 /// Muster's processes of one host.

@@ -102,13 +102,17 @@ class Reader:
             self._keep(source, repr(stream.until(lambda message: last in repr(message))))
 
     def crawl_dashboard(self) -> None:
-        """Reads every page and part that the main page links to, directly or indirectly, with one query for each."""
-        seen, pending = {"/"}, ["/", "/ui/overview"]
+        """Reads every page and part that the main page links to, directly or indirectly.
+
+        Of the links that differ only in their query, one is read for each page number of a list.
+        """
+        seen, pending = {("/", "1")}, ["/", "/ui/overview"]
         while pending:
             _, page = self.request("GET", pending.pop())
             for link in map(html.unescape, re.findall(r'="(?:#|/ui)?(/(?!v1/)[^"#]*)"', page)):
-                if (path := urllib.parse.urlsplit(link).path) not in seen:
-                    seen.add(path)
+                url = urllib.parse.urlsplit(link)
+                if (key := (url.path, dict(urllib.parse.parse_qsl(url.query)).get("page", "1"))) not in seen:
+                    seen.add(key)
                     pending.append(f"/ui{link}")
 
     def _keep(self, source: str, text: str) -> None:

@@ -353,6 +353,8 @@ class World:
         self.ctl("wait", "service/exits", "--for", "healthy", "--timeout", "1s", succeeds=False)
         self.reader.request("GET", "/v1/wait?object=service/exits&for=healthy&wait=100ms")
         self.reader.read("GET /v1/watch", self.reader.stream("/v1/watch"), self.control)
+        # The dashboard shows only the newest events, and the failing services keep adding more.
+        self.ctl("service", "restart", self.control)
         self.reader.crawl_dashboard()
         self.texts |= self.reader.texts
 
@@ -458,7 +460,7 @@ def test_the_search_finds_an_encoded_mark(prefix):
 
 
 def test_the_search_finds_the_control_in_every_kind_of_source(world):
-    found = search(world.texts, world.control)
+    found = {re.sub(r"\?page=\d+$", "", source) for source in search(world.texts, world.control)}
     expected = [
         *(f"musterctl service list -o {output}" for output in FORMATS),
         *(f"GET /v1/{path}" for path in ("status", "watch", "events?limit=5000", "audit?limit=5000")),

@@ -17,7 +17,7 @@ from campaign.holders import Holder
 from campaign.story import Story
 from cluster import environment, run
 from hosts import Host, Hosts, Namespace
-from support import LONG, REPOSITORY, binary, missing, require_tool, wait_for
+from support import LONG, REPOSITORY, TIMEOUT, binary, missing, require_tool, wait_for
 
 _PAGE = (REPOSITORY / "docs/how-to/sites.md").read_text()
 
@@ -252,7 +252,8 @@ class Guide:
             assert status["can_fail_over"] and status["confirmed_by"] == status["declared_confirmed_by"], status
             return bool(self.sites.run("check"))
 
-        wait_for(is_whole, "the cluster to be whole", interval=0.5)
+        # A rewind copies all WAL that the primary keeps, through the emulated link. That amount grows with each case.
+        wait_for(is_whole, "the cluster to be whole", 5 * TIMEOUT, interval=0.5)
 
     def move_home(self, site: str) -> None:
         """Moves the primary and the exclusive service to a site."""

@@ -258,9 +258,6 @@ class MongoDb(System):
                 return bool(member.admin.command("replSetGetStatus")["votingMembersCount"] == 3)
 
         # A new member has no vote until it has copied the data and the primary has changed the configuration again.
-        for host in self.members:
-            if host is not new:
-                print(f"{host.name} counts three votes at once: {has_three_votes(host)}")
         wait_for(lambda: all(map(has_three_votes, self.members)), "the new member's vote", SLOW)
 
 

@@ -12,6 +12,8 @@ use super::machine::{Machine, Started};
 use super::tool::{self, Finished};
 use super::{HarnessError, client, network, processes, wait};
 
+/// How long an agent or a guard may take to exit after SIGTERM. It is below `TimeoutStopSec` of their units.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// The port of agents.
 pub const PORT: u16 = 7420;
 /// Where a machine's own processes complain.
@@ -365,7 +367,7 @@ impl Host {
             let ended = self.agent.as_mut().map(Started::ended);
             if matches!(ended, Some(Ok(None))) { Err("it has no process".to_owned()) } else { Ok(()) }
         })?;
-        self.agent_ends(PATIENCE).map(|(status, _)| status)
+        self.agent_ends(STOP_LIMIT).map(|(status, _)| status)
     }
 
     /// Waits until the agent has ended by itself; the exit status and what it logged last.
@@ -417,7 +419,7 @@ impl Host {
     pub fn stop_guard(&self) -> Result<(), HarnessError> {
         let guard = self.guard_pid().ok_or_else(|| self.no_guard())?;
         processes::signal(guard, Signal::SIGTERM);
-        wait::until(PATIENCE, &format!("the guard of {} to end", self.name), || {
+        wait::until(STOP_LIMIT, &format!("the guard of {} to end", self.name), || {
             if processes::is_alive(guard) { Err("it runs".to_owned()) } else { Ok(()) }
         })
     }

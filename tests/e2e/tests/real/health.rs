@@ -1,17 +1,19 @@
 //! Faults that leave every host alive. `status`, `check`, an event and a metric must report each of them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use libtest_mimic::Trial;
 use muster_auth::store::Store;
 use muster_harness::campaign::fault::clock;
 use muster_harness::disk::Disk;
 use muster_harness::{Cluster, HarnessError, wait};
-use muster_test_support::PATIENCE;
 
 use crate::expect::{comes_to_say, says};
 use crate::stage::{Played, Stage};
 
+/// The slowest probe runs every 10 s, and a report takes another second.
+const REPORT_LIMIT: Duration = Duration::from_secs(40);
 const DAY_S: u64 = 86_400;
 
 pub fn trials(stage: &Stage) -> Vec<Trial> {
@@ -31,12 +33,14 @@ fn problems(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
 /// Waits for a problem, and verifies every way in which it is shown.
 fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played {
     let event = format!("{kind}: ");
-    comes_to_say(PATIENCE, &["ProblemFound", &event, text], || cluster.musterctl(&["events", "-o", "json"]))?;
+    comes_to_say(REPORT_LIMIT, &["ProblemFound", &event, text], || {
+        cluster.musterctl(&["events", "-o", "json"])
+    })?;
     says(&cluster.musterctl(&["check", "-o", "json"])?, 2, &[text])?;
     says(&cluster.musterctl(&["status", "--check", "-o", "json"])?, 2, &[kind, text])?;
     let series = format!("muster_problem{{node=\"{node}\",kind=\"{kind}\"");
     let host = cluster.hosts().iter().find(|host| host.name() == node).expect("a host of the cluster");
-    wait::until(PATIENCE, &series, || {
+    wait::until(REPORT_LIMIT, &series, || {
         let metrics = host.get("/metrics")?;
         metrics
             .lines()
@@ -47,7 +51,7 @@ fn is_reported(cluster: &Cluster, node: &str, kind: &str, text: &str) -> Played 
 }
 
 fn is_resolved(cluster: &Cluster) -> Played {
-    wait::until(PATIENCE, "all problems to be resolved", || {
+    wait::until(REPORT_LIMIT, "all problems to be resolved", || {
         let left = problems(cluster)?;
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
@@ -75,9 +79,9 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
     let while_hung = || {
         is_reported(cluster, "n3", "disk_hung", "the disk of n3 is hung")?;
         says(&cluster.musterctl(&["status"])?, 0, &["tolerates no failure"])?;
-        comes_to_say(PATIENCE, &["AgentGone"], || cluster.musterctl(&["events", "-o", "json"]))?;
+        comes_to_say(REPORT_LIMIT, &["AgentGone"], || cluster.musterctl(&["events", "-o", "json"]))?;
         cluster.api().apply(&service("db", "", SLEEP))?;
-        comes_to_say(PATIENCE, &["running"], || cluster.musterctl(&["service", "list"]))?;
+        comes_to_say(REPORT_LIMIT, &["running"], || cluster.musterctl(&["service", "list"]))?;
         says(&cluster.musterctl(&["move", "db", "--to", "n3"])?, 107, &["n3"])
     };
     let outcome = while_hung();
@@ -86,7 +90,7 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
     shell(cluster, "n3", &format!("fsfreeze --unfreeze {}", data.display()))?;
     outcome?;
     is_resolved(cluster)?;
-    comes_to_say(PATIENCE, &["quorum 3/3, 1 may fail"], || cluster.musterctl(&["status"]))
+    comes_to_say(REPORT_LIMIT, &["quorum 3/3, 1 may fail"], || cluster.musterctl(&["status"]))
 }
 
 fn wrong_clocks(cluster: &mut Cluster) -> Played {
@@ -124,7 +128,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     // With all clocks ahead, the cluster time jumps and the certificates are renewed with a start in the future.
     nodes.iter().try_for_each(|node| set(node, "+20d"))?;
     let now_ms = muster_base::clock::wall_now().0;
-    wait::until(PATIENCE, "certificates from the future", || {
+    wait::until(REPORT_LIMIT, "certificates from the future", || {
         cluster
             .api()
             .annotate("db", "at", &muster_base::clock::wall_now().0.to_string())
@@ -145,7 +149,7 @@ fn wrong_clocks(cluster: &mut Cluster) -> Played {
     nodes.iter().try_for_each(|node| cluster.host(node)?.kill_agent())?;
     nodes.iter().try_for_each(|node| cluster.host(node)?.start())?;
     cluster.whole()?;
-    wait::until(PATIENCE, "the time to be set back, and then three new certificates", || {
+    wait::until(REPORT_LIMIT, "the time to be set back, and then three new certificates", || {
         let events = cluster.musterctl(&["events", "-o", "json"]).map_err(|error| error.to_string())?.text();
         let renewals =
             events.rsplit_once("ClockCorrected").map(|(_, later)| later.matches("CertificateIssued").count());
@@ -186,7 +190,7 @@ fn conflicts_with_the_host(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&service("db", &on("n3"), &format!("{mounts}\n{SLEEP}")))?;
     is_reported(cluster, "n2", "second_copy", "a second copy of service cache")?;
     is_reported(cluster, "n3", "hidden_data", "/data on n3 is not empty")?;
-    comes_to_say(PATIENCE, &["no_failover_target: an instance of"], || {
+    comes_to_say(REPORT_LIMIT, &["no_failover_target: an instance of"], || {
         cluster.musterctl(&["events", "-o", "json"])
     })?;
 
@@ -208,7 +212,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     let token = cluster.host("n1")?.init()?;
     cluster.host("n1")?.start()?;
     let first = cluster.host("n1")?.endpoint();
-    comes_to_say(PATIENCE, &["leader n1"], || cluster.hosts()[0].musterctl(&["status"]))?;
+    comes_to_say(REPORT_LIMIT, &["leader n1"], || cluster.hosts()[0].musterctl(&["status"]))?;
     cluster.make_operator()?;
     cluster.host("n2")?.join(&token, &first)?;
     cluster.host("n2")?.start()?;
@@ -217,7 +221,7 @@ fn one_voter(cluster: &mut Cluster) -> Played {
     stray.init()?;
     stray.start()?;
     let context = stray.dir().join("other.toml").display().to_string();
-    comes_to_say(PATIENCE, &["leader n3"], || stray.musterctl(&["status"]))?;
+    comes_to_say(REPORT_LIMIT, &["leader n3"], || stray.musterctl(&["status"]))?;
     stray.musterctl(&["user", "create", "other", "--role", "viewer", "--out", &context])?.success()?;
     let (musterctl, log) =
         (cluster.binaries().musterctl.display().to_string(), cluster.dir().join("stray.log"));

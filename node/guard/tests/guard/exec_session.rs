@@ -11,7 +11,7 @@ use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
     Binding, Call, ExitHow, LeasePhase, Request, RunOrder, RunOutcome, TaskCall, TaskSpec,
 };
-use muster_test_support::PATIENCE;
+use muster_test_support::{PATIENCE, safety_violation};
 use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
@@ -192,6 +192,7 @@ fn last_of_all_ns(path: &Path) -> Result<u64, Failed> {
     eventually("there are no stamps any more", || {
         last_stamp_ns(path).filter(|last_ns| boottime_ns().saturating_sub(*last_ns) > 200 * MS)
     })
+    .map_err(|_| safety_violation("a process of the command is still running").into())
 }
 
 fn a_command_ends_with_all_that_it_started() -> TestResult {
@@ -202,7 +203,8 @@ fn a_command_ends_with_all_that_it_started() -> TestResult {
     let (_, _, outcome) = ExecSession::shell(&mut host, &script)?.finish()?;
     let told_ns = boottime_ns();
     assert_eq!(outcome, RunOutcome::Ended(ExitHow::Code(0)));
-    assert!(last_of_all_ns(&file)? <= told_ns, "when its end is told, nothing of it runs");
+    let violation = safety_violation("a process of the command ran after its exit was reported");
+    assert!(last_of_all_ns(&file)? <= told_ns, "{violation}");
     Ok(())
 }
 
@@ -236,7 +238,7 @@ fn ends_with_the_lease(mut host: Host, frozen: bool) -> TestResult {
         signal(host.pid(), Signal::SIGCONT);
     }
     if late_ns > 0 {
-        return Err(format!("it ran {late_ns} ns longer than the lease").into());
+        return Err(safety_violation(format!("it ran {late_ns} ns longer than the lease")).into());
     }
     host.wait_for_phase(LeasePhase::Lapsed)
 }

@@ -10,7 +10,9 @@ use muster_guard::protocol::{
 };
 use nix::sys::signal::Signal;
 
-use crate::harness::{Host, TestResult, eventually, parent_of, runs, shell, signal, slot, task_name, trial};
+use crate::harness::{
+    Host, TestResult, assert_dead, eventually, parent_of, runs, shell, signal, slot, task_name, trial,
+};
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -126,7 +128,7 @@ fn who_uses_what_is_held_ends_with_its_holder() -> TestResult {
         let ended = host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
         assert!(matches!(ended, Event::TaskExited { task, .. } if task == expected));
     }
-    assert!(!runs(user));
+    assert_dead(user, "its exit was reported");
     Ok(())
 }
 
@@ -137,7 +139,7 @@ fn a_holder_without_its_init_is_waited_for() -> TestResult {
     let holder = start_holder(&mut host, &script, TaskSpec::default())?;
     signal(parent_of(holder).expect("its init"), Signal::SIGKILL);
     host.wait_for_event(|event| matches!(event, Event::TaskExited { .. }))?;
-    assert!(!runs(holder), "it was killed in the end");
+    assert_dead(holder, "its exit was reported");
     Ok(())
 }
 

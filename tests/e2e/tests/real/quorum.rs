@@ -45,14 +45,14 @@ fn lost_and_back(cluster: &mut Cluster) -> Played {
         cluster.host(host)?.crash()?;
     }
     for (service, run) in &exclusive {
-        let ended = ended(cluster, service, run)?;
+        let ended = ended(cluster, service, run).map_err(HarnessError::safety)?;
         let before = leases.died_in_time(&ended)?;
         println!("    {service} ended on {} {:.1} ms before its lease", run.node, millis(before));
         only_leads(cluster, service, None)?;
     }
     wait::pass(QUIET);
     for (service, run) in &exclusive {
-        cluster.stamps().only(service, &[run])?;
+        cluster.stamps().only(service, &[run]).map_err(HarnessError::safety)?;
     }
     cluster.stamps().untouched("goes-on", &goes_on)?;
 

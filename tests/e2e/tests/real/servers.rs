@@ -118,10 +118,13 @@ impl<'a> Servers<'a> {
         self.redis.reset();
         self.nginx.reset();
         inflict(self.cluster, &host)?;
-        self.redis.answered(PATIENCE)?;
-        self.nginx.answered(PATIENCE)?;
-        self.cluster.whole()?;
+        let recovery = (|| {
+            self.redis.answered(PATIENCE)?;
+            self.nginx.answered(PATIENCE)?;
+            self.cluster.whole()
+        })();
         self.watch.never_two()?;
+        recovery?;
         let counted = (self.redis.tally(), self.nginx.tally());
         self.rows.push((what.to_owned(), counted.0, counted.1));
         let late = self.metronome.late(begun, Moment::now());

@@ -201,8 +201,8 @@ the stamps also show: {error}"
 /// that check would have failed.
 fn never_two(cluster: &Cluster) -> Played {
     let status = cluster.hosts().iter().find_map(|host| cluster.api().stale_status(host.name()).ok());
-    let services = status.into_iter().flat_map(|status| status.services);
-    services
-        .filter(|service| service.mode == "exclusive")
-        .try_for_each(|service| cluster.stamps().never_two(&service.name))
+    let status =
+        status.ok_or_else(|| HarnessError::safety("no agent responds, so the stamps cannot be checked"))?;
+    let mut exclusive = status.services.iter().filter(|service| service.mode == "exclusive");
+    exclusive.try_for_each(|service| cluster.stamps().never_two(&service.name))
 }

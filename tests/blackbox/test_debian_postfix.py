@@ -15,7 +15,7 @@ import pytest
 
 from cluster import Cluster, run
 from package_hosts import PackageHosts
-from support import REPOSITORY, wait_for
+from support import REPOSITORY, TIMEOUT, wait_for
 from systemd_host import DIRECTORY, booted, hosts, install_muster, install_packages, shell
 
 SECTION = (REPOSITORY / "docs/how-to/debian-packages.md").read_text().partition("\n## Postfix")[2]
@@ -26,7 +26,7 @@ VOLUME_SERVICE = LOCAL_SERVICE.rpartition("[[service.task]]")[0] + VOLUME
 GATEWAYS = {"h1", "h2"}
 DEVICE = "/dev/disk/by-id/scsi-mail"
 SEND = """import smtplib, sys
-with smtplib.SMTP("10.0.0.50", local_hostname="h3", timeout=5) as client:
+with smtplib.SMTP("10.0.0.50", local_hostname="h3", timeout=float(sys.argv[3])) as client:
     client.sendmail(f"{sys.argv[1]}@example.com", sys.argv[2], f"Subject: {sys.argv[1]}\\r\\n\\r\\nText")"""
 # Prints every message, with the address of its client in the header X-Peer.
 RECEIVER = "python3 -u -m smtpd --nosetuid --class DebuggingServer 10.0.0.25:25"
@@ -46,7 +46,7 @@ def test_the_gateway_queues_a_message_and_relays_it_from_the_virtual_ip() -> Non
         )
         host.shell(f"{defaults}\n{PREPARE}")
         host.shell(f"printf %s {shlex.quote(LOCAL_SERVICE)} | musterctl service apply -f -")
-        client.run(sys.executable, "-c", SEND, "first", "user@example.com")
+        client.run(sys.executable, "-c", SEND, "first", "user@example.com", str(TIMEOUT))
         wait_for(lambda: re.search(r"^\w+ .* first@example\.com$", host.shell(LIST), re.MULTILINE), "the deferred mail")
         client.ip("address add 10.0.0.25/24 dev eth0")
         with client.background(RECEIVER.split(), received):
@@ -102,7 +102,7 @@ def active(among: set[str] = GATEWAYS) -> str:
 
 
 def send(name: str, recipient: str = "user@example.com") -> None:
-    shell(f"python3 -c {shlex.quote(SEND)} {name} {recipient}", "h3")
+    shell(f"python3 -c {shlex.quote(SEND)} {name} {recipient} 5", "h3")
 
 
 def assert_queued(*names: str) -> None:

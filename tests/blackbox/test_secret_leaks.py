@@ -58,7 +58,9 @@ ALLOWED = {
     # The resource agent writes its exit reason to its own log.
     "ocf": "musterctl service logs .*|GET /(v1|ui)/services/ocf/logs|file n2/data/logs/ocf/.*",
     # Only administrators can read the schedule, whose arguments are not stored as secrets.
-    "backup argument": "musterctl snapshot status .*|GET /v1/snapshots|GET /ui/backups",
+    "backup argument": "musterctl snapshot status .*|GET /v1/snapshots|GET /ui/backups|n1 processes",
+    # The operator has put this into a command line, which exists for a moment at each attempt.
+    "hook argument": "n1 processes",
 }
 
 

@@ -40,12 +40,17 @@ async fn finish<T>(mut operation: impl AsyncFnMut() -> Result<T, Error>) -> Resu
     }
 }
 
+/// The supervisor also repeats every operation but a promotion if it fails, for example because a query has timed out.
+fn retryable<T>(result: Result<T, Error>) -> Result<T, Error> {
+    result.map_err(|error| if let Error::Failed(cause) = error { Error::Pending(cause) } else { error })
+}
+
 impl Fixture {
     /// Starts the server as a standby, and returns its response.
     async fn respond(&mut self) -> Position {
         let directive = self.directive(0, Order::Respond);
         self.postgres.start(&directive).await.unwrap();
-        finish(async || self.postgres.detach(&directive).await).await.unwrap().position
+        finish(async || retryable(self.postgres.detach(&directive).await)).await.unwrap().position
     }
 
     async fn promote(&mut self, timeline: u64) -> Result<(), Error> {
@@ -134,7 +139,7 @@ async fn a_promotion_outside_muster_ends_the_run_and_leaves_evidence() {
     tools::promote(&fixture.postgres.layout).await.unwrap();
     let directive = fixture.directive(2, Order::Respond);
     let error = finish(async || {
-        fixture.postgres.observe(&directive, Activity::Detached).await?;
+        retryable(fixture.postgres.observe(&directive, Activity::Detached).await)?;
         Err::<(), _>(Error::Pending("it is still a standby".to_owned()))
     });
     assert_eq!(error.await, Err(Error::Fatal("the standby was promoted outside Muster".to_owned())));
@@ -150,9 +155,9 @@ async fn a_standby_of_another_database_needs_a_copy() {
     let control = tools::ControlData::read(&fixture.postgres.layout).await.unwrap();
     assert_eq!(fixture.postgres.identity().await.unwrap(), control.text("Database system identifier"));
     fixture.set_primary("42|00000002|0000000000000001|f");
-    fixture.postgres.follow(&directive).await.unwrap();
+    finish(async || retryable(fixture.postgres.follow(&directive).await)).await.unwrap();
     let noticed = finish(async || {
-        let sample = fixture.postgres.observe(&directive, Activity::Connecting).await?.sample;
+        let sample = retryable(fixture.postgres.observe(&directive, Activity::Connecting).await)?.sample;
         if sample.needs_copy { Ok(()) } else { Err(Error::Pending("it needs no copy".to_owned())) }
     });
     noticed.await.unwrap();

@@ -73,6 +73,11 @@ pub trait Backend {
     /// The server process.
     fn server(&mut self) -> &mut Server;
 
+    /// Forwards the SIGHUP of `service reload` to the server.
+    fn reload(&mut self) {
+        self.server().signal(nix::sys::signal::Signal::SIGHUP);
+    }
+
     /// The directories outside the data directory.
     fn external(&self) -> External {
         External::default()

@@ -174,6 +174,10 @@ impl Backend for Postgres {
         &mut self.server
     }
 
+    fn reload(&mut self) {
+        self.send_reload_signal();
+    }
+
     fn external(&self) -> External {
         self.layout.external.clone()
     }

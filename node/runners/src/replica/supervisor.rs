@@ -11,7 +11,6 @@ use muster_base::clock;
 use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::notes::{Notes, Verdict};
 use muster_core::promotion::{Activity, Data, Directive, Order, Position, Report};
-use nix::sys::signal::Signal;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -207,7 +206,7 @@ impl<B: Backend> Supervisor<B> {
         tokio::select! {
             error = self.backend.server().exited() => Err(error),
             _ = hangup.recv() => {
-                self.backend.server().signal(Signal::SIGHUP);
+                self.backend.reload();
                 Ok(())
             }
             _ = directives.changed() => {

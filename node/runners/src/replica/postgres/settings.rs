@@ -274,11 +274,15 @@ impl Postgres {
         self.settings.resolve_peers(directive).await;
         self.running.note_standby_names(config::standby_names(&directive.quorum, &self.role));
         self.write_files(&self.files(directive))?;
-        // The signal would kill a postmaster that has no handler yet. It installs one before it reads the files.
+        self.send_reload_signal();
+        self.session.ping().await
+    }
+
+    /// The signal would kill a postmaster that has no handler yet. It installs one before it reads the files.
+    pub(super) fn send_reload_signal(&self) {
         if self.server.pid().is_some_and(|pid| !process_tree::lacks_handler(pid, Signal::SIGHUP)) {
             self.server.signal(Signal::SIGHUP);
         }
-        self.session.ping().await
     }
 
     /// Lets a base backup be restored without the parameters of the service. With `hot_standby`, the recovery would stop unless

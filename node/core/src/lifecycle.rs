@@ -28,6 +28,8 @@ pub struct Desired<'a> {
     pub spec: &'a ServiceSpec,
     /// Whether it should run, or be stopped and revoked.
     pub run: bool,
+    /// Whether it is restarted on this node beyond `restart.attempts`.
+    pub keeps_restarting: bool,
 }
 
 /// The next thing to do.

@@ -28,9 +28,9 @@ impl Instance {
     /// The next thing to do at `now`: a forward step, one at a time.
     #[must_use]
     pub fn step(&self, desired: Desired<'_>, now: Duration) -> Action {
-        let Desired { spec, run } = desired;
+        let Desired { spec, run, keeps_restarting } = desired;
         let step = Step { instance: self, spec, order: Order::of(spec), run, now };
-        let end = if run { step.give_up() } else { Some(Action::Revoke) };
+        let end = if run { step.give_up(keeps_restarting) } else { Some(Action::Revoke) };
         match end {
             Some(end) => self.choose(step.stop(|_| true)).unwrap_or(end),
             None => self.choose(step.run()).unwrap_or_else(|| self.rest()),
@@ -69,9 +69,9 @@ impl Instance {
 
 impl Step<'_> {
     /// The end of an instance that has failed too often, or has to leave its node.
-    fn give_up(&self) -> Option<Action> {
+    fn give_up(&self, keeps_restarting: bool) -> Option<Action> {
         let is_final = |failure: &&TaskFailure| {
-            failure.leaves || self.recent_restarts(failure) >= self.spec.restart.attempts
+            failure.leaves || !keeps_restarting && self.recent_restarts(failure) >= self.spec.restart.attempts
         };
         let failure = self.instance.failures.iter().find(is_final)?;
         let message = &failure.message;

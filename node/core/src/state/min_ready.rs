@@ -2,12 +2,15 @@
 //!
 //! An instance counts as ready once it has been healthy for `update.min_healthy`, and only while its host responds. It is
 //! protected as soon as it is healthy, so that instances which have just started cannot all be stopped at once.
+//!
+//! A pinned instance is protected whatever its health. The members of a quorum-based system fail their health checks together
+//! while it has no leader, and nothing replaces a member that is stopped then.
 
 use std::collections::BTreeSet;
 
-use super::State;
 use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
+use super::{State, features};
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::time::Timestamp;
 
@@ -82,7 +85,7 @@ impl State {
                 continue;
             }
             starting += usize::from(readiness == Some(Readiness::Starting));
-            is_lowered |= slot.placements.iter().any(|p| stops(id, p) && self.is_protected(p));
+            is_lowered |= slot.placements.iter().any(|p| stops(id, p) && self.is_protected(service, p));
             if readiness.is_some() || (slot.placements.is_empty() && self.wants(id)) {
                 not_ready.push(id);
             }
@@ -110,9 +113,21 @@ impl State {
         }
     }
 
-    fn is_protected(&self, placement: &Placement) -> bool {
+    fn is_protected(&self, service: &Service, placement: &Placement) -> bool {
         let drain = self.nodes.get(&placement.node).and_then(|node| node.drain);
-        placement.is_running() && !drain.is_some_and(|drain| drain.options.force)
+        let is_member = service.spec.pinned
+            && placement.phase == Phase::Active
+            && self.has_features(features::LEVEL_15_PINNED_MIN_READY);
+        (placement.is_running() || is_member) && !drain.is_some_and(|drain| drain.options.force)
+    }
+
+    /// Whether a failing instance must keep restarting on its node, although it has used up its attempts. The waiting drain of
+    /// that node would otherwise finish, and the instance would not be placed again.
+    #[must_use]
+    pub fn must_keep_restarting(&self, slot: &SlotId, placement: &Placement) -> bool {
+        self.is_pinned(&slot.service)
+            && self.nodes.get(&placement.node).is_some_and(|node| node.drain.is_some())
+            && self.min_ready_obstacle(slot, placement.generation, self.now).is_some()
     }
 
     /// The healthy instances of services with `min_ready`, each with the time from which it counts as ready.

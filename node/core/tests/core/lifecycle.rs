@@ -111,7 +111,9 @@ impl Host {
 
     /// Carries out one action; false when there is nothing to do before something happens.
     fn turn(&mut self) -> bool {
-        let action = self.instance.step(Desired { spec: &self.spec, run: self.run }, self.now);
+        let action = self
+            .instance
+            .step(Desired { spec: &self.spec, run: self.run, keeps_restarting: false }, self.now);
         self.log.push(action.clone());
         match action {
             Action::StartTask(task) => {
@@ -401,7 +403,7 @@ fn what_runs_once_ends_before_the_others_start_and_is_not_repeated_for_them() {
 fn what_runs_once_holds_up_the_others_until_it_has_succeeded() {
     let spec = ending(&[Restart::Once, Restart::Always]);
     let mut instance = Instance::new(2);
-    let desired = Desired { spec: &spec, run: true };
+    let desired = Desired { spec: &spec, run: true, keeps_restarting: false };
     instance.on(Happened::Starting(0), &spec, ms(0));
     instance.on(Happened::Started(0), &spec, ms(0));
     let Action::Report(report) = instance.step(desired, ms(1)) else { panic!("it has something to tell") };
@@ -481,7 +483,7 @@ fn a_slow_start_says_what_it_waits_for() {
     let mut instance = Instance::new(1);
     instance.on(Happened::Starting(0), &spec, ms(0));
     instance.on(Happened::Started(0), &spec, ms(0));
-    let desired = Desired { spec: &spec, run: true };
+    let desired = Desired { spec: &spec, run: true, keeps_restarting: false };
     let told = |instance: &mut Instance| {
         let Action::Report(report) = instance.step(desired, ms(9)) else {
             panic!("it has something to tell")
@@ -517,8 +519,10 @@ fn a_program_that_cannot_be_started_is_a_failure_with_its_reason() {
     let no_attempts =
         ServiceSpec { restart: muster_core::spec::RestartPolicy { attempts: 0, ..spec.restart }, ..spec };
     let message = "task t0 could not be started: no such program".to_owned();
-    let action = instance.step(Desired { spec: &no_attempts, run: true }, ms(2));
+    let action = instance.step(Desired { spec: &no_attempts, run: true, keeps_restarting: false }, ms(2));
     assert_eq!(action, Action::GiveUp { message });
+    let action = instance.step(Desired { spec: &no_attempts, run: true, keeps_restarting: true }, ms(60_000));
+    assert_eq!(action, Action::StartTask(0));
 }
 
 #[test]

@@ -115,7 +115,39 @@ fn apply_refuses_the_second_stop_and_a_drill() {
 }
 
 #[test]
-fn only_an_unhealthy_instance_or_a_forced_drain_is_exempt() {
+fn an_unhealthy_instance_is_exempt_unless_it_is_pinned() {
+    for (service, is_protected) in [(pinned(), true), (limited("db", THREE, 2), false)] {
+        let mut world = world_with(3, service);
+        for index in 0..2 {
+            world.must(observation(&world, &slot("db", index), InstanceState::Unhealthy));
+        }
+        let generation = current(&world, &slot("db", 0)).generation;
+        let obstacle = world.state.min_ready_obstacle(&slot("db", 0), generation, world.now);
+        assert_eq!(obstacle.is_some(), is_protected);
+    }
+}
+
+#[test]
+fn a_waiting_drain_keeps_a_pinned_instance_while_all_members_fail() {
+    let mut world = world_with(3, pinned());
+    let needed = slot("db", 1);
+    for index in 0..2 {
+        world.must(drain(node_of(&world, index), None, false));
+        world.come_to_rest();
+    }
+    for state in [InstanceState::Unhealthy, InstanceState::Failed, InstanceState::Starting] {
+        for index in 1..3 {
+            world.must(observation(&world, &slot("db", index), state));
+        }
+        world.schedule();
+        assert!(!current(&world, &needed).is_revoking(), "{state:?}");
+        let keeps = |id| world.state.must_keep_restarting(&id, &current(&world, &id));
+        assert_eq!((keeps(needed.clone()), keeps(slot("db", 2))), (true, false));
+    }
+}
+
+#[test]
+fn a_forced_drain_and_a_stopped_service_are_exempt() {
     let mut world = world_with(3, pinned());
     world.must(observation(&world, &slot("db", 0), InstanceState::Unhealthy));
     let (unhealthy, needed) = (node_of(&world, 0), node_of(&world, 1));

@@ -59,7 +59,8 @@ proptest! {
 #[test]
 fn independent_tasks_start_before_any_is_up_and_a_refused_start_goes_last() {
     let spec = graph(&[None, Some(0), Some(0), None]);
-    let (mut instance, desired) = (Instance::new(4), Desired { spec: &spec, run: true });
+    let (mut instance, desired) =
+        (Instance::new(4), Desired { spec: &spec, run: true, keeps_restarting: false });
     instance.on(Happened::Starting(0), &spec, ms(0));
     instance.on(Happened::KillSent(0), &spec, ms(0));
     instance.on(Happened::Exited(0, Exit::Status(0)), &spec, ms(0));

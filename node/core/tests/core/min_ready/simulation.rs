@@ -10,7 +10,7 @@ use muster_core::plan::{ActionKind, Plan};
 use muster_core::scheduler;
 use muster_core::spec::{Mode, ServiceSpec};
 use muster_core::state::State;
-use muster_core::state::slot::{InstanceState, Placement, Slot};
+use muster_core::state::slot::{InstanceState, Phase, Placement, Slot};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
@@ -169,7 +169,7 @@ impl Simulation {
         }
     }
 
-    /// Repairs every host, restarts every service, and lets time pass only when the scheduler asks for it.
+    /// Repairs every host and pinned instance, restarts every service, and lets time pass only when the scheduler asks for it.
     fn recover(&mut self) -> Result<(), TestCaseError> {
         let world = &mut self.world;
         for node in world.state.nodes.keys().copied().collect::<Vec<_>>() {
@@ -180,6 +180,12 @@ impl Simulation {
                 }
                 None => world.open(node, Vec::new()),
             };
+        }
+        let db = name("db");
+        let members = world.state.slots_of(&db).filter_map(|(id, slot)| Some((id, slot.current()?)));
+        let unhealthy = members.filter(|(_, p)| p.observed.state == InstanceState::Unhealthy);
+        for id in unhealthy.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            world.must(observation(world, &id, InstanceState::Running));
         }
         world.apply(Command::RemoveService { service: name("urgent") });
         for (service, _) in SERVICES {
@@ -215,7 +221,12 @@ fn check(before: &State, after: &State) -> Result<(), TestCaseError> {
         let (mut stopped, mut is_forced) = (Vec::new(), false);
         for (id, slot) in before.slots_of(&service) {
             let now = after.slots.get(id);
-            for placement in slot.placements.iter().filter(|p| p.is_running()) {
+            let is_unhealthy_member = |p: &Placement| {
+                before.is_pinned(&service)
+                    && p.phase == Phase::Active
+                    && p.observed.state == InstanceState::Unhealthy
+            };
+            for placement in slot.placements.iter().filter(|p| p.is_running() || is_unhealthy_member(p)) {
                 if now.and_then(|now| now.placement(placement.generation)).is_none_or(Placement::is_revoking)
                 {
                     is_forced |= after.nodes[&placement.node].drain.is_some_and(|drain| drain.options.force);

@@ -132,6 +132,7 @@ impl Instance {
     }
 
     fn advance(&mut self, run: bool, now: Instant, view: &GuardView, node: &NodeName) -> Next {
+        let keeps_restarting = self.placed_now().is_some_and(|placed| placed.keeps_restarting);
         loop {
             let Some(life) = &mut self.life else { return Next::Wait };
             let spec = life.spec.clone();
@@ -141,7 +142,7 @@ impl Instance {
             {
                 return self.begin(Step::Explain { task: task.name.clone(), description });
             }
-            let action = life.cycle.step(Desired { spec: &spec, run }, life.at(now));
+            let action = life.cycle.step(Desired { spec: &spec, run, keeps_restarting }, life.at(now));
             match action {
                 Action::Idle => return Next::Wait,
                 Action::WaitUntil(at) => {

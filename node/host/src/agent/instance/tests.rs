@@ -71,6 +71,7 @@ fn placed(spec: ServiceSpec) -> Wanted {
         session: Some(SESSION),
         is_revoked: false,
         on_trial: false,
+        keeps_restarting: false,
         spec: spec.clone(),
         recorded: Some(recorded),
         primary: None,

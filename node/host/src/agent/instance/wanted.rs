@@ -46,6 +46,8 @@ pub(in crate::agent) struct Placed {
     pub is_revoked: bool,
     /// It took the place of another one, which waits to be told whether it can.
     pub on_trial: bool,
+    /// Whether it is restarted beyond `restart.attempts`, because `min_ready` keeps it on a draining node.
+    pub keeps_restarting: bool,
     /// As declared for it, with what holds its mounts.
     pub spec: Arc<ServiceSpec>,
     /// What the state says about the instance. While it is adrift that is not this agent's to change.
@@ -78,6 +80,7 @@ impl Wanted {
             session: placement.session,
             is_revoked: placement.is_revoking(),
             on_trial: placement.on_trial,
+            keeps_restarting: state.must_keep_restarting(slot, placement),
             spec: mount::with_holders(&service.version_of(placement).resolved()),
             recorded: placement.session.map(|_| placement.observed.clone()),
             run: service.job.as_ref().and_then(|job| job.current()).map(|run| RunContext {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use muster_core::command::{Command, UserRole};
 use muster_core::id::{Revision, TaskName, UserName};
 use muster_core::spec::driver::container::ContainerSpec;
-use muster_core::spec::{Driver, Mode, ServiceSpec, TaskSpec};
+use muster_core::spec::mount::{Device, Mount};
+use muster_core::spec::{Driver, HostPath, Mode, ServiceSpec, TaskSpec};
 use muster_core::state::bearer::{BearerCommand, BearerGrant, BearerKind, BearerOwner};
 use muster_core::state::image::{ImageCommand, repository_of};
 use muster_core::state::scope::{ScopeAction, TokenScope};
@@ -98,7 +99,8 @@ fn a_reference_adds_no_path_to_its_repository() {
 
 #[test]
 fn a_scoped_token_sets_no_image_that_could_control_its_host() {
-    let privileges: [fn(&mut ContainerSpec); 5] = [
+    let privileges: [fn(&mut ContainerSpec); 6] = [
+        |container| container.network = Some("slirp4netns:allow_host_loopback=true".to_owned()),
         |container| container.network = Some("host".to_owned()),
         |container| container.network = Some("ns:/proc/1/ns/net".to_owned()),
         |container| container.options.cap_add.extend(["SYS_ADMIN".to_owned()]),
@@ -117,6 +119,25 @@ fn a_scoped_token_sets_no_image_that_could_control_its_host() {
     });
     world.put(ordinary).reply.unwrap();
     world.must(set(&image, true));
+}
+
+#[test]
+fn a_scoped_token_sets_an_image_only_if_its_mounts_hold_no_file_of_the_host() {
+    let of_host = |path: &str| Device::OfHost(HostPath::Exists(path.to_owned()));
+    let mounts = [
+        (of_host("/srv/shared"), "bind", false),
+        (of_host("/dev/sda1"), "ext4", false),
+        (Device::Other("overlay".to_owned()), "overlay", false),
+        (Device::Other("filer:/export".to_owned()), "nfs4", true),
+    ];
+    for (device, kind, is_allowed) in mounts {
+        let (mut world, mut spec) = (World::new(1, 1), web("1", |_| ()));
+        let (path, kind, is_local) = ("/mnt".to_owned(), kind.to_owned(), !is_allowed);
+        spec.tasks[0].mounts.push(Mount { device, path, kind, options: String::new(), is_local });
+        world.put(spec.clone()).reply.unwrap();
+        let reply = world.apply(set(&format!("{REPOSITORY}:2"), true)).reply;
+        assert_eq!(reply.is_ok(), is_allowed, "{:?}", spec.tasks[0].mounts);
+    }
 }
 
 #[test]

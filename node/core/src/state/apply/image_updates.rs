@@ -2,29 +2,16 @@
 //!
 //! The rules for scoped tokens are checked here, so that no other write can come between the check and the change.
 
+mod confinement;
+
 use super::{Applied, Effect};
 use crate::event::Event;
 use crate::id::{Revision, ServiceName, TaskName};
 use crate::refusal::Refusal;
-use crate::spec::driver::container::ContainerSpec;
-use crate::spec::{Driver, Mode, ServiceSpec};
-use crate::state::State;
+use crate::spec::{Driver, Mode, ServiceSpec, TaskSpec};
 use crate::state::image::{ImageCommand, repository_of};
 use crate::state::service::Service;
-
-/// The capabilities that both Podman and Docker grant by default.
-const DEFAULT_CAPABILITIES: [&str; 10] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "NET_BIND_SERVICE",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-];
+use crate::state::{State, features};
 
 impl State {
     pub(super) fn change_image(
@@ -36,7 +23,13 @@ impl State {
         match command {
             ImageCommand::Set { image, task, is_scoped } => {
                 let service = self.existing_service(name)?;
-                let spec = with_image(&service.spec, image, task.as_ref(), *is_scoped)?;
+                let has_list = self.has_features(features::LEVEL_15_ALLOWED_SETTINGS);
+                let host_access = |task: &TaskSpec| match (*is_scoped, has_list) {
+                    (false, _) => None,
+                    (true, false) => confinement::known_host_access(task.driver.as_container()?),
+                    (true, true) => confinement::host_access(task),
+                };
+                let spec = with_image(&service.spec, image, task.as_ref(), host_access)?;
                 if spec == *service.spec {
                     return Ok(Effect::NONE);
                 }
@@ -89,12 +82,12 @@ impl State {
     }
 }
 
-/// Returns the spec with `image` in the containers that use its repository.
+/// Returns the spec with `image` in the containers that use its repository. `host_access` names a setting that forbids this.
 fn with_image(
     spec: &ServiceSpec,
     image: &str,
     only: Option<&TaskName>,
-    is_scoped: bool,
+    host_access: impl Fn(&TaskSpec) -> Option<&'static str>,
 ) -> Result<ServiceSpec, Refusal> {
     let invalid = |why| Refusal::InvalidSetting { object: "image", why };
     let repository = repository_of(image).filter(|repository| *repository != image).ok_or_else(|| {
@@ -102,11 +95,12 @@ fn with_image(
     })?;
     let (mut new, mut is_used) = (spec.clone(), false);
     for task in new.tasks.iter_mut().filter(|task| only.is_none_or(|only| task.name == *only)) {
+        let access = host_access(task);
         let Driver::Container(container) = &mut task.driver else { continue };
         if repository_of(&container.image) != Some(repository) {
             continue;
         }
-        if let Some(access) = host_access(container).filter(|_| is_scoped) {
+        if let Some(access) = access {
             return Err(Refusal::OutOfScope(format!(
                 "a new image for task {} of service {}, which could control its host through {access}",
                 task.name, spec.name
@@ -124,26 +118,6 @@ fn with_image(
         )));
     }
     Ok(new)
-}
-
-/// A setting through which the code in a container could become root on its host.
-fn host_access(container: &ContainerSpec) -> Option<&'static str> {
-    let options = &container.options;
-    if options.cap_add.iter().any(|capability| !DEFAULT_CAPABILITIES.contains(&capability.as_str())) {
-        Some("added capabilities")
-    } else if !options.devices.is_empty() {
-        Some("devices")
-    } else if container.network.as_deref().is_some_and(is_foreign_network) {
-        Some("a shared network namespace")
-    } else {
-        container.volumes.iter().any(|volume| volume.starts_with('/')).then_some("a mounted host path")
-    }
-}
-
-/// Whether a network mode joins the namespace of the host or of another process. Its abstract sockets and loopback ports may
-/// trust a peer with user ID 0.
-fn is_foreign_network(network: &str) -> bool {
-    network == "host" || network.starts_with("ns:") || network.starts_with("container:")
 }
 
 /// Returns the spec without the tags and digests of its images, its count and its labels.

@@ -84,6 +84,37 @@ async fn status_and_raft_are_linearizable_and_complete() {
 }
 
 #[tokio::test]
+async fn a_client_without_labels_prunes_no_labelled_service() {
+    let solo = Solo::start().await;
+    levels::raise(&solo).await;
+    let apply = async |client, services, if_revision| {
+        let request = Some(v1::RequestId { client, seq: 1 });
+        solo.cluster()
+            .apply(v1::ApplyRequest { request, services, if_revision, dry_run: false })
+            .await
+            .unwrap()
+    };
+    let remove = async |client, seq, service: &str| {
+        let (request, act) = (Some(v1::RequestId { client, seq }), Some(ServiceAct::Remove(true)));
+        let request = v1::ActOnServiceRequest { request, service: service.to_owned(), act, conditions: None };
+        solo.cluster().act_on_service(request).await.map(drop).map_err(|status| meta(&status, "muster-code"))
+    };
+    let labelled = |name| v1::ServiceSpec {
+        labels: [("owner".into(), "shop".into())].into(),
+        ..exec_service(name, &[])
+    };
+    apply(1, vec![labelled("first"), labelled("second"), exec_service("plain", &[])], None).await;
+
+    let revision = apply(2, vec![exec_service("own", &[])], None).await.into_inner().revision;
+    assert_eq!(remove(2, 2, "plain").await, Ok(()));
+    assert_eq!(remove(2, 3, "first").await, Err("MU1088".to_owned()));
+    assert_eq!(remove(3, 1, "first").await, Ok(()), "service remove");
+    apply(4, vec![exec_service("own", &[])], Some(revision)).await;
+    assert_eq!(remove(4, 2, "second").await, Ok(()), "--prune with a negative selector");
+    solo.stop().await;
+}
+
+#[tokio::test]
 async fn a_service_is_declared_planned_explained_and_removed() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();

@@ -33,6 +33,7 @@ mod nodes;
 mod planner;
 mod plans;
 mod promotion;
+mod pruning;
 mod quorum;
 mod recoveries;
 mod removal;
@@ -98,6 +99,7 @@ pub(crate) struct Operations {
     restore_wait: restore::LeaseWait,
     /// Coalesces the calls to all nodes while this node is the coordinator of connection draining.
     routing_rounds: muster_cluster::routers::Rounds,
+    unlabelled_clients: pruning::UnlabelledClients,
 }
 
 impl Operations {
@@ -115,6 +117,7 @@ impl Operations {
             voter_probe,
             restore_wait,
             routing_rounds,
+            unlabelled_clients: pruning::UnlabelledClients::default(),
         }
     }
 

@@ -327,6 +327,9 @@ pub enum Refusal {
     /// A scoped token was used for this service, action or operation.
     #[error("permission denied: the scope of the token does not include {0}")]
     OutOfScope(String),
+    /// A client that knows no labels has tried to prune a service that has some.
+    #[error("service {0} has labels, so it is not pruned without a selector")]
+    PrunedWithoutSelector(ServiceName),
     /// An idempotency key that belongs to another request.
     #[error("the idempotency key was already used for a different request")]
     KeyReused,
@@ -464,6 +467,7 @@ impl Refusal {
             Self::Volume { .. } => ("MU1085", Conflict),
             Self::NoSuchVolume(_) => ("MU1086", NotFound),
             Self::OutOfScope(_) => ("MU1087", Denied),
+            Self::PrunedWithoutSelector(_) => ("MU1088", Conflict),
         }
     }
 }

@@ -42,6 +42,7 @@ impl Operations {
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
         let warnings = warnings(&self.state(), &specs);
+        self.unlabelled_clients.note_apply(request.request, &specs, request.if_revision.is_some());
         let (request, if_revision) =
             (convert::request_id(request.request), request.if_revision.map(Revision));
         let command = Command::PutServices { services: specs, if_revision };
@@ -96,11 +97,14 @@ impl Operations {
                 let command = Command::SetServiceWanted { service, wanted };
                 (command, format!("will be {word}"), format!("was already {word}"))
             }
-            Act::Remove(_) => (
-                Command::RemoveService { service },
-                "is being removed".into(),
-                "is already being removed".into(),
-            ),
+            Act::Remove(_) => {
+                self.unlabelled_clients.check_removal(id, &self.state(), &service)?;
+                (
+                    Command::RemoveService { service },
+                    "is being removed".into(),
+                    "is already being removed".into(),
+                )
+            }
             Act::Restart(_) => {
                 (Command::RestartService { service }, "is being restarted".into(), String::new())
             }

@@ -27,8 +27,11 @@ const MAX_SOCKET_DIR_BYTES: usize = 107 - "/.s.PGSQL.65535".len();
 const SYSTEM_SOCKET_DIR: &str = "/run/postgresql";
 const SOCKET_DIRS: &str = "unix_socket_directories";
 const WAL_KEEP_SIZE: &str = "1GB";
+const SENDER_TIMEOUT: &str = "wal_sender_timeout";
+/// Its value for the connections of standbys, unless the service declares one. Other replication clients may need longer.
+const STANDBY_SENDER_TIMEOUT: &str = "5s";
 /// Declared parameters override these.
-const DEFAULTS: [(&str, &str); 9] = [
+const DEFAULTS: [(&str, &str); 8] = [
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("synchronous_commit", "on"),
@@ -37,7 +40,6 @@ const DEFAULTS: [(&str, &str); 9] = [
     ("wal_keep_size", WAL_KEEP_SIZE),
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
-    ("wal_sender_timeout", "5s"),
 ];
 /// Reserved parameters that are unused, and may be set in the data directory's own `postgresql.conf`.
 const CLEARED: [&str; 7] = [
@@ -137,7 +139,13 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
         Role::Following(host) => {
             let connection = connection_string(layout, host, &format!("{STANDBY_PREFIX}{}", inputs.member));
             let file = quote(&layout.password_file().to_string_lossy());
-            (format!("{connection} passfile={file}"), FOLLOWING_RETRY)
+            let is_declared = inputs.parameters.keys().any(|name| name.eq_ignore_ascii_case(SENDER_TIMEOUT));
+            let options = if is_declared {
+                String::new()
+            } else {
+                format!(" options=--{SENDER_TIMEOUT}={STANDBY_SENDER_TIMEOUT}")
+            };
+            (format!("{connection} passfile={file}{options}"), FOLLOWING_RETRY)
         }
         Role::Detached | Role::Primary => (String::new(), IDLE_RETRY),
     };

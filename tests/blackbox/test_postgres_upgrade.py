@@ -132,6 +132,28 @@ def refused(site, text, **options):
     wait_for(lambda: not any(files_of(host, 18) for host in site.nodes), "the checks to remove their files")
 
 
+def test_a_backup_of_the_adopted_data_starts_with_postgresql_alone(site):
+    primary, *_ = site.settle()
+    shared = site.memory / "shared"
+    data, mapping = shared / "restored", f"--tablespace-mapping={site.mounts}/fast={shared}/restored-fast"
+    socket = primary.sql("SHOW unix_socket_directories").split(",")[0].strip('"')
+    primary.as_postgres(BIN / "pg_basebackup", "--host", socket, "--checkpoint=fast", "--no-sync", mapping, "-D", data)
+    options = f"-p 5499 -k {shared} -c listen_addresses="
+    primary.as_postgres(f"{BIN_15}/pg_ctl", "-D", data, "-l", shared / "restored.txt", "-o", options, "start")
+    try:
+        query = (BIN / "psql", "-XAt", "--host", shared, "--port=5499", "--command", ROWS)
+        assert wait_for(lambda: primary.as_postgres(*query), "the restored server").strip() == "1000"
+    finally:
+        primary.as_postgres(f"{BIN_15}/pg_ctl", "-D", data, "--mode=immediate", "stop")
+        primary.inside("rm", "-r", data, shared / "restored-fast")
+
+
+def test_only_standbys_have_the_short_sender_timeout(site):
+    primary, standby, _ = site.settle()
+    assert primary.sql("SHOW wal_sender_timeout") == "1min"
+    assert "options=--wal_sender_timeout=5s" in standby.sql("SELECT conninfo FROM pg_stat_wal_receiver")
+
+
 def test_every_host_needs_the_programs_and_a_vacant_directory(site):
     refused(site, "/nonexistent/postgres is missing", programs="/nonexistent")
     _, standby, _ = site.settle()

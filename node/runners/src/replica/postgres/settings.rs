@@ -289,6 +289,12 @@ impl Postgres {
     /// `max_connections` and similar parameters are as high as they were on the primary.
     pub(super) fn prepare_for_restores(&self) -> Result<(), Error> {
         const LINE: &str = "hot_standby = off # Added by Muster, for restores of base backups. Muster itself overrides it.\n";
+        // Debian keeps this file in /etc, and PostgreSQL does not start without it.
+        const HBA: &str = "# Added by Muster, for restores of base backups. Muster itself uses another file.\nlocal all all peer\n";
+        let hba = self.layout.data.join("pg_hba.conf");
+        if hba.symlink_metadata().is_err() {
+            write_durably(&hba, HBA.as_bytes())?;
+        }
         let path = self.layout.data.join("postgresql.conf");
         let text = fs::read(&path).map_err(Error::io("read", &path))?;
         if String::from_utf8_lossy(&text).contains(LINE) {

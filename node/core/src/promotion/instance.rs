@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use super::history::is_abandoned;
+use super::notes::Copied;
 use super::rules::{Rules, Sound};
 use super::slots::SlotReport;
 use super::{Activity, Data, Directive, MemberId, Order, Position, Quorum, Report, is_prefix};
@@ -91,6 +92,11 @@ impl<R: Rules> Instance<R> {
             is_upgrading: false,
             rules: PhantomData,
         }
+    }
+
+    /// Continues with a copy that an earlier run has finished.
+    pub fn resume_copy(&mut self, copied: Copied) {
+        (self.copied_from, self.report.reinit) = (Some(copied.timeline), copied.reinit);
     }
 
     /// The directive in effect.

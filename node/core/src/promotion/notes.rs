@@ -8,6 +8,9 @@ use super::instance::Step;
 use super::{Data, Directive, MemberId};
 use crate::time::Timestamp;
 
+/// How often a server is started on a finished copy that does not stream, before the data is copied again.
+const MAX_STARTS: u32 = 3;
+
 /// The facts about a copy that its position does not show. Runners of later versions read them from disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,10 +23,24 @@ pub struct Notes {
     pub doubt: Option<String>,
     /// The delay of a delayed standby, and the time up to which its data may have had commits when that delay began.
     pub delay: Option<(Duration, Timestamp)>,
+    /// The origin of data that was copied completely.
+    pub copied: Option<Copied>,
     /// The highest `next_member` of any directive (P13). Like the next field, it is kept when the data is replaced.
     pub next_member: MemberId,
     /// The highest `incarnation` of any directive (P13).
     pub incarnation: u64,
+}
+
+/// A finished [`Step::Copy`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Copied {
+    /// The timeline of the primary from which it was made.
+    pub timeline: u64,
+    /// The request to copy the data again that it has carried out.
+    pub reinit: u64,
+    /// How often the server was started on it.
+    pub starts: u32,
 }
 
 /// Whether a step may be performed.
@@ -51,6 +68,12 @@ impl Notes {
         Self { doubt: self.doubt.clone(), ..self.for_new_data() }
     }
 
+    /// The finished copy that a new run may use, although it has not streamed yet.
+    #[must_use]
+    pub fn resumable_copy(&self, data: Data) -> Option<Copied> {
+        self.copied.filter(|copied| data == Data::Partial && copied.starts < MAX_STARTS)
+    }
+
     /// P12: marks the copy as unverified until the runner replaces its data, or an operator promotes it. The first reason is kept.
     pub fn distrust(&mut self, reason: &str) {
         self.doubt.get_or_insert_with(|| reason.to_owned());
@@ -68,6 +91,14 @@ impl Notes {
     ) -> Verdict {
         if data == Data::Present && directive.is_unknown_history(self.incarnation) {
             self.distrust("it took no part in the election after the disaster recovery");
+        }
+        // A new copy removes parts of the previous one before it replaces the record.
+        self.copied.take_if(|_| step == Step::Copy);
+        if let Some(copied) = self.copied.as_mut().filter(|_| data == Data::Partial) {
+            copied.starts = copied.starts.saturating_add((step == Step::Follow).into());
+            if directive.incarnation > self.incarnation {
+                self.distrust("it was copied before the disaster recovery");
+            }
         }
         self.next_member = self.next_member.max(directive.next_member);
         self.incarnation = self.incarnation.max(directive.incarnation);
@@ -88,7 +119,10 @@ impl Notes {
     }
 
     /// Records that a step has succeeded.
-    pub fn finish(&mut self, step: Step) {
+    pub fn finish(&mut self, step: Step, directive: &Directive) {
+        if step == Step::Copy {
+            self.copied = Some(Copied { timeline: directive.timeline, reinit: directive.reinit, starts: 0 });
+        }
         self.is_standby |= matches!(step, Step::Start | Step::Follow);
     }
 }

@@ -157,7 +157,7 @@ impl World {
         let result = self.change_data(index, step, directive)?;
         let disk = &mut self.nodes[index].disk;
         disk.has_left_recovery &= step != Step::Start;
-        disk.notes.finish(step);
+        disk.notes.finish(step, directive);
         Some(result)
     }
 

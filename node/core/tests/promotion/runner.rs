@@ -1,6 +1,7 @@
 //! The runner of one task, as in `runners/src/replica/supervisor.rs`, around the production [`Instance`].
 
 use muster_core::promotion::instance::{Instance, Sample, Step};
+use muster_core::promotion::notes::Copied;
 use muster_core::promotion::rules::Rules;
 use muster_core::promotion::upgrade::UpgradeReport;
 use muster_core::promotion::{Activity, Data, Directive, MemberId, Position, Report};
@@ -15,6 +16,7 @@ pub trait AnyInstance {
     fn direct(&mut self, directive: Directive);
     fn next(&self) -> Option<Step>;
     fn begin(&mut self, step: Step);
+    fn resume_copy(&mut self, copied: Copied);
     fn take_record(&mut self, disk: &Disk);
     fn finish(&mut self, step: Step, directive: &Directive, position: Option<Position>);
     fn observe(&mut self, sample: Sample);
@@ -36,6 +38,9 @@ impl<R: Rules> AnyInstance for Instance<R> {
     }
     fn begin(&mut self, step: Step) {
         Instance::begin(self, step);
+    }
+    fn resume_copy(&mut self, copied: Copied) {
+        Instance::resume_copy(self, copied);
     }
     fn take_record(&mut self, disk: &Disk) {
         self.set_data(disk.copy, disk.data);
@@ -83,6 +88,9 @@ impl World {
             disk.data = Data::Empty;
         }
         let mut instance = (self.variant.instance)(run, disk.copy, disk.data);
+        if let Some(copied) = disk.notes.resumable_copy(disk.data).filter(|_| !self.scenario.is_volatile) {
+            instance.resume_copy(copied);
+        }
         instance.take_record(disk);
         note!(self, "n{index}: run {run} starts");
         self.nodes[index].task = Some(Task {

@@ -69,6 +69,8 @@ pub trait Backend {
     const ANCHOR: &'static str;
     /// Whether [`Self::rewind`] is implemented. Otherwise diverged data is copied again.
     const CAN_REWIND: bool;
+    /// Whether [`Self::copy`] transfers all data, so that another run can start the server on it.
+    const COPIES_ALL_DATA: bool = false;
 
     /// The server process.
     fn server(&mut self) -> &mut Server;

@@ -169,6 +169,7 @@ impl Postgres {
 impl Backend for Postgres {
     const ANCHOR: &'static str = "global/pg_control";
     const CAN_REWIND: bool = true;
+    const COPIES_ALL_DATA: bool = true;
 
     fn server(&mut self) -> &mut Server {
         &mut self.server

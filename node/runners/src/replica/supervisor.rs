@@ -182,6 +182,9 @@ impl<B: Backend> Supervisor<B> {
             failed_resync: None,
             unresponsive_since: None,
         };
+        if let Some(copied) = this.dir.notes().resumable_copy(data).filter(|_| B::COPIES_ALL_DATA) {
+            this.instance.resume_copy(copied);
+        }
         this.take_record();
         this
     }
@@ -453,7 +456,7 @@ impl<B: Backend> Supervisor<B> {
                 return Err(Error::Fatal("this instance is no longer the primary".to_owned()));
             }
         }
-        self.dir.note(|notes| notes.finish(step))?;
+        self.dir.note(|notes| notes.finish(step, directive))?;
         Ok(None)
     }
 

@@ -57,6 +57,24 @@ async fn a_copy_on_the_recorded_history_follows_and_keeps_its_number() {
 }
 
 #[tokio::test]
+async fn a_finished_copy_is_replaced_only_after_three_failed_starts() {
+    let (reinit, (host, mut run)) = (Directive { reinit: 1, ..follow() }, standby().await);
+    assert_eq!(run.obey(reinit.clone()).await.unwrap(), ["copy", "follow"]);
+    for expected in [&["follow"][..], &["follow"], &["copy", "follow"]] {
+        assert_eq!(host.run().await.obey(reinit.clone()).await.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_finished_copy_is_not_used_for_another_history() {
+    for later in [Directive { timeline: 4, ..follow() }, recovered(follow(), false)] {
+        let (host, mut run) = standby().await;
+        run.obey(Directive { reinit: 1, ..follow() }).await.unwrap();
+        assert_eq!(host.run().await.obey(later).await.unwrap(), ["copy", "follow"]);
+    }
+}
+
+#[tokio::test]
 async fn replaced_data_is_a_new_copy_and_partial_until_it_streams() {
     let reinit = Directive { reinit: 1, ..follow() };
     for (directive, operation) in [(follow_from(POSITION.offset - 1), "rewind"), (reinit, "copy")] {

@@ -42,6 +42,7 @@ impl Database {
 impl Backend for Database {
     const ANCHOR: &'static str = "control";
     const CAN_REWIND: bool = true;
+    const COPIES_ALL_DATA: bool = true;
 
     fn server(&mut self) -> &mut Server {
         &mut self.server

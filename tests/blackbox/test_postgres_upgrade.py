@@ -4,6 +4,7 @@ Both versions are pinned, because pg_upgrade can fail if Debian's minor release 
 """
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -146,6 +147,45 @@ def test_a_backup_of_the_adopted_data_starts_with_postgresql_alone(site):
     finally:
         primary.as_postgres(f"{BIN_15}/pg_ctl", "-D", data, "--mode=immediate", "stop")
         primary.inside("rm", "-r", data, shared / "restored-fast")
+
+
+def test_a_primary_whose_disk_returns_to_an_earlier_time_is_not_promoted(site):
+    primary, *standbys = site.settle()
+    counter = primary.disks / "data/15/main.muster/counter"
+    wait_for(counter.exists, "the first counter")
+    site.run("service", "stop", "db")
+    image = {path: path.read_bytes() for path in primary.disks.rglob("*") if path.is_file()}
+    site.run("service", "start", "db")
+    assert site.settle()[0] is primary
+    primary.sql("CREATE TABLE later (id int)")
+
+    def is_recorded(count):
+        """Writes a row. Returns the recorded position if the counter exceeds `count`."""
+        position = site.instance(primary)["position"]
+        primary.sql("INSERT INTO later VALUES (1)")
+        return counter.read_bytes() > count and position
+
+    wait_for(lambda: is_recorded(image[counter]), "the counter to grow")
+    raised = counter.read_bytes()
+    position = wait_for(lambda: is_recorded(raised), "the counter to grow again")
+    wait_for(lambda: is_recorded(raised) != position, "the next report")
+    rows = primary.sql("SELECT count(*) FROM later")
+    site.run("service", "stop", "db")
+    # As in a restored machine, the files keep their inodes.
+    for path in [path for path in primary.disks.rglob("*") if path.is_file() and path not in image]:
+        path.unlink()
+    for path, content in image.items():
+        path.write_bytes(content)
+        shutil.chown(path, "postgres", "postgres")
+    standbys[1].kill_agent()
+    site.run("service", "start", "db", "--detach")
+    wait_for(lambda: "restored from an earlier image" in site.task_log(), "the runner to notice the rollback")
+    assert site.replication()["primary"] is None
+    standbys[1].start()
+    promoted, *_ = site.settle()
+    assert promoted is not primary
+    wait_for(lambda: primary.sql("SELECT count(*) FROM later") == rows, "the restored copy to catch up")
+    promoted.sql("DROP TABLE later")
 
 
 def test_only_standbys_have_the_short_sender_timeout(site):

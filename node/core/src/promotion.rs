@@ -9,6 +9,7 @@
 //! [`ReplicaSet`] is the replicated side and [`instance::Instance`] the side that runs with each database server. Both are pure.
 
 mod directive;
+mod disk_mark;
 mod election;
 pub mod failback;
 mod history;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use directive::{Directive, Order, Settings};
+pub use disk_mark::DiskMark;
 pub use history::{Fork, KEPT_FORKS, Position, is_prefix};
 pub use members::MAX_MEMBERS;
 pub use passwords::{Password, Passwords};
@@ -197,6 +199,8 @@ pub struct Context {
     pub revision: Revision,
     /// Whether the rules of feature level 14 are active.
     pub is_level_14: bool,
+    /// The same for level 15.
+    pub is_level_15: bool,
     /// From the service spec.
     pub policy: Replication,
     /// From the service spec.

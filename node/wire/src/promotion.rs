@@ -5,8 +5,8 @@ use std::time::Duration;
 use muster_core::command::Command;
 use muster_core::id::{BootId, Generation, NodeId, ServiceName, SessionId};
 use muster_core::promotion::{
-    Activity, Data, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum, ReplicaSet,
-    Report,
+    Activity, Data, DiskMark, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum,
+    ReplicaSet, Report,
 };
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::time::Timestamp;
@@ -115,6 +115,8 @@ fn report_to_proto(report: &Report) -> v1::ReplicaReport {
         reinit: report.reinit,
         unverified: report.is_unverified,
         next_member: report.next_member,
+        disk_mark_copy: report.disk_mark.map_or(0, |mark| mark.copy),
+        disk_mark_count: report.disk_mark.map_or(0, |mark| mark.count),
         delayed_since_ms: report.delayed_since.map(|since| since.0),
         pending_restart: report.pending_restart.clone(),
         message: report.message.clone(),
@@ -138,6 +140,8 @@ fn report_from_proto(report: v1::ReplicaReport) -> Result<Report, DecodeError> {
         reinit: report.reinit,
         is_unverified: report.unverified,
         next_member: report.next_member,
+        disk_mark: Some(DiskMark { copy: report.disk_mark_copy, count: report.disk_mark_count })
+            .filter(|mark| mark.count > 0),
         delayed_since: report.delayed_since_ms.map(Timestamp),
         pending_restart: report.pending_restart,
         message: report.message,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::slots::SlotOrder;
 use super::upgrade::UpgradeOrder;
-use super::{Fork, MemberId, Passwords, Phase, Position, Quorum, ReplicaSet};
+use super::{DiskMark, Fork, MemberId, Passwords, Phase, Position, Quorum, ReplicaSet};
 use crate::id::Revision;
 use crate::spec::driver::postgres::CopySettings;
 
@@ -35,6 +35,8 @@ pub struct Directive {
     pub reinit: u64,
     /// [`ReplicaSet::next_member`]. The runner stores it before it acts (P13).
     pub next_member: MemberId,
+    /// The latest mark that the member has reported (P7).
+    pub disk_mark: Option<DiskMark>,
     /// The cluster's incarnation, which changes with every disaster recovery; 0: unknown.
     pub incarnation: u64,
     /// Whether the set has had no primary since it was created or restored.
@@ -132,6 +134,7 @@ impl ReplicaSet {
             quorum: self.active_quorum().clone(),
             read_only: self.read_only_members(),
             reinit: member.reinit,
+            disk_mark: member.report.disk_mark,
             // P15: the higher number marks data that may be superseded, so that no restored set elects it.
             next_member: self.next_member.saturating_add(self.is_offline_for_upgrade().into()),
             upgrade: self.upgrade_order(id),

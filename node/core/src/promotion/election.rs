@@ -373,7 +373,7 @@ impl ReplicaSet {
                     "has responded, but has not caught up with a primary that the backup records".to_owned()
                 }
                 _ if self.response::<Sound>(context, id).is_some() => {
-                    "has responded, but has not caught up with a primary since its data was replaced or reloaded".to_owned()
+                    "has responded, but has not caught up with a primary since its data was restored, replaced or reloaded".to_owned()
                 }
                 (_, Some(problem)) => format!("cannot respond: {problem}"),
                 (Data::Present | Data::Unknown, None) => "has not responded yet".to_owned(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rules::{Rules, Sound};
 use super::slots::SlotReport;
 use super::upgrade::UpgradeReport;
-use super::{Context, MAX_MEMBERS, MemberId, Position, ReplicaSet};
+use super::{Context, DiskMark, MAX_MEMBERS, MemberId, Position, ReplicaSet};
 use crate::id::Generation;
 use crate::time::Timestamp;
 
@@ -44,6 +44,8 @@ pub struct Report {
     pub is_unverified: bool,
     /// The highest [`ReplicaSet::next_member`] that this host has stored for the set (P13).
     pub next_member: MemberId,
+    /// The latest mark of its disk (P7). The state keeps the highest one that any run has reported.
+    pub disk_mark: Option<DiskMark>,
     /// Delayed standby: its data may contain commits up to this time, however long its delay is.
     pub delayed_since: Option<Timestamp>,
     /// Parameters whose new values need a restart.
@@ -176,6 +178,8 @@ impl ReplicaSet {
         if !context.is_level_14 {
             report.remove_level_14_fields();
         }
+        report.disk_mark =
+            DiskMark::later(member.report.disk_mark, report.disk_mark.filter(|_| context.is_level_15));
         let is_new_copy = member.report.copy != report.copy
             || (context.resync_after_restart && member.report.run != report.run);
         if report.reinit == member.reinit {

@@ -61,6 +61,7 @@ impl State {
             now,
             revision: self.revision,
             is_level_14: self.has_features(features::LEVEL_14_VERIFIED_POSITIONS),
+            is_level_15: self.has_features(features::LEVEL_15_DISK_MARKS),
             policy,
             replace_after: service.spec.replace_after,
             resync_after_restart: role.is_some_and(|role| role.resync_after_restart),

@@ -30,6 +30,8 @@ pub enum Flaw {
     StillReceiving,
     /// P7: restored data keeps the identity of the copy that it replaces.
     UnnoticedRestore,
+    /// P7: the runner does not compare the counter on its disk with the state.
+    UnnoticedRollback,
     /// P7: restarts lose records, but `resync_after_restart` is not set.
     UndeclaredVolatility,
     /// P7, P10: the barrier is a position that was read before it was requested.
@@ -62,9 +64,11 @@ pub struct Record {
     pub is_write: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Disk {
     pub copy: u64,
+    /// The counter of [`muster_core::promotion::DiskMark`].
+    pub count: u64,
     pub data: Data,
     pub log: Vec<Record>,
     /// The number of records that are applied. Only those survive a restart of a volatile database.
@@ -142,7 +146,7 @@ impl World {
 
     /// Carries out a step. Returns `None` if it fails, and otherwise the position that it yields.
     pub fn perform(&mut self, index: usize, step: Step, directive: &Directive) -> Option<Option<Position>> {
-        if self.has(Flaw::UnnoticedRecovery) {
+        if self.has(Flaw::UnnoticedRecovery) && self.nodes[index].disk.data == Data::Present {
             self.nodes[index].disk.notes.incarnation = 0;
         }
         let disk = &mut self.nodes[index].disk;
@@ -164,7 +168,7 @@ impl World {
     /// Gives a node new data, as a step of its runner does.
     fn install(&mut self, index: usize, new: Disk) {
         let disk = &mut self.nodes[index].disk;
-        *disk = Disk { notes: disk.notes.for_new_data(), ..new };
+        *disk = Disk { notes: disk.notes.for_new_data(), count: disk.count, ..new };
     }
 
     /// An administrator makes a standby writable and writes to it. Its task then exits.

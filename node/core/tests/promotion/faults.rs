@@ -29,6 +29,9 @@ pub enum Fault {
     /// A data directory is replaced by a backup.
     Restore,
     RestorePrimary,
+    /// An image of a disk is taken, or the disk returns to the time of its image.
+    RollBackDisk,
+    RollBackPrimaryDisk,
     /// A data directory is replaced by another database.
     ForeignData,
     /// A standby needs records that the primary has discarded.
@@ -66,7 +69,10 @@ impl World {
             return;
         }
         let (member, mut index) = self.random.pick(&placed);
-        if matches!(fault, Fault::KillPrimary | Fault::IsolatePrimary | Fault::RestorePrimary) {
+        if matches!(
+            fault,
+            Fault::KillPrimary | Fault::IsolatePrimary | Fault::RestorePrimary | Fault::RollBackPrimaryDisk
+        ) {
             let Some(primary) = self.primary_node() else { return };
             index = primary;
         }
@@ -109,6 +115,7 @@ impl World {
                 self.promote_by_hand(index, fault == Fault::PromoteByHand)
             }
             Fault::DiscardLog => self.nodes[index].disk.is_stranded = self.leader(index).is_none(),
+            Fault::RollBackDisk | Fault::RollBackPrimaryDisk => self.roll_back_disk(index),
             Fault::Wipe | Fault::Restore | Fault::RestorePrimary | Fault::ForeignData => {
                 self.replace_data(fault, index)
             }
@@ -215,6 +222,25 @@ impl World {
         };
         self.kill_task(index);
         self.nodes[index].disk = disk;
+    }
+
+    /// An image is restored only if the state has recorded a later mark; P7 does not cover a younger one.
+    fn roll_back_disk(&mut self, index: usize) {
+        let member = self.set.member_on(node_id(index)).and_then(|id| self.set.members.get(&id));
+        let recorded = member.and_then(|member| member.report.disk_mark).unwrap_or_default();
+        let node = &mut self.nodes[index];
+        let image = node
+            .image
+            .take()
+            .filter(|image| image.copy == node.disk.copy)
+            .unwrap_or_else(|| node.disk.clone());
+        if image.copy == recorded.copy && image.count < recorded.count {
+            self.kill_task(index);
+            self.nodes[index].disk = image;
+            note!(self, "n{index}: the disk returns to {}", self.nodes[index].disk);
+        } else {
+            node.image = Some(image);
+        }
     }
 
     /// Restores an earlier set, once in a run.

@@ -85,6 +85,7 @@ const MUTANTS: &[(&str, Scenario, Variant)] = &[
     ("in-sync-once-streaming", RESTORES, without!(SYNC_NEEDS_BARRIER)),
     ("stale-barrier", RESTORES, flawed(Flaw::StaleBarrier)),
     ("unnoticed-restore", RESTORES, flawed(Flaw::UnnoticedRestore)),
+    ("unnoticed-rollback", DISK_IMAGES, flawed(Flaw::UnnoticedRollback)),
     ("undeclared-volatility", VOLATILE, flawed(Flaw::UndeclaredVolatility)),
     ("diverged-copy-follows", FAILOVERS, without!(REWINDS_DIVERGED)),
     ("open-at-once", FAILOVERS, without!(OPEN_NEEDS_BARRIER)),

@@ -4,9 +4,10 @@ use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::notes::Copied;
 use muster_core::promotion::rules::Rules;
 use muster_core::promotion::upgrade::UpgradeReport;
-use muster_core::promotion::{Activity, Data, Directive, MemberId, Position, Report};
+use muster_core::promotion::{Activity, Data, Directive, DiskMark, MemberId, Position, Report};
 
-use crate::database::{Disk, Server};
+use crate::database::{Disk, Flaw, Server};
+use crate::faults::Fault;
 use crate::world::{Placement, World};
 
 /// [`Instance`] without its type parameter, so that the simulation is compiled once for all mutants.
@@ -44,6 +45,7 @@ impl<R: Rules> AnyInstance for Instance<R> {
     }
     fn take_record(&mut self, disk: &Disk) {
         self.set_data(disk.copy, disk.data);
+        self.report.disk_mark = (disk.count > 0).then_some(DiskMark { copy: disk.copy, count: disk.count });
         (self.report.is_unverified, self.report.next_member) =
             (disk.notes.doubt.is_some(), disk.notes.next_member);
     }
@@ -68,6 +70,8 @@ pub struct Task {
     pub inbox: Option<(Directive, Option<usize>)>,
     /// The address of the primary in the directive that is in effect.
     pub upstream: Option<usize>,
+    /// The position at which the counter on the disk was last raised.
+    counted: Option<Position>,
     /// The step that has begun.
     step: Option<Step>,
 }
@@ -100,6 +104,7 @@ impl World {
             directed_at: None,
             inbox: None,
             upstream: None,
+            counted: None,
             step: None,
         });
     }
@@ -125,6 +130,7 @@ impl World {
                     task.upstream = upstream;
                 }
             }
+            self.keep_disk_mark(index);
             self.serve_upgrade(index);
             let task = self.task(index);
             task.step = task.instance.next();
@@ -142,6 +148,24 @@ impl World {
         if self.random.percent(chance) {
             self.complete(index, step);
         }
+    }
+
+    /// P7: gives a disk that was rolled back a new copy number, and raises the counter when the position has changed.
+    fn keep_disk_mark(&mut self, index: usize) {
+        if !self.scenario.faults.contains(&Fault::RollBackDisk) {
+            return;
+        }
+        let (number, is_checked) = (self.unique(), !self.has(Flaw::UnnoticedRollback));
+        let node = &mut self.nodes[index];
+        let (task, disk) = (node.task.as_mut().unwrap(), &mut node.disk);
+        let (directive, position) = (task.instance.directive(), task.instance.report().position);
+        if is_checked && directive.shows_rollback(DiskMark { copy: disk.copy, count: disk.count }) {
+            disk.copy = number;
+        }
+        if position.is_some() && position != task.counted {
+            (disk.count, task.counted) = (directive.next_disk_count(disk.count), position);
+        }
+        self.publish(index);
     }
 
     fn complete(&mut self, index: usize, step: Step) {

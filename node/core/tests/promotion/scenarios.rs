@@ -61,6 +61,19 @@ pub const FIVE: Scenario = Scenario { name: "five", sizes: &[(5, 1)], ..FAILOVER
 pub const SURVIVORS: Scenario = Scenario { name: "survivors", faults: &[IsolatePrimary], ..FAILOVERS };
 pub const STALE_AGENTS: Scenario =
     Scenario { name: "stale-agents", faults: &[IsolatePrimary, RestartAgent, RestartBoth], ..FAILOVERS };
+pub const DISK_IMAGES: Scenario = Scenario {
+    name: "disk-images",
+    faults: &[
+        KillPrimary,
+        KillPrimary,
+        RestartBoth,
+        RollBackDisk,
+        RollBackDisk,
+        RollBackDisk,
+        RollBackPrimaryDisk,
+    ],
+    ..FAILOVERS
+};
 pub const RESTORES: Scenario = Scenario {
     name: "restores",
     faults: &[KillPrimary, KillPrimary, KillPrimary, Restore, Restore, RestorePrimary],
@@ -151,6 +164,7 @@ pub const SCENARIOS: &[Scenario] = &[
     SURVIVORS,
     STALE_AGENTS,
     RESTORES,
+    DISK_IMAGES,
     VOLATILE,
     CONFIRMATIONS,
     COUNTS,

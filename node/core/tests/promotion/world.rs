@@ -38,6 +38,8 @@ pub struct Node {
     pub side: String,
     /// The directories of other major versions, by the IDs of their sets.
     pub other_disks: BTreeMap<String, Disk>,
+    /// An earlier state of `disk`.
+    pub image: Option<Disk>,
     pub task: Option<Task>,
     pub placement: Option<Placement>,
     pub session: u64,
@@ -177,6 +179,7 @@ impl World {
             now: self.now,
             revision: Revision(self.history.len() as u64),
             is_level_14: true,
+            is_level_15: true,
             policy: self.policy,
             replace_after: REPLACE_AFTER,
             resync_after_restart: self.scenario.is_volatile && !self.has(Flaw::UndeclaredVolatility),

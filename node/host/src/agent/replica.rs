@@ -15,7 +15,7 @@ use muster_base::submit::Submit;
 use muster_base::task::SecretSource;
 use muster_core::command::Command;
 use muster_core::id::{Generation, NodeId, NodeName, SlotId};
-use muster_core::promotion::{Activity, Directive, Order, Report};
+use muster_core::promotion::{Activity, Directive, DiskMark, Order, Report};
 use muster_core::state::replica_sets::PromotionCommand;
 use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
@@ -177,6 +177,8 @@ impl Link {
                     if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
                         report.remove_level_14_fields();
                     }
+                    let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
+                    report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
                     reports.receive(report, clock::monotonic());
                     self.heard = clock::monotonic();
                 }

@@ -232,6 +232,11 @@ impl DataDir {
         self.clear_journal()
     }
 
+    /// Gives the data a new copy number, because its disk has returned to an earlier time.
+    pub fn renumber(&mut self) -> Result<(), Error> {
+        self.store(Record { copy: random()?, ..self.record.clone() })
+    }
+
     pub fn notes(&self) -> &Notes {
         &self.record.notes
     }

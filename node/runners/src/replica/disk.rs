@@ -2,16 +2,21 @@
 //!
 //! Processes that wait for a disk cannot exit, so the guard would never see the task end. The runner therefore kills the server
 //! itself and reports a new run, which tells the agent that the elected one is over (P3).
+//!
+//! The monitor also raises the counter that shows a rollback of the disk (P7), because the runner itself must not wait for a disk.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::promotion::{Activity, Directive, Report};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::backend::Error;
 use super::external::{self, External};
 use super::process::{self, Job};
 use super::{data_dir, process_tree, say};
@@ -63,10 +68,27 @@ pub(super) fn probe_files(data: &Path, external: &External) -> Vec<PathBuf> {
     directories.map(|directory| directory.join("write-test")).collect()
 }
 
+/// The file with the counter of a data directory's disk.
+pub(super) fn counter_file(data: &Path) -> PathBuf {
+    data_dir::state_dir(data).join("counter")
+}
+
+/// Reads that counter. It is 0 until it is first written.
+pub(super) fn read_counter(data: &Path) -> Result<u64, Error> {
+    match std::fs::read(counter_file(data)) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).parse().unwrap_or(0)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(Error::io("read", &counter_file(data))(error)),
+    }
+}
+
 /// Writes to the disks at intervals.
 pub(super) struct Monitor {
     /// The files to write, one on each disk.
     pub files: Vec<PathBuf>,
+    pub counter_file: PathBuf,
+    /// The value that is durable in that file.
+    pub counter: watch::Sender<u64>,
     pub condition: watch::Sender<Disk>,
     pub reports: watch::Receiver<Report>,
     pub directives: watch::Receiver<Option<Directive>>,
@@ -77,13 +99,31 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
+        let mut counted = None;
         while *self.condition.borrow() != Disk::Abandoned {
             sleep(PROBE_INTERVAL).await;
             for file in &self.files {
-                self.probe(file).await;
-                self.change(Disk::Stalled, Disk::Working);
+                self.write(file, &[0; 512]).await;
+            }
+            // A run has a position only after it has compared the counter with the state.
+            let position = self.reports.borrow().position;
+            if position.is_some() && position != counted && self.raise_counter().await {
+                counted = position;
             }
         }
+    }
+
+    async fn raise_counter(&self) -> bool {
+        let count = *self.counter.borrow();
+        let Some(next) = self.directives.borrow().as_ref().map(|it| it.next_disk_count(count)) else {
+            return false;
+        };
+        // A fixed length overwrites the old value within one sector.
+        let is_written = self.write(&self.counter_file, format!("{next:020}").as_bytes()).await;
+        if is_written {
+            self.counter.send_replace(next);
+        }
+        is_written
     }
 
     fn change(&self, from: Disk, to: Disk) -> bool {
@@ -97,13 +137,19 @@ impl Monitor {
     }
 
     /// The write is made by a child process, because the runner could not exit while one of its threads waits for the disk.
-    /// A write that fails is left to the server, which reports it.
-    async fn probe(&self, file: &Path) {
+    /// A write that fails is left to the server, which reports it. Returns whether the content is durable.
+    async fn write(&self, file: &Path, content: &[u8]) -> bool {
         let mut command = process::command("dd");
-        command.args(["if=/dev/zero", "bs=512", "count=1", "conv=notrunc,fsync"]);
-        let Ok(mut job) = Job::spawn(command.arg(format!("of={}", file.display()))) else { return };
-        let started = clock::monotonic();
-        while timeout(TICK, job.0.wait()).await.is_err() {
+        command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).stdin(Stdio::piped());
+        let Ok(mut job) = Job::spawn(command.arg(format!("of={}", file.display()))) else { return false };
+        let Some(mut input) = job.0.stdin.take() else { return false };
+        let (is_sent, started) = (input.write_all(content).await.is_ok(), clock::monotonic());
+        drop(input);
+        loop {
+            if let Ok(status) = timeout(TICK, job.0.wait()).await {
+                self.change(Disk::Stalled, Disk::Working);
+                return is_sent && status.is_ok_and(|status| status.success());
+            }
             let waited = clock::monotonic() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
                 say(format_args!("a write to {} is overdue", file.display()));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_base::clock;
 use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::notes::{Notes, Verdict};
-use muster_core::promotion::{Activity, Data, Directive, Order, Position, Report};
+use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Position, Report};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -41,6 +41,8 @@ const REPORT_TIME: Duration = Duration::from_secs(1);
 struct Supervisor<B> {
     backend: B,
     dir: DataDir,
+    /// The counter on the data directory's disk.
+    counter: watch::Receiver<u64>,
     instance: Instance,
     reports: watch::Sender<Report>,
     progress: Progress,
@@ -83,7 +85,10 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
         progress: progress.subscribe(),
         disk: disk.clone(),
     };
+    let counter = watch::Sender::new(0);
     let monitor = disk::Monitor {
+        counter_file: disk::counter_file(&config.data),
+        counter: counter.clone(),
         files: disk::probe_files(&config.data, &backend.external()),
         condition,
         reports: reports.subscribe(),
@@ -103,7 +108,7 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
     let result = tokio::select! {
         biased;
         _ = disk.wait_for(|disk| *disk == Disk::Abandoned) => Ok(()),
-        result = supervise(backend, (config, keep), (&reports, progress), directives, (hangup, &exiting)) => result,
+        result = supervise(backend, (config, keep), (&reports, progress, &counter), directives, (hangup, &exiting)) => result,
     };
     // While the disk hangs the task cannot end, so the runner stays to report that its server has.
     out_of_time.cancel();
@@ -117,7 +122,7 @@ pub(super) async fn run<B: Backend>(backend: B, config: &Config, keep: Option<u3
 async fn supervise<B: Backend>(
     mut backend: B,
     (config, keep): (&Config, Option<u32>),
-    (reports, progress): (&watch::Sender<Report>, Progress),
+    (reports, progress, counter): (&watch::Sender<Report>, Progress, &watch::Sender<u64>),
     mut directives: Directives,
     (mut hangup, exiting): (tokio::signal::unix::Signal, &CancellationToken),
 ) -> Result<(), Error> {
@@ -125,7 +130,8 @@ async fn supervise<B: Backend>(
         dir = open(&mut backend, config, keep, &mut directives, reports) => dir?,
         () = exiting.cancelled() => return Ok(()),
     };
-    let mut supervisor = Supervisor::new(backend, dir, reports.clone(), progress);
+    counter.send_replace(disk::read_counter(&config.data)?);
+    let mut supervisor = Supervisor::new(backend, dir, counter.subscribe(), reports.clone(), progress);
     directives.mark_changed();
     loop {
         tokio::select! {
@@ -168,12 +174,19 @@ async fn open<B: Backend>(
 }
 
 impl<B: Backend> Supervisor<B> {
-    fn new(backend: B, dir: DataDir, reports: watch::Sender<Report>, progress: Progress) -> Self {
+    fn new(
+        backend: B,
+        dir: DataDir,
+        counter: watch::Receiver<u64>,
+        reports: watch::Sender<Report>,
+        progress: Progress,
+    ) -> Self {
         let ((copy, data), run) = (dir.state(), reports.borrow().run);
         let mut this = Self {
             backend,
             old_directories: dir.old_directories().len(),
             dir,
+            counter,
             instance: Instance::new(run, copy, data),
             reports,
             progress,
@@ -196,6 +209,7 @@ impl<B: Backend> Supervisor<B> {
         hangup: &mut tokio::signal::unix::Signal,
     ) -> Result<(), Error> {
         self.take_directive(directives);
+        self.check_rollback()?;
         self.backend.server().check()?;
         self.serve_upgrade().await;
         let now = clock::monotonic();
@@ -240,6 +254,22 @@ impl<B: Backend> Supervisor<B> {
         self.urgent_until = clock::monotonic() + URGENT_TIME;
     }
 
+    fn disk_mark(&self) -> DiskMark {
+        DiskMark { copy: self.dir.state().0, count: *self.counter.borrow() }
+    }
+
+    /// P7: data whose disk has returned to an earlier time is a new copy.
+    fn check_rollback(&mut self) -> Result<(), Error> {
+        if self.instance.directive().shows_rollback(self.disk_mark()) {
+            say(
+                "the disk was restored from an earlier image; this copy does not count in elections until it has caught up",
+            );
+            self.dir.renumber()?;
+            self.take_record();
+        }
+        Ok(())
+    }
+
     fn interval(&self, now: Instant) -> Duration {
         let report = &self.instance.report;
         let is_behind =
@@ -257,6 +287,7 @@ impl<B: Backend> Supervisor<B> {
     fn take_record(&mut self) {
         let ((copy, data), notes) = (self.dir.state(), self.dir.notes());
         self.instance.set_data(copy, data);
+        self.instance.report.disk_mark = Some(self.disk_mark());
         let report = &mut self.instance.report;
         (report.is_unverified, report.next_member) = (notes.doubt.is_some(), notes.next_member);
         report.delayed_since = notes.delay.map(|(_, since)| since);

@@ -8,8 +8,8 @@ use muster_core::promotion::upgrade::{
     Installation, Stage, Upgrade, UpgradeReport, UpgradeRequest, UpgradeResult,
 };
 use muster_core::promotion::{
-    Activity, Data, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum, ReplicaSet,
-    Report, Settings,
+    Activity, Data, DiskMark, Election, ElectionCause, Fork, Member, Phase, Position, Primary, Quorum,
+    ReplicaSet, Report, Settings,
 };
 use muster_core::spec::driver::postgres::{CopySettings, Directories, PgBackRest, Programs, Tls};
 use muster_core::spec::{PostgresSpec, Replication, RoleSpec, WhenAlone};
@@ -133,6 +133,7 @@ fn report() -> BoxedStrategy<Report> {
         standbys,
         (texts(), option::of(text()), option::of(text()), option::of(stamp()), option::of(upgrade_report())),
         option::of(slot_report()),
+        option::of((any::<u64>(), 1..u64::MAX).prop_map(|(copy, count)| DiskMark { copy, count })),
     )
         .prop_map(
             |(
@@ -143,6 +144,7 @@ fn report() -> BoxedStrategy<Report> {
                 standbys,
                 (pending_restart, message, problem, delayed_since, upgrade),
                 slots,
+                disk_mark,
             )| {
                 Report {
                     run,
@@ -157,6 +159,7 @@ fn report() -> BoxedStrategy<Report> {
                     reinit,
                     is_unverified,
                     next_member,
+                    disk_mark,
                     delayed_since,
                     pending_restart,
                     message,

@@ -57,6 +57,20 @@ async fn a_copy_on_the_recorded_history_follows_and_keeps_its_number() {
 }
 
 #[tokio::test]
+async fn a_disk_with_a_lower_counter_than_the_state_holds_a_new_copy() {
+    for (found, is_new) in [(6, true), (7, false), (8, false)] {
+        let (host, before) = standby().await;
+        let copy = before.report().copy;
+        fs::write(disk::counter_file(&host.data()), format!("{found:020}")).unwrap();
+        let mut run = host.run().await;
+        let directive = Directive { disk_mark: Some(DiskMark { copy, count: 7 }), ..follow() };
+        assert_eq!(run.obey(directive).await.unwrap(), ["start", "detach", "follow"]);
+        assert_eq!(run.report().copy != copy, is_new, "{found}");
+        assert_eq!(host.run().await.report().copy, run.report().copy, "the number is durable");
+    }
+}
+
+#[tokio::test]
 async fn a_finished_copy_is_replaced_only_after_three_failed_starts() {
     let (reinit, (host, mut run)) = (Directive { reinit: 1, ..follow() }, standby().await);
     assert_eq!(run.obey(reinit.clone()).await.unwrap(), ["copy", "follow"]);
@@ -244,7 +258,10 @@ async fn stored_notes_of_earlier_releases_are_read() {
     let notes = serde_json::json!({
         "is_standby": true, "led": null, "doubt": null, "delay": null, "next_member": 3, "incarnation": 1,
     });
+    // Release 0.3.0 stored the others.
+    record["notes"].as_object_mut().unwrap().remove("copied").unwrap();
     assert_eq!(record["notes"], notes);
+    serde_json::from_value::<Notes>(notes).unwrap();
     // Release 0.2.0 stored no notes, so the incarnation of its copies is unknown.
     record.as_object_mut().unwrap().remove("notes");
     fs::write(path, record.to_string()).unwrap();

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::replica::backend::{Backend, Error, Observation, Progress, Response};
 use crate::replica::data_dir::DataDir;
+use crate::replica::disk;
 use crate::replica::process::Server;
 use crate::replica::supervisor::Supervisor;
 
@@ -126,7 +127,9 @@ impl Host {
         let mut database = Database { data: self.data(), ..Database::default() };
         let identity = database.identity().await;
         let dir = DataDir::open(&self.data(), Database::ANCHOR, "set", identity.as_deref(), Some(0)).unwrap();
-        let mut supervisor = Supervisor::new(database, dir, watch::Sender::default(), Progress::new(None));
+        let counter = watch::channel(disk::read_counter(&self.data()).unwrap()).1;
+        let mut supervisor =
+            Supervisor::new(database, dir, counter, watch::Sender::default(), Progress::new(None));
         supervisor.publish();
         Run(supervisor)
     }
@@ -160,6 +163,7 @@ impl Run {
         let (sender, mut directives) = watch::channel(None);
         sender.send_replace(Some(directive));
         self.0.take_directive(&mut directives);
+        self.0.check_rollback()?;
         self.database().operations.clear();
         for _ in 0..MAX_STEPS {
             let Some(step) = self.0.instance.next() else { return Ok(self.database().operations.clone()) };

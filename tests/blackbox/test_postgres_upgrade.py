@@ -214,6 +214,11 @@ def test_every_host_needs_the_programs_and_a_vacant_directory(site):
             "SELECT pg_create_logical_replication_slot('a', 'pgoutput')",
             "SELECT pg_drop_replication_slot('a')",
         ),
+        (
+            "ssl_ca_file in postgresql.auto.conf names a file in",
+            "ALTER SYSTEM SET ssl_ca_file = '{data}/ca.crt'",
+            "ALTER SYSTEM RESET ssl_ca_file",
+        ),
         ('extension "adminpack"', "CREATE EXTENSION adminpack", "DROP EXTENSION adminpack"),
         ("public.odd.a", "CREATE TABLE odd (a regproc)", "DROP TABLE odd"),
         pytest.param(
@@ -226,7 +231,7 @@ def test_every_host_needs_the_programs_and_a_vacant_directory(site):
 )
 def test_a_failed_check_changes_nothing(site, text, create, remove):
     primary, *_ = site.settle()
-    primary.sql(create)
+    primary.sql(create.replace("{data}", f"{site.mounts}/data/15/main"))
     try:
         refused(site, text)
     finally:

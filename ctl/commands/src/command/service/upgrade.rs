@@ -92,7 +92,8 @@ async fn confirm(run: &mut Run, name: &str, goal: Goal) -> Result<(), Failure> {
     }
     run.confirm(if goal == Goal::Finish {
         format!(
-            "{} will be deleted on every host of service {name}, after which no rollback is possible",
+            "{} will be deleted on every host of service {name}, with all files in it and the old version's WAL and tablespaces, \
+             after which no rollback is possible",
             upgrade.from.data
         )
     } else {

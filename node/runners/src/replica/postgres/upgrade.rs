@@ -5,6 +5,7 @@ mod check;
 mod convert;
 mod directories;
 mod pg_upgrade;
+mod references;
 mod trial;
 
 use std::path::PathBuf;
@@ -92,8 +93,11 @@ impl Postgres {
                 self.upgrade.work = Some(Background::spawn(discard));
             }
             UpgradeTask::Delete if is_due && is_replicated => {
-                let set = order.other_set.clone();
-                let delete = async move { directories::delete(&other, &set).await.map(|()| Vec::new()) };
+                let (set, settings) = (order.other_set.clone(), directive.settings.clone());
+                let delete = async move {
+                    references::check(&other.data, &layout, &settings, &layout.data)?;
+                    directories::delete(&other, &set).await.map(|()| Vec::new())
+                };
                 self.upgrade.work = Some(Background::spawn(delete));
             }
             // It must precede the promotion: a restored set could otherwise elect the abandoned data.

@@ -9,7 +9,7 @@ use muster_core::promotion::Directive;
 use postgres_protocol::escape::escape_literal;
 
 use super::trial::Trial;
-use super::{directories, pg_upgrade};
+use super::{directories, pg_upgrade, references};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::remove;
 use crate::replica::postgres::tools::{self, ControlData};
@@ -117,6 +117,7 @@ pub(super) async fn run(
     let version = new_version(&old, &target).await?;
     directories::discard(&target, &directive.set).await?;
     directories::check_vacant(&target, version)?;
+    references::check(&old.data, &target, &directive.settings, &old.data)?;
     check_space(&old, &target).await?;
     let source = Source::read(&old).await?;
     let work = old.state.join("upgrade-check");

@@ -221,8 +221,13 @@ def test_every_host_needs_the_programs_and_a_vacant_directory(site):
         ),
         ('extension "adminpack"', "CREATE EXTENSION adminpack", "DROP EXTENSION adminpack"),
         ("public.odd.a", "CREATE TABLE odd (a regproc)", "DROP TABLE odd"),
+        (
+            'the view "checkpoints" in database "postgres": column pg_stat_bgwriter.checkpoints_timed does not exist',
+            "CREATE VIEW checkpoints AS SELECT checkpoints_timed FROM pg_stat_bgwriter",
+            "DROP VIEW checkpoints",
+        ),
         pytest.param(
-            'sets "force_parallel_mode"',
+            'a role or its settings: unrecognized configuration parameter "force_parallel_mode"',
             "ALTER ROLE postgres SET force_parallel_mode = off",
             "ALTER ROLE postgres RESET ALL",
             marks=pytest.mark.long,

@@ -6,6 +6,7 @@ mod convert;
 mod directories;
 mod pg_upgrade;
 mod references;
+mod rehearsal;
 mod trial;
 
 use std::path::PathBuf;

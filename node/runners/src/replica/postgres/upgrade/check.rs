@@ -1,4 +1,4 @@
-//! The checks of one host, while the old version serves. They use an empty database of the new version, which is removed again.
+//! The checks of one host, while the old version serves. They use a trial server of the new version, which is removed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +9,7 @@ use muster_core::promotion::Directive;
 use postgres_protocol::escape::escape_literal;
 
 use super::trial::Trial;
-use super::{directories, pg_upgrade, references};
+use super::{directories, pg_upgrade, references, rehearsal};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::remove;
 use crate::replica::postgres::tools::{self, ControlData};
@@ -32,9 +32,8 @@ const CLUSTER: &str = "SELECT pg_encoding_to_char(encoding) AS encoding, datcoll
     (SELECT min(subname::text) FROM pg_subscription WHERE subenabled AND current_setting('server_version_num')::int < 170000) AS subscription, \
     (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
     AND NOT pg_is_in_recovery()) AS unarchived FROM pg_database d WHERE datname = 'template0'";
-const DATABASE: &str = "SELECT extname::text AS name, extversion AS version FROM pg_extension UNION \
-    SELECT split_part(entry, '=', 1), NULL FROM (SELECT unnest(setconfig) FROM pg_db_role_setting UNION \
-    SELECT unnest(proconfig) FROM pg_proc) settings (entry) WHERE entry !~ '^[^=]*[.]'";
+/// A binary upgrade restores an extension without its files, but the new version could neither update it nor restore its dumps.
+const EXTENSIONS: &str = "SELECT extname::text AS name, extversion AS version FROM pg_extension";
 
 /// The properties of the old data that the new directory must have too.
 pub(super) struct Source {
@@ -128,19 +127,31 @@ pub(super) async fn run(
     external::create(&work)?;
     let checks = async {
         trial.create(&old, &source, &directive).await?;
+        // `pg_upgrade` needs an empty server, and reports one that does not start with less detail.
         trial.start().await?;
-        let warnings = check_databases(&old, &trial).await;
+        let extensions = check_extensions(&old, &trial).await;
         trial.stop().await?;
-        if is_primary && warnings.is_ok() {
+        let mut warnings = Vec::from_iter(extensions?);
+        if is_primary {
             pg_upgrade::run(&old, &trial, &["--check".to_owned()], |_| {}).await?;
         }
-        warnings
+        trial.start().await?;
+        let rehearsed = async {
+            rehearsal::run(&old, &trial).await?;
+            Ok(None)
+        };
+        let rehearsed: Result<Option<String>, Error> = rehearsed.await;
+        trial.stop().await?;
+        warnings.extend(rehearsed?);
+        Ok(warnings)
     };
     let late = |_| Err(Error::Failed(format!("the checks did not finish within {} s", CHECK_TIME.as_secs())));
     let result = tokio::time::timeout(CHECK_TIME, checks).await.unwrap_or_else(late);
     drop(trial);
     remove(&work).await?;
-    result.map(|warnings| archive_warning(&old, &target, &directive).into_iter().chain(warnings).collect())
+    result.map(|warnings: Vec<String>| {
+        archive_warning(&old, &target, &directive).into_iter().chain(warnings).collect()
+    })
 }
 
 /// The size of a directory without its WAL.
@@ -184,37 +195,29 @@ async fn check_space(old: &Layout, target: &Layout) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that the new version has the extensions of every database, and the parameters that roles, databases and functions set.
-async fn check_databases(old: &Layout, trial: &Trial) -> Result<Vec<String>, Error> {
+/// Checks that the new version has the extensions of every database. Returns a warning about those that it could update.
+async fn check_extensions(old: &Layout, trial: &Trial) -> Result<Option<String>, Error> {
     let (mut new, version, mut outdated) = (trial.layout.session(), trial.version, BTreeSet::new());
     for row in old.session().rows("SELECT datname FROM pg_database WHERE datallowconn").await? {
         let database = row.text("datname");
-        for used in old.session().in_database(database).rows_within(DATABASE, MEASURE_TIME).await? {
-            let (name, is_extension) = (used.text("name"), !used.text("version").is_empty());
+        for used in old.session().in_database(database).rows(EXTENSIONS).await? {
+            let name = used.text("name");
             let query = format!(
-                "SELECT (SELECT default_version FROM pg_available_extensions WHERE name = {0}) AS version, \
-                 current_setting({0}, true) IS NOT NULL AS is_parameter",
+                "SELECT default_version FROM pg_available_extensions WHERE name = {}",
                 escape_literal(name)
             );
-            let known = new.row(&query).await?;
-            if is_extension && known.text("version").is_empty() {
+            let Some(known) = new.rows(&query).await?.pop() else {
                 return Err(Error::Failed(format!(
                     "database {database:?} uses the extension {name:?}, which PostgreSQL {version} lacks on this host; install it, or drop it"
                 )));
-            } else if !is_extension && !known.is_true("is_parameter") {
-                return Err(Error::Failed(format!(
-                    "a role, a database, or a function in database {database:?} sets {name:?}, which PostgreSQL {version} does not know; reset it"
-                )));
-            } else if is_extension && known.text("version") != used.text("version") {
+            };
+            if known.text("default_version") != used.text("version") {
                 outdated.insert(name.to_owned());
             }
         }
     }
     let names = Vec::from_iter(outdated).join(", ");
-    Ok(Vec::from_iter(
-        (!names.is_empty())
-            .then(|| format!("after the upgrade, run ALTER EXTENSION ... UPDATE for: {names}")),
-    ))
+    Ok((!names.is_empty()).then(|| format!("after the upgrade, run ALTER EXTENSION ... UPDATE for: {names}")))
 }
 
 fn archive_warning(old: &Layout, target: &Layout, directive: &Directive) -> Option<String> {

@@ -194,6 +194,16 @@ def test_only_standbys_have_the_short_sender_timeout(site):
     assert "options=--wal_sender_timeout=5s" in standby.sql("SELECT conninfo FROM pg_stat_wal_receiver")
 
 
+def test_a_database_with_another_collation_version_is_reported_on_every_host(site):
+    primary, *_ = site.settle()
+    locale = "TEMPLATE template0 ENCODING UTF8 LOCALE_PROVIDER icu ICU_LOCALE 'en' COLLATION_VERSION '1'"
+    primary.sql(f"CREATE DATABASE sorted {locale}")
+    for host in site.nodes:
+        site.wait_text(host, "problem", 'database "sorted" has collation version 1, but this host has')
+    primary.sql("DROP DATABASE sorted")
+    wait_for(lambda: not any(each["problem"] for each in site.replication()["instances"]), "the problem to end")
+
+
 def test_every_host_needs_the_programs_and_a_vacant_directory(site):
     refused(site, "/nonexistent/postgres is missing", programs="/nonexistent")
     _, standby, _ = site.settle()

@@ -5,6 +5,7 @@
 
 mod adopt;
 mod archive;
+mod collations;
 mod config;
 mod copy;
 mod delay;

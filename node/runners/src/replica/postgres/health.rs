@@ -1,4 +1,4 @@
-//! Periodic checks that do not affect elections: pending restarts, the archiver, disk space and unsupported features.
+//! Periodic checks that do not affect elections: pending restarts, the archiver, disk space, collations and unsupported features.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use muster_base::clock;
 use tokio::time::Instant;
 
 use super::config::Role;
-use super::{Postgres, tablespaces};
+use super::{Postgres, collations, tablespaces};
 use crate::replica::backend::{Error, Observation};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -98,6 +98,7 @@ impl Postgres {
                 "the unused replication slot {name} keeps WAL on the primary; start its client, or run SELECT pg_drop_replication_slot('{name}')"
             ))
         });
+        let collation = collations::find_mismatch(&mut self.session, self.running.version).await;
         self.health.problem = low_space(&self.layout.data)
             .or_else(|| self.layout.external.directories().find_map(low_space))
             .or(archiver)
@@ -105,7 +106,8 @@ impl Postgres {
             .or(subscription)
             .or(slot)
             .or_else(|| weak_override(&self.layout.data))
-            .or(tablespaces);
+            .or(tablespaces)
+            .or(collation);
         self.health.message = (is_primary && row.is_true("has_weak_commits")).then(|| {
             "a role or database lowers synchronous_commit, so a failover can lose its commits".to_owned()
         });

@@ -13,7 +13,7 @@ use super::{directories, pg_upgrade, references, rehearsal};
 use crate::replica::backend::Error;
 use crate::replica::data_dir::remove;
 use crate::replica::postgres::tools::{self, ControlData};
-use crate::replica::postgres::{Layout, lock_file};
+use crate::replica::postgres::{Layout, collations, lock_file};
 use crate::replica::{external, process};
 
 /// The programs that the upgrade and the driver run.
@@ -138,9 +138,9 @@ pub(super) async fn run(
         trial.start().await?;
         let rehearsed = async {
             rehearsal::run(&old, &trial).await?;
-            Ok(None)
+            collations::compare(&old, &trial.layout).await
         };
-        let rehearsed: Result<Option<String>, Error> = rehearsed.await;
+        let rehearsed = rehearsed.await;
         trial.stop().await?;
         warnings.extend(rehearsed?);
         Ok(warnings)

@@ -337,8 +337,47 @@ def test_a_cancelled_conversion_is_removed(site):
     wait_for(lambda: not files_of(primary, 18), "the unfinished conversion to be removed")
 
 
+@pytest.fixture
+def publisher(site):
+    """Runs a server outside Muster, which publishes the table `feed`. Yields its connection string and a client."""
+    host, shared = site.nodes[0], site.memory / "shared"
+    host.as_postgres(BIN / "initdb", "--no-sync", "--locale=C", "--encoding=UTF8", "-A", "trust", shared / "publisher")
+    control = (BIN / "pg_ctl", "-D", shared / "publisher", "-l", shared / "publisher.txt")
+    host.as_postgres(*control, "-o", f"-p 5498 -k {shared} -c listen_addresses= -c wal_level=logical", "start")
+    target = f"host={shared} port=5498 dbname=postgres"
+
+    def sql(statement):
+        return host.as_postgres(BIN / "psql", "-XAt", target, "--command", statement)
+
+    sql("CREATE TABLE feed (id int PRIMARY KEY); CREATE PUBLICATION feed FOR TABLE feed; INSERT INTO feed VALUES (1)")
+    yield target, sql
+    host.as_postgres(*control, "--mode=immediate", "stop")
+
+
+def test_a_subscription_continues_after_the_upgrade(site, publisher):
+    (target, publish), (primary, *_) = publisher, site.settle()
+    subscribe = f"CREATE SUBSCRIPTION feed CONNECTION '{target}' PUBLICATION feed WITH (synchronous_commit = on)"
+    primary.sql("CREATE TABLE feed (id int PRIMARY KEY)", subscribe)
+    wait_for(lambda: primary.sql("SELECT srsubstate FROM pg_subscription_rel") == "r", "the table to be copied")
+    publish("INSERT INTO feed VALUES (2)")
+    wait_for(lambda: primary.sql("SELECT count(*) FROM feed") == "2", "the second row")
+    refused(site, "ALTER SUBSCRIPTION ... DISABLE")
+    primary.sql("ALTER SUBSCRIPTION feed DISABLE")
+    position = "SELECT remote_lsn FROM pg_replication_origin_status"
+    wait_for(lambda: primary.sql("SELECT count(pid) FROM pg_stat_subscription") == "0", "the worker to exit")
+    before = primary.sql(position)
+    site.settle()
+    publish("INSERT INTO feed VALUES (3)")
+    assert "ALTER SUBSCRIPTION ... ENABLE" in upgrade(site).stderr
+    primary, *_ = site.settle()
+    assert primary.sql(position) == before
+    primary.sql("ALTER SUBSCRIPTION feed ENABLE")
+    publish("INSERT INTO feed VALUES (4)")
+    wait_for(lambda: primary.sql("SELECT count(*) FROM feed") == "4", "the later rows")
+    primary.sql("DROP SUBSCRIPTION feed")
+
+
 def test_the_old_data_is_kept_after_the_first_write_until_the_upgrade_is_finished(site):
-    upgrade(site)
     primary, standby, _ = site.settle()
     primary.sql("INSERT INTO ledger VALUES (0)")
     assert "add --accept-loss" in act(site, "--rollback", check=False).stderr

@@ -7,6 +7,7 @@ mod directories;
 mod pg_upgrade;
 mod references;
 mod rehearsal;
+mod subscriptions;
 mod trial;
 
 use std::path::PathBuf;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use muster_core::promotion::Directive;
 use postgres_protocol::escape::escape_literal;
 
+use super::subscriptions::Subscriptions;
 use super::trial::Trial;
 use super::{directories, pg_upgrade, references, rehearsal};
 use crate::replica::backend::Error;
@@ -39,6 +40,7 @@ const EXTENSIONS: &str = "SELECT extname::text AS name, extversion AS version FR
 pub(super) struct Source {
     pub initdb_options: Vec<String>,
     pub has_checksums: bool,
+    pub subscriptions: Subscriptions,
 }
 
 impl Source {
@@ -54,7 +56,7 @@ impl Source {
             (
                 "subscription",
                 "the subscription",
-                "would lose its position; stop the publisher's writes, and disable it",
+                "must not change during the upgrade; run ALTER SUBSCRIPTION ... DISABLE first",
             ),
             (
                 "unarchived",
@@ -82,7 +84,8 @@ impl Source {
             ]),
             _ => {}
         }
-        Ok(Self { initdb_options, has_checksums: control.number("Data page checksum version")? != 0 })
+        let has_checksums = control.number("Data page checksum version")? != 0;
+        Ok(Self { initdb_options, has_checksums, subscriptions: Subscriptions::read(old).await? })
     }
 }
 
@@ -143,6 +146,7 @@ pub(super) async fn run(
         let rehearsed = rehearsed.await;
         trial.stop().await?;
         warnings.extend(rehearsed?);
+        warnings.extend(source.subscriptions.warning());
         Ok(warnings)
     };
     let late = |_| Err(Error::Failed(format!("the checks did not finish within {} s", CHECK_TIME.as_secs())));

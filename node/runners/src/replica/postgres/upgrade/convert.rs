@@ -48,7 +48,10 @@ pub(super) async fn run(
         () = show_progress(old, target, steps, report) => {}
     }
     report("collecting statistics for the planner");
-    let warning = analyze(&mut trial, &jobs).await?;
+    trial.start().await?;
+    source.subscriptions.restore(&trial.layout).await?;
+    let warning = analyze(&trial, &jobs).await;
+    trial.stop().await?;
     report("writing the data to disk");
     // Autovacuum would analyze the restored catalogs, which would count as the first write.
     let counters = target.data.join("pg_stat");
@@ -104,8 +107,7 @@ async fn show_progress(
 }
 
 /// Collects the statistics that `pg_upgrade` has not carried over. A failure is returned as a warning.
-async fn analyze(trial: &mut Trial, jobs: &str) -> Result<Option<String>, Error> {
-    trial.start().await?;
+async fn analyze(trial: &Trial, jobs: &str) -> Option<String> {
     let layout = &trial.layout;
     let mut command = tools::tool(layout, "vacuumdb");
     command.args(["--all", "--analyze-only", "--no-password", jobs, "--username", &layout.user]);
@@ -116,6 +118,5 @@ async fn analyze(trial: &mut Trial, jobs: &str) -> Result<Option<String>, Error>
         "-c statement_timeout=0 -c default_transaction_read_only=off -c vacuum_cost_delay=0",
     );
     let result = process::run(&mut command, UPGRADE_TIME).await.and_then(|output| output.success("vacuumdb"));
-    trial.stop().await?;
-    Ok(result.err().map(|error| format!("some tables have no statistics, so run ANALYZE: {error}")))
+    result.err().map(|error| format!("some tables have no statistics, so run ANALYZE: {error}"))
 }

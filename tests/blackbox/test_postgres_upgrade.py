@@ -4,6 +4,7 @@ Both versions are pinned, because pg_upgrade can fail if Debian's minor release 
 """
 
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from postgres_disks import BIN, WORK, DiskHosts, make_directory
 from support import missing, require_tool, wait_for
 
 BIN_15 = os.environ.get("MUSTER_TEST_PG15", "")
+BIN_17 = os.environ.get("MUSTER_TEST_PG17", "")
 BIN_18 = os.environ.get("MUSTER_TEST_PG18", "")
 VERSION = "SELECT current_setting('server_version_num')::int / 10000"
 ROWS = "SELECT count(*) FROM ledger"
@@ -395,3 +397,25 @@ def test_the_old_data_is_kept_after_the_first_write_until_the_upgrade_is_finishe
     stages = {each["fields"].get("stage") for each in events}
     assert {"checking", "failed", "converting", "upgraded", "rolled_back", "finished"} <= stages
     assert "db finish" in site.run("audit").stdout
+
+
+def test_a_logical_slot_of_version_17_is_kept(site):
+    if not BIN_17:
+        missing("MUSTER_TEST_PG17 does not name the programs of PostgreSQL 17")
+    site.run("--yes", "service", "remove", "db")
+    lines = service_file(site, f'bin = "{BIN_17}"', 17).splitlines()
+    for host in site.nodes:
+        make_directory(host.disks / "data/17")
+    site.apply("\n".join(line for line in lines if not re.match(r" *(wal|tablespaces|adopt|\w+_command) =", line)))
+    primary = site.node(site.replication()["primary"])
+    changes = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'"
+    slot = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)"
+    primary.sql("CREATE TABLE ledger (id int) WITH (autovacuum_enabled = off)", slot, "INSERT INTO ledger VALUES (1)")
+    site.settle()
+    wait_for(lambda: primary.sql(changes).endswith(":1"), "the first change")
+    target = ("--bin", BIN_18, "--data", site.mounts / "data/17/upgraded")
+    assert "slots are kept" in act(site, *target).stderr
+    primary, *_ = site.settle()
+    primary.sql("INSERT INTO ledger VALUES (2)")
+    assert primary.sql(VERSION) == "18"
+    assert wait_for(lambda: primary.sql(changes), "the second change") == "table public.ledger: INSERT: id[integer]:2"

@@ -26,10 +26,13 @@ const SPARE_BYTES: u64 = 256 << 20;
 const MEASURE_TIME: Duration = Duration::from_secs(3600);
 /// The time limit of the checks.
 const CHECK_TIME: Duration = Duration::from_secs(2 * 3600);
+const SLOT_WARNING: &str = "logical replication slots are kept if their consumers have confirmed all changes when the \
+    database stops; otherwise the conversion fails, and the old version starts again";
 
 const CLUSTER: &str = "SELECT pg_encoding_to_char(encoding) AS encoding, datcollate, datctype, \
     to_jsonb(d) ->> 'datlocprovider' AS provider, coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale') AS locale, \
     (SELECT min(slot_name::text) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND NOT pg_is_in_recovery()) AS slot, \
+    current_setting('server_version_num')::int >= 170000 AS keeps_slots, \
     (SELECT min(subname::text) FROM pg_subscription WHERE subenabled AND current_setting('server_version_num')::int < 170000) AS subscription, \
     (SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
     AND NOT pg_is_in_recovery()) AS unarchived FROM pg_database d WHERE datname = 'template0'";
@@ -41,12 +44,15 @@ pub(super) struct Source {
     pub initdb_options: Vec<String>,
     pub has_checksums: bool,
     pub subscriptions: Subscriptions,
+    /// Whether it has logical replication slots, which `pg_upgrade` carries over.
+    has_slots: bool,
 }
 
 impl Source {
     /// Asks the running server. It also refuses the objects that `pg_upgrade` would silently leave behind.
     pub async fn read(old: &Layout) -> Result<Self, Error> {
         let (row, control) = (old.session().row(CLUSTER).await?, ControlData::read(old).await?);
+        let keeps_slots = row.is_true("keeps_slots");
         let obstacles = [
             (
                 "slot",
@@ -64,8 +70,9 @@ impl Source {
                 "and the old version's archive would stay incomplete; repair the archive first",
             ),
         ];
-        if let Some((column, subject, rest)) =
-            obstacles.into_iter().find(|(column, ..)| !row.text(column).is_empty())
+        if let Some((column, subject, rest)) = obstacles
+            .into_iter()
+            .find(|(column, ..)| !(row.text(column).is_empty() || *column == "slot" && keeps_slots))
         {
             return Err(Error::Failed(format!("{subject} {:?} {rest}", row.text(column))));
         }
@@ -85,7 +92,8 @@ impl Source {
             _ => {}
         }
         let has_checksums = control.number("Data page checksum version")? != 0;
-        Ok(Self { initdb_options, has_checksums, subscriptions: Subscriptions::read(old).await? })
+        let has_slots = !row.text("slot").is_empty();
+        Ok(Self { initdb_options, has_checksums, has_slots, subscriptions: Subscriptions::read(old).await? })
     }
 }
 
@@ -147,6 +155,7 @@ pub(super) async fn run(
         trial.stop().await?;
         warnings.extend(rehearsed?);
         warnings.extend(source.subscriptions.warning());
+        warnings.extend(source.has_slots.then(|| SLOT_WARNING.to_owned()));
         Ok(warnings)
     };
     let late = |_| Err(Error::Failed(format!("the checks did not finish within {} s", CHECK_TIME.as_secs())));

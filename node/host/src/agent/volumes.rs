@@ -78,7 +78,11 @@ impl AgentHandle {
         submit: Arc<dyn Submit>,
     ) {
         let Some(run_dir) = self.run_dir.clone() else { return };
+        let addresses =
+            |state: &State| state.nodes.get(&settings.node).map(|node| node.description.addresses.clone());
         while state.wait_for(|state| state.volumes.is_used()).await.is_ok() {
+            // The endpoint for replication is derived from these. A restarted agent begins with those of its previous run.
+            let known = addresses(&state.borrow());
             let host = Arc::new(Host {
                 settings: settings.clone(),
                 agent: self.clone(),
@@ -93,7 +97,7 @@ impl AgentHandle {
             let work = async { tokio::join!(pool::keep(&host), questions::serve(&host), observe(&host)) };
             tokio::select! {
                 _ = work => return,
-                _ = state.wait_for(|state| !state.volumes.is_used()) => {}
+                _ = state.wait_for(|state| !state.volumes.is_used() || addresses(state) != known) => {}
             }
         }
     }

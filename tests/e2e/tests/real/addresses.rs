@@ -27,6 +27,12 @@ fn moving(cluster: &mut Cluster) -> Played {
     cluster.api().apply(&file)?;
     cluster.stamps().running("moved", PATIENCE)?;
     let leader = cluster.api().leader()?;
+    // Hosts report their addresses for replication only while a volume or an import exists.
+    says(
+        &cluster.musterctl(&["volume", "import", "git/data", "--node", &leader, "--from", "/srv"])?,
+        0,
+        &[],
+    )?;
     for (name, address) in cluster.others(&[&leader]).iter().zip(["10.77.0.101", "10.77.0.102"]) {
         // Another leader than before would make new connections anyway.
         let term = raft(cluster)?.term;
@@ -35,6 +41,7 @@ fn moving(cluster: &mut Cluster) -> Played {
         cluster.host(name)?.start()?;
         follows(cluster, name)?;
         cluster.whole()?;
+        comes_to_say(PATIENCE, &[address], || cluster.musterctl(&["volume", "list"]))?;
         says(&cluster.musterctl(&["move", "moved", "--to", name])?, 0, &[])?;
         if raft(cluster)?.term != term {
             return Err(HarnessError::broken(format!("{name} was found by an election only")));

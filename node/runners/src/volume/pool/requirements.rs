@@ -50,7 +50,7 @@ pub(super) fn check(pool: &str) -> Result<(), VolumeError> {
 fn check_drbd(status: Option<&str>) -> Result<(), VolumeError> {
     let Some(status) = status else {
         let why = "the kernel module drbd is not loaded; run 'modprobe drbd'. If the module is not found, install \
-                   linux-modules-extra-$(uname -r) on Ubuntu, or a kernel that has it";
+                   linux-image-generic on Ubuntu and reboot, or another kernel that has it";
         return Err(VolumeError(why.to_owned()));
     };
     match status.split_whitespace().nth(1).unwrap_or_default() {

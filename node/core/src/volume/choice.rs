@@ -10,7 +10,7 @@ use crate::id::{ClusterId, NodeId, ServiceName};
 use crate::spec::file::Size;
 use crate::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
 use crate::state::node::Node;
-use crate::state::{State, labels};
+use crate::state::{State, features, labels};
 use crate::time::Timestamp;
 
 /// The label whose values the two copies do not share, if possible.
@@ -202,7 +202,15 @@ impl State {
         {
             return None;
         }
-        let to = Choice::new(self, service, set).best(Some(set.peer_of(from)?.id.node), Some(from))?;
+        let choice = Choice::new(self, service, set);
+        // A host that has lost the files of its copy can store a new one. A disk that has failed would fail again.
+        let has_lost_files = old.is_allocated
+            && self.fresh_report(old).is_some_and(|report| report.volumes.len() < set.volumes.len())
+            && self.has_features(features::LEVEL_15_LOST_COPIES);
+        let same_host =
+            self.nodes.get(&from).filter(|node| has_lost_files && choice.objection(node).is_none());
+        let to =
+            choice.best(Some(set.peer_of(from)?.id.node), Some(from)).or(same_host.map(|node| node.id))?;
         Some(Move { from, to })
     }
 }

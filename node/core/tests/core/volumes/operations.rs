@@ -100,6 +100,22 @@ fn the_copy_of_a_lost_host_is_replaced_after_replace_after() {
 }
 
 #[test]
+fn without_a_third_host_only_a_copy_whose_files_are_lost_is_replaced() {
+    let mut world = degraded();
+    world.must(Command::ChangeNode { node: C, change: NodeChange::Cordon(true) });
+    world.wait(DEFAULT_REPLACE_AFTER);
+    world.report(B, alone(Disk::Diskless));
+    assert_eq!(world.state.due_replacement(&name("git"), world.now), None);
+
+    let (old, error) = (world.volumes().copies[1].id, Some("the file is missing".to_owned()));
+    let lost = CopyReport { error, volumes: Vec::new(), ..world.copy_report(B, Observation::default()) };
+    world.send(B, lost).reply.unwrap();
+    world.host(A, HostCommand::ReplacePeer).reply.unwrap();
+    assert_eq!((world.copies(), world.current()), (vec![A, B], vec![A]));
+    assert_eq!(world.volumes().retired, [old]);
+}
+
+#[test]
 fn a_copy_that_may_lack_writes_is_not_the_source_of_a_replacement() {
     let mut world = degraded();
     world.must(Command::SetServiceWanted { service: name("git"), wanted: false });

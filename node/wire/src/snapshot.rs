@@ -12,8 +12,8 @@ use crate::error::DecodeError;
 /// state in which rules hold that older agents don't know: they refuse it, rather than go on by the old ones. Version 7 adds the
 /// records of feature level 9.
 /// Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks, version 10 named ports,
-/// autoscaling and files, version 11 jobs and sandboxes, and version 12 the fields of feature level 14.
-pub const STATE_VERSION: u32 = 12;
+/// autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14, and version 13 those of level 15.
+pub const STATE_VERSION: u32 = 13;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,7 +31,7 @@ pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
     let is_busy = limited
         .flat_map(|service| state.slots_of(&service.spec.name).map(move |it| (service, it)))
         .any(|(service, (id, slot))| {
-            let is_up = slot.placements.iter().any(Placement::is_running);
+            let is_up = slot.placements.iter().any(|p| p.is_running() || service.spec.pinned);
             is_up && !(state.wants(id) && is_at_rest(service, slot, &[].into()))
         });
     if !is_busy || state.is_held() {

@@ -147,6 +147,18 @@ fn a_waiting_drain_keeps_a_pinned_instance_while_all_members_fail() {
 }
 
 #[test]
+fn the_restart_of_a_pinned_service_without_a_healthy_member_says_why_it_waits() {
+    let mut world = world_with(3, pinned());
+    for index in 0..3 {
+        world.must(observation(&world, &slot("db", index), InstanceState::Unhealthy));
+    }
+    world.must(Command::RestartService { service: name("db") });
+    world.schedule();
+    let stops = scheduler::blocked_stops(&world.state, world.now);
+    assert!(stops[0].reason.contains("would leave 0 ready instances"), "{stops:?}");
+}
+
+#[test]
 fn a_forced_drain_and_a_stopped_service_are_exempt() {
     let mut world = world_with(3, pinned());
     world.must(observation(&world, &slot("db", 0), InstanceState::Unhealthy));

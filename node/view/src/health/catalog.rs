@@ -73,7 +73,7 @@ pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
         )),
         kind::NO_INGRESS => Some("see 'musterctl route list' for the state of each ingress node".to_owned()),
         kind::STOP_BLOCKED => Some(format!(
-            "restore the other instances (see 'musterctl service show {service}'), or apply a lower min_ready"
+            "restore the other instances (see 'musterctl service show {service}'), or lower or remove min_ready"
         )),
         _ if problem.message.contains("; ") => None,
         _ => Some(remedy(kind, service)),

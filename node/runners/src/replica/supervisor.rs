@@ -250,8 +250,12 @@ impl<B: Backend> Supervisor<B> {
         } else if self.instance.directive().settings != directive.settings {
             (self.retry, self.failed_resync) = (None, None);
         }
+        // A database with writes gets a new mark every few seconds.
+        let Directive { revision, disk_mark, .. } = *self.instance.directive();
+        if *self.instance.directive() != (Directive { revision, disk_mark, ..directive.clone() }) {
+            self.urgent_until = clock::monotonic() + URGENT_TIME;
+        }
         self.instance.direct(directive);
-        self.urgent_until = clock::monotonic() + URGENT_TIME;
     }
 
     fn disk_mark(&self) -> DiskMark {

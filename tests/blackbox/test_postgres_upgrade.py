@@ -17,6 +17,7 @@ BIN_15 = os.environ.get("MUSTER_TEST_PG15", "")
 BIN_17 = os.environ.get("MUSTER_TEST_PG17", "")
 BIN_18 = os.environ.get("MUSTER_TEST_PG18", "")
 VERSION = "SELECT current_setting('server_version_num')::int / 10000"
+REFUSED = 107
 ROWS = "SELECT count(*) FROM ledger"
 
 
@@ -181,7 +182,8 @@ def test_a_primary_whose_disk_returns_to_an_earlier_time_is_not_promoted(site):
         shutil.chown(path, "postgres", "postgres")
     standbys[1].kill_agent()
     site.run("service", "start", "db", "--detach")
-    wait_for(lambda: "restored from an earlier image" in site.task_log(), "the runner to notice the rollback")
+    logs = ("service", "logs", "db", "--tail", "10000")
+    wait_for(lambda: "restored from an earlier image" in site.run(*logs, check=False).stdout, "the rollback's message")
     assert site.replication()["primary"] is None
     standbys[1].start()
     promoted, *_ = site.settle()
@@ -194,16 +196,6 @@ def test_only_standbys_have_the_short_sender_timeout(site):
     primary, standby, _ = site.settle()
     assert primary.sql("SHOW wal_sender_timeout") == "1min"
     assert "options=--wal_sender_timeout=5s" in standby.sql("SELECT conninfo FROM pg_stat_wal_receiver")
-
-
-def test_a_database_with_another_collation_version_is_reported_on_every_host(site):
-    primary, *_ = site.settle()
-    locale = "TEMPLATE template0 ENCODING UTF8 LOCALE_PROVIDER icu ICU_LOCALE 'en' COLLATION_VERSION '1'"
-    primary.sql(f"CREATE DATABASE sorted {locale}")
-    for host in site.nodes:
-        site.wait_text(host, "problem", 'database "sorted" has collation version 1, but this host has')
-    primary.sql("DROP DATABASE sorted")
-    wait_for(lambda: not any(each["problem"] for each in site.replication()["instances"]), "the problem to end")
 
 
 def test_every_host_needs_the_programs_and_a_vacant_directory(site):
@@ -237,6 +229,11 @@ def test_every_host_needs_the_programs_and_a_vacant_directory(site):
             'the view "checkpoints" in database "postgres": column pg_stat_bgwriter.checkpoints_timed does not exist',
             "CREATE VIEW checkpoints AS SELECT checkpoints_timed FROM pg_stat_bgwriter",
             "DROP VIEW checkpoints",
+        ),
+        (
+            'database "postgres" sets "force_parallel_mode"',
+            "ALTER DATABASE postgres SET force_parallel_mode = off",
+            "ALTER DATABASE postgres RESET ALL",
         ),
         pytest.param(
             'a role or its settings: unrecognized configuration parameter "force_parallel_mode"',
@@ -399,6 +396,16 @@ def test_the_old_data_is_kept_after_the_first_write_until_the_upgrade_is_finishe
     assert "db finish" in site.run("audit").stdout
 
 
+def test_a_database_with_another_collation_version_is_reported_on_every_host(site):
+    primary, *_ = site.settle()
+    locale = "TEMPLATE template0 ENCODING UTF8 LOCALE_PROVIDER icu ICU_LOCALE 'en' COLLATION_VERSION '1'"
+    primary.sql(f"CREATE DATABASE sorted {locale}")
+    for host in site.nodes:
+        site.wait_text(host, "problem", 'database "sorted" has collation version 1, but this host has')
+    primary.sql("DROP DATABASE sorted")
+    wait_for(lambda: not any(each["problem"] for each in site.replication()["instances"]), "the problem to end")
+
+
 def test_a_logical_slot_of_version_17_is_kept(site):
     if not BIN_17:
         missing("MUSTER_TEST_PG17 does not name the programs of PostgreSQL 17")
@@ -411,10 +418,15 @@ def test_a_logical_slot_of_version_17_is_kept(site):
     changes = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'"
     slot = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)"
     primary.sql("CREATE TABLE ledger (id int) WITH (autovacuum_enabled = off)", slot, "INSERT INTO ledger VALUES (1)")
-    site.settle()
     wait_for(lambda: primary.sql(changes).endswith(":1"), "the first change")
+    # The standbys reconnect through physical slots once a failover slot exists.
+    streaming = "SELECT count(*) FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid"
+    wait_for(lambda: primary.sql(f"{streaming} WHERE slot_type = 'physical'") == "2", "the standbys to use their slots")
+    site.settle()
     target = ("--bin", BIN_18, "--data", site.mounts / "data/17/upgraded")
-    assert "slots are kept" in act(site, *target).stderr
+    # The state learns of a reconnection a moment later, and refuses the upgrade meanwhile.
+    done = wait_for(lambda: (it := act(site, *target, check=False)).returncode != REFUSED and it, "the upgrade")
+    assert done.returncode == 0 and "slots are kept" in done.stderr, done
     primary, *_ = site.settle()
     primary.sql("INSERT INTO ledger VALUES (2)")
     assert primary.sql(VERSION) == "18"

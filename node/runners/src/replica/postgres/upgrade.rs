@@ -13,9 +13,11 @@ mod trial;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use muster_base::clock;
 use muster_core::promotion::upgrade::{UpgradeOrder, UpgradeReport, UpgradeResult, UpgradeTask};
 use muster_core::promotion::{Activity, Data, Directive, Report};
 use muster_core::spec::driver::postgres::PgBackRest;
+use tokio::time::Instant;
 
 use super::config::{self, Role};
 use super::tools::ControlData;
@@ -25,6 +27,8 @@ use crate::replica::{data_dir, process, say};
 
 /// The time limit of `pgbackrest stanza-upgrade`.
 const STANZA_TIME: Duration = Duration::from_secs(300);
+/// The pause before a failed deletion of the old data is attempted again.
+const DELETE_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -34,6 +38,8 @@ pub(super) struct State {
     work: Option<Background<Vec<String>>>,
     /// Whether that work belongs to an earlier order.
     is_superseded: bool,
+    /// When the latest work has failed.
+    failed_at: Option<Instant>,
     stanza_upgrade: Option<Background<()>>,
 }
 
@@ -79,7 +85,11 @@ impl Postgres {
         self.upgrade.is_superseded |= known.is_none() && self.upgrade.work.is_some();
         let mut report =
             known.unwrap_or(UpgradeReport { request: order.request, ..UpgradeReport::default() });
-        let is_due = report.result == UpgradeResult::Running && self.upgrade.work.is_none();
+        // `--finish` cannot be requested again after the cause is corrected.
+        let is_repeated = order.task == UpgradeTask::Delete
+            && report.result == UpgradeResult::Failed
+            && self.upgrade.failed_at.is_some_and(|at| clock::monotonic() >= at + DELETE_PAUSE);
+        let is_due = (report.result == UpgradeResult::Running || is_repeated) && self.upgrade.work.is_none();
         let is_replicated =
             own.data == Data::Present && matches!(own.activity, Activity::Primary | Activity::Streaming);
         let finished = Background::take(&mut self.upgrade.work).await;
@@ -95,6 +105,7 @@ impl Postgres {
                 self.upgrade.work = Some(Background::spawn(discard));
             }
             UpgradeTask::Delete if is_due && is_replicated => {
+                self.upgrade.failed_at = None;
                 let (set, settings) = (order.other_set.clone(), directive.settings.clone());
                 let delete = async move {
                     references::check(&other.data, &layout, &settings, &layout.data)?;
@@ -116,9 +127,10 @@ impl Postgres {
             Some(Ok(warnings)) => (report.result, report.text) = (UpgradeResult::Done, warnings.join("\n")),
             Some(Err(error)) => {
                 // A host that has joined since the upgrade has no old data.
-                if order.task != UpgradeTask::Watch {
+                if order.task != UpgradeTask::Watch && report.text != error.to_string() {
                     say(&error);
                 }
+                self.upgrade.failed_at = Some(clock::monotonic());
                 (report.result, report.text) = (UpgradeResult::Failed, error.to_string());
             }
             None => {}

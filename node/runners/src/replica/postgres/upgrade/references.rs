@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_core::promotion::Settings;
 
 use crate::replica::backend::Error;
-use crate::replica::postgres::{Layout, config};
+use crate::replica::postgres::{Layout, adopt, config};
 
 /// Refuses settings that depend on `old`. `files` is the directory with the server's own configuration files.
 pub(super) fn check(old: &Path, new: &Layout, settings: &Settings, files: &Path) -> Result<(), Error> {
@@ -27,13 +27,10 @@ pub(super) fn check(old: &Path, new: &Layout, settings: &Settings, files: &Path)
     );
     values.extend(settings.hba.iter().map(|line| ("hba".to_owned(), line.clone())));
     for name in ["postgresql.conf", "postgresql.auto.conf"] {
-        let text = fs::read(files.join(name)).unwrap_or_default();
-        for line in
-            String::from_utf8_lossy(&text).lines().filter(|line| !config::is_reserved(line.as_bytes()))
-        {
+        let text = adopt::flatten(&files.join(name), 0).unwrap_or_default();
+        for line in String::from_utf8_lossy(&text).lines() {
             let parameter = config::parameter_name(line);
-            // Included files are merged into the new directory's own.
-            if !parameter.is_empty() && !parameter.starts_with("include") {
+            if !parameter.is_empty() {
                 values.push((format!("{parameter} in {name}"), line.to_owned()));
             }
         }

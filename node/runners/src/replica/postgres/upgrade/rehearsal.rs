@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::Duration;
 
+use postgres_protocol::escape::escape_literal;
 use tokio::process::Command;
 
 use super::trial::Trial;
@@ -20,9 +21,22 @@ const DUMP: &str = "schema.sql";
 /// These override the settings of the server, its databases and the superuser.
 const OPTIONS: &str =
     "-c statement_timeout=0 -c default_transaction_read_only=off -c client_min_messages=error";
+/// The parameters that are set for the two databases that `initdb` creates. Unlike `pg_upgrade`, `pg_dumpall` omits them.
+const OMITTED_SETTINGS: &str = "SELECT datname, split_part(entry, '=', 1) AS name FROM pg_db_role_setting \
+    JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) entry WHERE datname IN ('postgres', 'template1') AND entry !~ '^[^=]*[.]'";
 
 /// The trial server must be running, and empty.
 pub(super) async fn run(old: &Layout, trial: &Trial) -> Result<(), Error> {
+    for setting in old.session().rows(OMITTED_SETTINGS).await? {
+        let (database, name) = (setting.text("datname"), setting.text("name"));
+        let query = format!("SELECT current_setting({}, true) IS NULL AS is_unknown", escape_literal(name));
+        if trial.layout.session().row(&query).await?.is_true("is_unknown") {
+            return Err(Error::Failed(format!(
+                "database {database:?} sets {name:?}, which PostgreSQL {} does not know; reset it",
+                trial.version
+            )));
+        }
+    }
     let mut dump = client(trial, "pg_dumpall", old);
     dump.args([
         "--schema-only",

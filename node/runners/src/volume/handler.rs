@@ -23,8 +23,8 @@ const FAILED: u8 = 1;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The packaged `drbd.conf` includes this file.
 const INCLUDE_FILE: &str = "/etc/drbd.d/muster.res";
-/// The start of the line that names this host.
-const HOST_SECTION: &str = "  on ";
+/// `drbdadm` takes this section for its own host, whatever the host's name is or becomes.
+const HOST_SECTION: &str = "  on \"_this_host\" {";
 
 /// Returns the handler's exit status.
 pub(super) fn run(service: &ServiceName) -> Result<u8, VolumeError> {
@@ -69,24 +69,21 @@ fn release_in_background(service: &ServiceName) -> Result<(), VolumeError> {
 /// Writes the configuration from which `drbdadm` takes the handler of a resource.
 pub(super) fn install(resource: &Resource, disks: &[pool::Disks]) -> Result<(), VolumeError> {
     let service = &resource.name.service;
-    let text = configuration(resource, disks, &program()?, &host_section()?);
+    let text = configuration(resource, disks, &program()?);
     record::write(&record::path(service, "res"), text.as_bytes())?;
     check(service)
 }
 
-/// Follows a change of the host's name, after which `drbdadm` would not find the handler. The caller holds [`record::lock`].
-pub(super) fn follow_host_name(service: &ServiceName) -> Result<(), VolumeError> {
-    let (file, section) = (record::path(service, "res"), host_section()?);
+/// Converts the file of a copy that release 0.3.0 has attached, which names the host. The caller holds [`record::lock`].
+pub(super) fn remove_host_name(service: &ServiceName) -> Result<(), VolumeError> {
+    let file = record::path(service, "res");
     let text = std::fs::read_to_string(&file).map_err(VolumeError::io(file.display()))?;
-    match text.lines().find(|line| line.starts_with(HOST_SECTION)) {
-        Some(old) if old != section => record::write(&file, text.replacen(old, &section, 1).as_bytes()),
+    match text.lines().find(|line| line.starts_with("  on ")) {
+        Some(old) if old != HOST_SECTION => {
+            record::write(&file, text.replacen(old, HOST_SECTION, 1).as_bytes())
+        }
         Some(_) | None => Ok(()),
     }
-}
-
-fn host_section() -> Result<String, VolumeError> {
-    let host = nix::unistd::gethostname().map_err(|errno| VolumeError::io("the host name")(errno.into()))?;
-    Ok(format!("{HOST_SECTION}\"{}\" {{", host.to_string_lossy()))
 }
 
 /// Repairs and checks the configuration of an attached copy, unless another program is changing it.
@@ -95,7 +92,7 @@ pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
     if Record::read(&name.service)?.is_none_or(|record| record.name != *name) {
         return Ok(());
     }
-    follow_host_name(&name.service)?;
+    remove_host_name(&name.service)?;
     check(&name.service)
 }
 
@@ -128,7 +125,7 @@ fn program() -> Result<PathBuf, VolumeError> {
 }
 
 /// It has no section for the peer, so `drbdadm` cannot connect the resource.
-fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path, host_section: &str) -> String {
+fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path) -> String {
     let service = &resource.name.service;
     let mut volumes = String::new();
     for (index, (volume, disks)) in resource.volumes.iter().zip(disks).enumerate() {
@@ -142,7 +139,7 @@ fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path, hos
     format!(
         "resource \"{name}\" {{\n  disk {{ fencing resource-and-stonith; }}\n  \
          handlers {{ fence-peer \"{program} volume fence-peer {service}\"; }}\n\
-         {host_section}\n    address {family} {address};\n{volumes}  }}\n}}\n",
+         {HOST_SECTION}\n    address {family} {address};\n{volumes}  }}\n}}\n",
         name = drbd::resource_name(service),
         program = program.display(),
         address = std::net::SocketAddr::new(resource.endpoint.address, resource.port),

@@ -130,7 +130,7 @@ impl Order {
         let Some(record) = Record::read(service)?.filter(|record| record.name == resource.name) else {
             return Ok(Err("the copy is not attached".to_owned()));
         };
-        handler::follow_host_name(service)?;
+        handler::remove_host_name(service)?;
         let decide = || {
             Ok(promotion::<Sound>(&resource.directive, &record.observe_now()?, Generation(self.generation)))
         };

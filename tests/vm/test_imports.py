@@ -85,7 +85,9 @@ def test_compose_tutorial(lab):
     follow(7)
     assert not any(steps.values())
     assert not lab.ctl("volume", "list")["volume_sets"]
-    in_parallel(lambda guest: guest.run("systemctl disable --now docker docker.socket"), lab.guests)
+    # Docker leaves a policy that would block the ports of podman's containers in the next case.
+    stop_docker = "systemctl disable --now docker docker.socket; iptables --policy FORWARD ACCEPT"
+    in_parallel(lambda guest: guest.run(stop_docker), lab.guests)
 
 
 def test_backup_restore_and_repair(lab):

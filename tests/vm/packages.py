@@ -10,8 +10,8 @@ from pathlib import Path
 from image import CACHE
 from support import REPOSITORY, binary, missing, require_tool
 
-# The commit of release 0.2.0.
-RELEASE = "8747139"
+# The commit of release 0.3.0.
+RELEASE = "4150770"
 POSTGRES = Path("/usr/lib/postgresql/15")
 HAPROXY = Path("/usr/sbin/haproxy")
 
@@ -25,7 +25,7 @@ def released_program(name: str) -> Path:
 
 
 def old_package() -> Path:
-    """Returns the previous release's package, built by that commit's scripts. The first call compiles cargo-deb."""
+    """Returns the previous release's package, built by that commit's scripts."""
     package = CACHE / f"muster-{RELEASE}.deb"
     if not package.exists():
         variables = {**os.environ, "BINARIES": str(released_program("muster").parent)}
@@ -34,9 +34,8 @@ def old_package() -> Path:
             archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASE])
             subprocess.run(["tar", "-C", source, "-x"], input=archive, check=True)
             script = Path(source, "deploy/packages/build")
-            # Neither the .rpm nor the slow compression is needed.
-            text = re.sub(r".*generate-rpm.*\n", "", script.read_text())
-            script.write_text(text.replace("cargo deb ", "cargo deb --fast --compress-system "))
+            # The .rpm is not needed.
+            script.write_text(re.sub(r".*generate-rpm.*\n", "", script.read_text()))
             subprocess.run([script], env=variables, stdout=subprocess.DEVNULL, check=True)
             next(Path(source, "target/packages").glob("*.deb")).rename(package)
     return package

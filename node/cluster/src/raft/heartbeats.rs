@@ -1,7 +1,7 @@
 //! Sends the leader's heartbeats.
 //!
 //! While this node is the leader, openraft's heartbeat timer (its tick) is disabled and this module triggers the
-//! heartbeats at a fixed rate ([decision 25](../../../../docs/decisions/0025-idle-processor.md)). Elections have a timer
+//! heartbeats at a fixed rate ([decision 25](../../../../docs/decisions/0025-idle-cpu.md)). Elections have a timer
 //! of their own.
 //!
 //! Unlike a tick, such a trigger queues behind client requests. The appends that those requests cause also serve as

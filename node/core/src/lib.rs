@@ -37,3 +37,4 @@ pub mod spec;
 pub mod state;
 pub mod time;
 pub mod volume;
+pub mod voter_rollback;

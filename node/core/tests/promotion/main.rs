@@ -1,5 +1,6 @@
 //! Promotable services: a seeded simulation of the production rules against simulated databases, its mutants, and directed
-//! tests of the decisions that do not concern safety. [`volumes`] checks the promotion of replicated volumes. See
+//! tests of the decisions that do not concern safety. [`volumes`] checks the promotion of replicated volumes, and
+//! [`voters`] the election of a leader after the rollback of a voter. See
 //! `docs/internals/proof.md`.
 
 #![allow(clippy::unwrap_used, reason = "tests; functions beside the tests are not exempted")]
@@ -25,4 +26,5 @@ mod scenarios;
 mod simulation;
 mod upgrades;
 mod volumes;
+mod voters;
 mod world;

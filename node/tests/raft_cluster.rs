@@ -13,6 +13,8 @@ mod toy;
 
 #[path = "raft_cluster/reads.rs"]
 mod reads;
+#[path = "raft_cluster/rollback.rs"]
+mod rollback;
 #[path = "raft_cluster/snapshots.rs"]
 mod snapshots;
 
@@ -347,6 +349,7 @@ async fn strangers_are_refused() {
         incarnation: GROUP.incarnation,
         from: 2,
         to: 1,
+        stored: None,
     };
     let vote = v1::VoteRequest {
         vote: Some(v1::RaftVote { term: 9, node: 2, committed: false }),

@@ -25,6 +25,7 @@ mod preconnect;
 mod prevote_tiebreak;
 mod read_quorum;
 mod replica;
+mod rollback;
 mod snapshot_trigger;
 mod state_machine;
 mod status;
@@ -54,6 +55,7 @@ use openraft::{Config, SnapshotPolicy};
 use self::contact::Contact;
 use self::log_store::LogStore;
 use self::network::Network;
+use self::rollback::Rollback;
 use self::snapshot_trigger::SnapshotTrigger;
 use self::state_machine::StateMachine;
 use muster_auth::dial::Dial;
@@ -168,8 +170,10 @@ pub fn start_on(
 
 async fn assemble(options: Options, log: Arc<dyn EntryLog>) -> Result<(RaftHandle, RaftService), StartError> {
     let config = Arc::new(config(&options)?);
-    let stores = open_stores(&options, log).await?;
-    let network = Network::new(options.id, options.group, &options.timing, options.dialer, options.locate);
+    let rollback = Rollback::new(options.id);
+    let stores = open_stores(&options, log, rollback.clone()).await?;
+    let network =
+        Network::new(options.id, options.group, &options.timing, options.dialer, options.locate, rollback);
     let snapshot_trigger = SnapshotTrigger::new(options.snapshot_bytes);
     let state_machine = StateMachine::new(
         options.replica,
@@ -182,18 +186,21 @@ async fn assemble(options: Options, log: Arc<dyn EntryLog>) -> Result<(RaftHandl
         .await
         .map_err(|error| StartError::Restore { detail: error.to_string() })?;
     let contact = Arc::new(Contact::new(&options.timing));
-    let service = RaftService::new(
-        options.id,
-        options.group,
-        raft.clone(),
-        Arc::clone(&contact),
-        network.tiebreak.clone(),
-        Arc::clone(&stores.snapshots),
+    let (snapshots, rollback) = (Arc::clone(&stores.snapshots), network.rollback.clone());
+    let service =
+        RaftService::new(&network, raft.clone(), Arc::clone(&contact), snapshots, options.directory.clone());
+    let handle = RaftHandle::new(
+        raft,
+        stores.log,
+        contact,
+        network,
+        &options.timing,
+        snapshot_trigger,
         options.directory,
     );
-    let handle =
-        RaftHandle::new(options.id, raft, stores.log, contact, network, &options.timing, snapshot_trigger);
     handle.lead_if_alone().await;
+    rollback.set_voters(handle.status().voters);
+    rollback.check(options.id, rollback.bound_of(options.id).as_ref());
     Ok((handle, service))
 }
 
@@ -204,14 +211,19 @@ struct Stores {
     newest: Option<Arc<muster_storage::snapshot::SnapshotFile>>,
 }
 
-async fn open_stores(options: &Options, log: Arc<dyn EntryLog>) -> Result<Stores, StartError> {
-    let (directory, gate) = (options.directory.clone(), Arc::clone(&options.gate));
+async fn open_stores(
+    options: &Options,
+    log: Arc<dyn EntryLog>,
+    rollback: Rollback,
+) -> Result<Stores, StartError> {
+    let (directory, gate, group) = (options.directory.clone(), Arc::clone(&options.gate), options.group);
     let key = Arc::clone(&options.storage_key);
     file_work(move || {
         let snapshots = Arc::new(Snapshots::open(&directory.join(SNAPSHOT_DIRECTORY), key)?);
         let purged = log.state().map_err(StartError::Read)?.purged;
         let newest = snapshots.newest_usable(purged)?;
-        let log_store = LogStore::new(Arc::clone(&log), gate).map_err(StartError::Read)?;
+        rollback.load(&directory, group);
+        let log_store = LogStore::new(Arc::clone(&log), gate, rollback).map_err(StartError::Read)?;
         Ok(Stores { log, log_store, snapshots, newest })
     })
     .await
@@ -256,6 +268,8 @@ fn config(options: &Options) -> Result<Config, StartError> {
         // A restarted leader would otherwise campaign immediately, without a pre-vote, and could disrupt the election of
         // its successor.
         enable_leader_restore: Some(false),
+        // A member whose disk was rolled back receives its lost entries again. Its votes follow R27 meanwhile.
+        allow_log_reversion: Some(true),
         backoff: Some(BACKOFF.into()),
         ..Config::default()
     };

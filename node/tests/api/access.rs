@@ -383,6 +383,7 @@ async fn a_raft_peer_shows_the_certificate_of_the_node_that_it_is() {
             incarnation: 1,
             from,
             to: 1,
+            stored: None,
         };
         let vote = Some(v1::RaftVote { term: 99, node: candidate, committed: false });
         let mut request = tonic::Request::new(v1::VoteRequest { vote, pre_vote: true, ..Default::default() });

@@ -68,7 +68,8 @@ async fn followers_stay_during_an_election_and_go_when_no_leader_comes_of_it() {
     let mut request =
         tonic::Request::new(v1::VoteRequest { vote, last_log, pre_vote: false, leader_transfer: true });
     let cluster_id = CLUSTER.0.to_be_bytes().to_vec().into();
-    let origin = v1::RaftOrigin { cluster_id, incarnation: 1, from: 1, to: raft.id() }.encode_to_vec();
+    let origin =
+        v1::RaftOrigin { cluster_id, incarnation: 1, from: 1, to: raft.id(), stored: None }.encode_to_vec();
     let origin = tonic::metadata::BinaryMetadataValue::from_bytes(&origin);
     request.metadata_mut().insert_bin("muster-origin-bin", origin);
     let mut candidate = RaftClient::new(second.with(second.credentials(Subject::Node(NodeId(1)), 1)));

@@ -88,6 +88,7 @@ fn request<T>(leader: v1::RaftVote, message: T) -> tonic::Request<T> {
         incarnation: GROUP.incarnation,
         from: leader.node,
         to: FOLLOWER,
+        stored: None,
     };
     let mut request = tonic::Request::new(message);
     let value = tonic::metadata::BinaryMetadataValue::from_bytes(&origin.encode_to_vec());
@@ -106,7 +107,13 @@ async fn replicate(node: &Node) -> tonic::Streaming<v1::AppendResponse> {
         payload: Some(v1::raft_entry::Payload::Command(command)),
     };
     let entries = (0..).zip(commands()).map(entry).collect();
-    let append = v1::AppendRequest { vote: Some(LEADER), previous: None, committed: Some(LAST), entries };
+    let append = v1::AppendRequest {
+        vote: Some(LEADER),
+        previous: None,
+        committed: Some(LAST),
+        entries,
+        stored: Vec::new(),
+    };
     let responses = connect(node).await.append(request(LEADER, tokio_stream::iter([append]))).await;
     until("the entries are applied", || node.published().commands == commands()).await;
     responses.unwrap().into_inner()

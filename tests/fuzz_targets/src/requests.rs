@@ -138,6 +138,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         previous: id,
         committed: id,
         entries: vec![v1::RaftEntry { id, payload: None }],
+        stored: Vec::new(),
     };
     let open = muster_core::command::OpenSession {
         node: muster_core::id::NodeId(1),

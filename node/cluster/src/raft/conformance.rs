@@ -58,7 +58,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
         let log = Arc::new(Log::open(&directory.path().join("log")).unwrap());
         let key = Arc::new(muster_storage::seal::SealingKey::generate().unwrap());
         let snapshots = Arc::new(Snapshots::open(&directory.path().join("snapshots"), key).unwrap());
-        let log_store = LogStore::new(log, Arc::new(Nothing)).unwrap();
+        let log_store = LogStore::new(log, Arc::new(Nothing), super::rollback::Rollback::new(1)).unwrap();
         let path = directory.path().to_owned();
         let state_machine =
             StateMachine::new(Box::new(Nothing), snapshots, None, path, SnapshotTrigger::new(u64::MAX));

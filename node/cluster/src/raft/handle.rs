@@ -1,6 +1,7 @@
 //! The handle through which the rest of the agent uses Raft.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use super::heartbeats::send_while_leading;
 use super::network::Network;
 use super::preconnect::Preconnect;
 use super::read_quorum::{ReadQuorum, Sent};
+use super::rollback::Rollback;
 use super::snapshot_trigger::SnapshotTrigger;
 use super::state_machine::StateMachine;
 use super::status::{Leadership, RaftStatus, Role};
@@ -46,34 +48,38 @@ pub struct RaftHandle {
     log: Arc<dyn EntryLog>,
     contact: Arc<Contact>,
     read_quorum: ReadQuorum,
+    rollback: Rollback,
     pub(super) election_max: Duration,
     pub(super) heartbeat: Duration,
     /// Names successors until one leads.
     pub(super) hand_over: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
     /// They end with the last handle: a task must not keep Raft alive.
-    _tasks: Arc<[AbortOnDropHandle<()>; 4]>,
+    _tasks: Arc<[AbortOnDropHandle<()>; 5]>,
 }
 
 impl RaftHandle {
     pub(super) fn new(
-        id: u64,
         raft: OpenRaft,
         log: Arc<dyn EntryLog>,
         contact: Arc<Contact>,
         network: Network,
         timing: &Timing,
         snapshot_trigger: SnapshotTrigger,
+        directory: PathBuf,
     ) -> Self {
+        let (id, rollback) = (network.id, network.rollback.clone());
+        let bounds = tokio::spawn(rollback.clone().keep_saved(directory, network.group));
         let election_max = Duration::from_millis(u64::from(timing.raft_election_max_ms));
         let heartbeat = Duration::from_millis(u64::from(timing.raft_heartbeat_ms));
         let leadership = LeadershipWatch::of(&raft);
-        let heartbeats = tokio::spawn(send_while_leading(raft.clone(), leadership, heartbeat));
+        let heartbeats =
+            tokio::spawn(send_while_leading(raft.clone(), leadership, heartbeat, rollback.clone()));
         let snapshots = tokio::spawn(snapshot_trigger.keep_small(raft.clone()));
         let (proposals, group_commit) = GroupCommit::new(raft.clone());
         let read_quorum = network.read_quorum.clone();
         let preconnect = Preconnect::new(id, network, Arc::clone(&contact), timing);
         let preconnect = tokio::spawn(preconnect.run(raft.clone(), LeadershipWatch::of(&raft)));
-        let tasks = [heartbeats, snapshots, preconnect, tokio::spawn(group_commit)];
+        let tasks = [heartbeats, snapshots, preconnect, bounds, tokio::spawn(group_commit)];
         let tasks = Arc::new(tasks.map(AbortOnDropHandle::new));
         Self {
             id,
@@ -82,6 +88,7 @@ impl RaftHandle {
             log,
             contact,
             read_quorum,
+            rollback,
             election_max,
             heartbeat,
             hand_over: Arc::default(),
@@ -211,6 +218,12 @@ impl RaftHandle {
             status.leader = None;
         }
         status
+    }
+
+    /// While this node recovers from a rollback of its disk (LEASES.md R27): the voters that it has not heard.
+    #[must_use]
+    pub fn awaited_after_rollback(&self) -> Option<BTreeSet<u64>> {
+        self.rollback.awaited()
     }
 
     /// The term of the last log entry, or zero if the log is empty.

@@ -9,17 +9,24 @@
 
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 
 use super::handle::OpenRaft;
+use super::rollback::Rollback;
 use super::{LeadershipWatch, Role};
 
 /// Sends heartbeats every `period` whenever this node leads. Ends when Raft has stopped.
-pub(super) async fn send_while_leading(raft: OpenRaft, mut leadership: LeadershipWatch, period: Duration) {
+pub(super) async fn send_while_leading(
+    raft: OpenRaft,
+    mut leadership: LeadershipWatch,
+    period: Duration,
+    rollback: Rollback,
+) {
     loop {
         if leadership.now().role == Role::Leader {
             let _without_ticks = WithoutTicks::begin(&raft);
-            if !lead(&raft, &mut leadership, period).await {
+            if !lead(&raft, &mut leadership, period, &rollback).await {
                 return;
             }
         } else if leadership.changed().await.is_none() {
@@ -29,7 +36,13 @@ pub(super) async fn send_while_leading(raft: OpenRaft, mut leadership: Leadershi
 }
 
 /// Until this node no longer leads; false: Raft has stopped.
-async fn lead(raft: &OpenRaft, leadership: &mut LeadershipWatch, period: Duration) -> bool {
+async fn lead(
+    raft: &OpenRaft,
+    leadership: &mut LeadershipWatch,
+    period: Duration,
+    rollback: &Rollback,
+) -> bool {
+    let metrics = raft.metrics();
     let mut due = tokio::time::interval(period);
     // After a stall the followers need one heartbeat, not all that were missed.
     due.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -40,9 +53,12 @@ async fn lead(raft: &OpenRaft, leadership: &mut LeadershipWatch, period: Duratio
                 Some(_) => return true,
                 None => return false,
             },
-            _ = due.tick() => if raft.trigger().heartbeat().await.is_err() {
-                return false;
-            },
+            _ = due.tick() => {
+                rollback.note_progress(&metrics.borrow_watched());
+                if raft.trigger().heartbeat().await.is_err() {
+                    return false;
+                }
+            }
         }
     }
 }

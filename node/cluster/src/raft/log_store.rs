@@ -12,6 +12,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
+use super::rollback::Rollback;
 use super::types::{Entry, LogId, TypeConfig, Vote, log_id, position};
 use super::wire;
 use muster_storage::log::{Completion, EntryLog, StoredVote};
@@ -40,13 +41,20 @@ pub trait VoterGate: Send + Sync + 'static {
 pub(crate) struct LogStore {
     log: Arc<dyn EntryLog>,
     gate: Arc<dyn VoterGate>,
+    rollback: Rollback,
     /// The indices of the membership entries that the log holds.
     memberships: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl LogStore {
     /// Takes an opened log, finds its membership entries and tells the gate.
-    pub(crate) fn new(log: Arc<dyn EntryLog>, gate: Arc<dyn VoterGate>) -> io::Result<Self> {
+    pub(crate) fn new(
+        log: Arc<dyn EntryLog>,
+        gate: Arc<dyn VoterGate>,
+        rollback: Rollback,
+    ) -> io::Result<Self> {
+        let state = log.state()?;
+        rollback.stores(state.vote.map_or(0, |vote| vote.term), state.last.max(state.purged));
         let mut memberships = BTreeSet::new();
         for (at, content) in log.read(0..u64::MAX, usize::MAX)? {
             if wire::is_membership_on_disk(content).map_err(unreadable(at.index))? {
@@ -54,7 +62,7 @@ impl LogStore {
             }
         }
         gate.truncated(memberships.last().copied());
-        Ok(Self { log, gate, memberships: Arc::new(Mutex::new(memberships)) })
+        Ok(Self { log, gate, rollback, memberships: Arc::new(Mutex::new(memberships)) })
     }
 
     fn memberships(&self) -> MutexGuard<'_, BTreeSet<u64>> {
@@ -153,6 +161,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (done, written) = awaited();
         let leader = vote.leader_id();
         let stored = StoredVote { term: leader.term, node: leader.voted_for, committed: vote.is_committed() };
+        self.rollback.stores(stored.term, None);
         self.log.save_vote(stored, done)?;
         written.await
     }
@@ -174,11 +183,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let mut entries = entries.into_iter().map(|entry| {
-            if entry.get_membership().is_some() {
+            if let Some(membership) = entry.get_membership() {
+                self.rollback.set_voters(membership.get_joint_config().clone());
                 // Before the entry can reach the disk: from then on it may be counted for its commit.
                 self.gate.appended_membership(entry.log_id.index());
                 self.memberships().insert(entry.log_id.index());
             }
+            self.rollback.stores(0, Some(position(&entry.log_id)));
             wire::entry_to_disk(entry)
         });
         self.log.append(&mut entries, Completion::new(|outcome| callback.io_completed(outcome)))
@@ -204,6 +215,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut memberships = self.memberships();
             *memberships = memberships.split_off(&(upto.index() + 1));
         }
+        self.rollback.stores(0, Some(position(&upto)));
         self.log.purge(position(&upto))
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use muster_core::voter_rollback::Stored;
 use muster_proto::v1;
 use muster_proto::v1::raft_client::RaftClient;
 use openraft::base::{BoxFuture, BoxStream};
@@ -29,6 +30,7 @@ use tonic::transport::Channel;
 use self::link::{Link, Links, Locate};
 use super::prevote_tiebreak::{PrevoteTiebreak, Rank};
 use super::read_quorum::ReadQuorum;
+use super::rollback::{Rollback, log_position};
 use super::state_machine::Snapshot;
 use super::types::{Peer, TypeConfig, Vote};
 use super::wire::{self, WireError};
@@ -56,15 +58,15 @@ pub struct Group {
 impl Group {
     fn origin(self, from: u64, to: u64) -> v1::RaftOrigin {
         let cluster_id = Bytes::copy_from_slice(&self.cluster_id.to_be_bytes());
-        v1::RaftOrigin { cluster_id, incarnation: self.incarnation, from, to }
+        v1::RaftOrigin { cluster_id, incarnation: self.incarnation, from, to, stored: None }
     }
 }
 
 /// Makes clients to peers. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct Network {
-    id: u64,
-    group: Group,
+    pub(super) id: u64,
+    pub(super) group: Group,
     /// How long an answer to an append may take before its stream is given up.
     append_patience: Duration,
     /// How long to wait after a failed connection before openraft may try again.
@@ -73,6 +75,7 @@ pub(crate) struct Network {
     resting: pace::Resting,
     pub(super) read_quorum: ReadQuorum,
     pub(super) tiebreak: PrevoteTiebreak,
+    pub(super) rollback: Rollback,
 }
 
 impl Network {
@@ -82,6 +85,7 @@ impl Network {
         timing: &muster_core::time::Timing,
         dialer: Arc<dyn Dial>,
         locate: Locate,
+        rollback: Rollback,
     ) -> Self {
         Self {
             id,
@@ -92,21 +96,22 @@ impl Network {
             resting: Arc::default(),
             read_quorum: ReadQuorum::default(),
             tiebreak: PrevoteTiebreak::new(timing),
+            rollback,
         }
     }
 
     /// A client on the connections that all clients of this peer share.
     pub(super) fn client(&self, target: u64, node: &Peer) -> Client {
-        let origin = self.group.origin(self.id, target).encode_to_vec();
         Client {
             id: self.id,
             target,
-            origin: BinaryMetadataValue::from_bytes(&origin),
+            origin: self.group.origin(self.id, target),
             append_patience: self.append_patience,
             reconnect_pause: self.reconnect_pause,
             link: self.links.link(target, node),
             read_quorum: self.read_quorum.clone(),
             tiebreak: self.tiebreak.clone(),
+            rollback: self.rollback.clone(),
             resting: Arc::clone(&self.resting),
             beats: false,
             line: None,
@@ -131,13 +136,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     id: u64,
     target: u64,
-    origin: BinaryMetadataValue,
+    origin: v1::RaftOrigin,
     append_patience: Duration,
     reconnect_pause: Duration,
     link: Arc<Link>,
     resting: pace::Resting,
     read_quorum: ReadQuorum,
     tiebreak: PrevoteTiebreak,
+    rollback: Rollback,
     /// Whether this client sends heartbeats and nothing else.
     beats: bool,
     /// The stream that carries them.
@@ -171,7 +177,10 @@ impl Client {
 
     fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert_bin(ORIGIN_KEY, self.origin.clone());
+        let origin = v1::RaftOrigin { stored: self.rollback.bound_of(self.target), ..self.origin.clone() };
+        request
+            .metadata_mut()
+            .insert_bin(ORIGIN_KEY, BinaryMetadataValue::from_bytes(&origin.encode_to_vec()));
         request
     }
 
@@ -213,8 +222,23 @@ impl Client {
         let (number, mut client) = self.client()?;
         let message = self.request(wire::vote_request_to_wire(&request, pre_vote));
         let call = client.vote(message);
-        let response = self.within(option.soft_ttl(), RPCTypes::Vote, number, call).await?;
-        wire::vote_response_from_wire(response.into_inner()).map_err(|error| self.malformed(&error))
+        let response = self.within(option.soft_ttl(), RPCTypes::Vote, number, call).await?.into_inner();
+        self.rollback.check(self.target, response.stored.as_ref());
+        let mut response = wire::vote_response_from_wire(response).map_err(|error| self.malformed(&error))?;
+        let shown =
+            Stored { term: response.vote.leader_id().term, log: log_position(response.last_log_id.as_ref()) };
+        let claim =
+            Stored { term: request.vote.leader_id().term, log: log_position(request.last_log_id.as_ref()) };
+        if response.vote_granted && !pre_vote {
+            self.rollback.note_vote(self.target, claim.term);
+        }
+        // A voter that grants the vote has adopted the term of this election, and had a lower one.
+        let term =
+            if response.vote_granted { shown.term.min(claim.term.saturating_sub(1)) } else { shown.term };
+        self.rollback.hear(self.target, Stored { term, ..shown });
+        // openraft always counts a candidate's own vote, so R27 withholds those of the others instead.
+        response.vote_granted &= self.rollback.may_vote_for(self.id, claim);
+        Ok(response)
     }
 }
 

@@ -136,6 +136,7 @@ pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> v1::A
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.into_iter().map(entry).collect(),
+        stored: Vec::new(),
     }
 }
 
@@ -200,6 +201,7 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>) -> v1::
         vote: Some(vote_to_wire(&response.vote)),
         granted: response.vote_granted,
         last_log: response.last_log_id.as_ref().map(log_id_to_wire),
+        stored: None,
     }
 }
 

@@ -60,6 +60,10 @@ where
     let (counted, answered) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
     let matched = move || answered.matched.load(Ordering::Relaxed);
     let requests = pace::paced(input.map(wire::append_to_wire), matched, Arc::clone(&client.resting));
+    // A busy follower gets no heartbeats, which otherwise carry the bounds.
+    let (rollback, mut sent) = (client.rollback.clone(), 0);
+    let requests = requests
+        .map(move |request| v1::AppendRequest { stored: rollback.bounds_since(&mut sent), ..request });
     // The transport keeps polling the requests of an abandoned call. They end with it, so that it sends no entries whose
     // acknowledgements nobody reads.
     let (open, abandoned) = oneshot::channel::<()>();

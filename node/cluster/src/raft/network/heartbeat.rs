@@ -38,7 +38,8 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     let Some(request) = input.next().await else { return Ok(Box::pin(futures::stream::empty())) };
-    let message = wire::append_to_wire(request);
+    let message =
+        v1::AppendRequest { stored: client.rollback.bounds_since(&mut 0), ..wire::append_to_wire(request) };
     let sent = Sent::now(&message);
     let limit = option.soft_ttl();
     // Taken out for the time of the call: when openraft gives the call up, the line goes with it, and no late

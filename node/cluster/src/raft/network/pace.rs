@@ -93,7 +93,12 @@ mod tests {
             sleep(Duration::from_millis(pause_ms)).await;
             let [previous, committed] =
                 [matched, COMMITTED].map(|index| Some(RaftLogId { index, ..Default::default() }));
-            AppendRequest { entries: vec![Default::default(); size], previous, committed, vote: None }
+            AppendRequest {
+                entries: vec![Default::default(); size],
+                previous,
+                committed,
+                ..Default::default()
+            }
         });
         let begin = clock::monotonic();
         let requests = paced(made.chain(futures::stream::pending()).boxed(), || matched, resting.clone());

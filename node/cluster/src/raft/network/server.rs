@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::{Stream, StreamExt};
 use muster_core::id::NodeId;
+use muster_core::voter_rollback::Stored;
 use muster_proto::v1;
 use muster_proto::v1::raft_server::{Raft as RaftRpc, RaftServer};
 use muster_proto::v1::snapshot_part::Part;
@@ -13,11 +14,12 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Group, MAX_MESSAGE_BYTES, ORIGIN_KEY};
+use super::{Group, MAX_MESSAGE_BYTES, Network, ORIGIN_KEY};
 use crate::raft::contact::Contact;
 use crate::raft::prevote_tiebreak::{PrevoteTiebreak, Rank};
+use crate::raft::rollback::{Rollback, log_position};
 use crate::raft::state_machine::{StateMachine, snapshot_of};
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{TypeConfig, Vote, position};
 use crate::raft::wire::{self, WireError};
 use muster_auth::principal::Caller;
 use muster_storage::directory;
@@ -33,21 +35,21 @@ pub struct RaftService {
     raft: OpenRaft,
     contact: Arc<Contact>,
     tiebreak: PrevoteTiebreak,
+    rollback: Rollback,
     snapshots: Arc<Snapshots>,
     directory: PathBuf,
 }
 
 impl RaftService {
     pub(crate) fn new(
-        id: u64,
-        group: Group,
+        network: &Network,
         raft: OpenRaft,
         contact: Arc<Contact>,
-        tiebreak: PrevoteTiebreak,
         snapshots: Arc<Snapshots>,
         directory: PathBuf,
     ) -> Self {
-        Self { id, group, raft, contact, tiebreak, snapshots, directory }
+        let (tiebreak, rollback) = (network.tiebreak.clone(), network.rollback.clone());
+        Self { id: network.id, group: network.group, raft, contact, tiebreak, rollback, snapshots, directory }
     }
 
     /// The tonic service, with its limits.
@@ -87,6 +89,7 @@ impl RaftService {
             let who = shown.map_or_else(|| "somebody".to_owned(), |id| format!("node {id}"));
             return Err(Status::permission_denied(format!("{who} claims to be node {}", origin.from)));
         }
+        self.rollback.check(origin.from, origin.stored.as_ref());
         Ok(origin.from)
     }
 
@@ -101,6 +104,9 @@ impl RaftService {
         };
         check_vote(from, opening.vote.as_ref())?;
         let vote = opening.vote.ok_or_else(|| bad(&WireError::Missing("vote")))?;
+        if !self.rollback.admits_snapshot(vote.term) {
+            return Err(rolled_back());
+        }
         let free = directory::free_bytes(&self.directory).unwrap_or(u64::MAX);
         if opening.size_bytes > free {
             let needed = opening.size_bytes;
@@ -132,6 +138,8 @@ impl RaftService {
     async fn install(&self, vote: Vote, file: SnapshotFile) -> Result<Vote, Status> {
         let snapshot = snapshot_of(Arc::new(file)).map_err(|error| internal(&error))?;
         let prev_log_id = snapshot.meta.last_log_id;
+        self.rollback.stores(0, prev_log_id.as_ref().map(position));
+        self.rollback.set_voters(snapshot.meta.last_membership.membership().get_joint_config().clone());
         let response = self.raft.install_full_snapshot(vote, snapshot).await;
         let own_vote = response.map_err(|error| internal(&error))?.vote;
         if own_vote != vote {
@@ -161,22 +169,29 @@ impl RaftRpc for RaftService {
         let from = self.check(&request)?;
         // openraft takes a stream that can't fail: what ended it is handed over here.
         let ended = Arc::new(OnceLock::new());
-        let problem = Arc::clone(&ended);
+        let (problem, rollback) = (Arc::clone(&ended), self.rollback.clone());
         let requests = request.into_inner().map(move |message| {
             let message = message?;
             check_vote(from, message.vote.as_ref())?;
-            wire::append_from_wire(message).map_err(|error| bad(&error))
+            rollback.adopt(&message.stored);
+            let request = wire::append_from_wire(message).map_err(|error| bad(&error))?;
+            let is_admitted =
+                rollback.admit(from, request.vote.leader_id().term, request.leader_commit.as_ref());
+            if is_admitted { Ok(request) } else { Err(rolled_back()) }
         });
         let requests = requests.scan((), move |(), request| {
             let request = request.map_err(|status| problem.get_or_init(|| status).clone()).ok();
             futures::future::ready(request)
         });
-        let contact = Arc::clone(&self.contact);
+        let (contact, rollback) = (Arc::clone(&self.contact), self.rollback.clone());
         let answers = self.raft.clone().stream_append(requests).map(move |answer| match answer {
             Ok(outcome) => {
                 // To a sender that has been superseded the answer is a higher vote.
                 if !matches!(outcome, Err(AppendError::HigherVote(_))) {
                     contact.heard();
+                }
+                if let Ok(matched) = &outcome {
+                    rollback.matched(matched.as_ref());
                 }
                 Ok(wire::append_outcome_to_wire(outcome))
             }
@@ -198,6 +213,14 @@ impl RaftRpc for RaftService {
             let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
             decoded.leadership_transfer_from = Some(own_vote.map_err(|error| internal(&error))?);
         }
+        let claim =
+            Stored { term: decoded.vote.leader_id().term, log: log_position(decoded.last_log_id.as_ref()) };
+        // A pre-vote names the term after that of its sender.
+        self.rollback
+            .hear(from, Stored { term: claim.term.saturating_sub(message.pre_vote.into()), ..claim });
+        if !self.rollback.may_vote_for(from, claim) {
+            return Err(rolled_back());
+        }
         let rank = Rank::of(from, &decoded);
         let response =
             if message.pre_vote { self.raft.pre_vote(decoded).await } else { self.raft.vote(decoded).await };
@@ -205,7 +228,8 @@ impl RaftRpc for RaftService {
         if message.pre_vote && response.vote_granted {
             response.vote_granted = self.tiebreak.may_grant(rank);
         }
-        Ok(Response::new(wire::vote_response_to_wire(&response)))
+        let stored = self.rollback.bound_of(from);
+        Ok(Response::new(v1::VoteResponse { stored, ..wire::vote_response_to_wire(&response) }))
     }
 
     async fn install_snapshot(
@@ -240,6 +264,10 @@ fn check_vote(from: u64, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
         // What is missing is told by name when it is decoded.
         Some(_) | None => Ok(()),
     }
+}
+
+fn rolled_back() -> Status {
+    Status::unavailable("the Raft log of this node was rolled back, and it waits for the other voters")
 }
 
 fn bad(error: &WireError) -> Status {

@@ -28,6 +28,8 @@ pub mod kind {
     pub const DISK_LOW: &str = "disk_low";
     /// The agent is running, but its copy of the log does not advance.
     pub const LOG_STALLED: &str = "log_stalled";
+    /// A voter's disk has returned to an earlier time, and its log is not complete again yet.
+    pub const LOG_ROLLED_BACK: &str = "log_rolled_back";
     /// The wall clock differs from that of the voters.
     pub const CLOCK_SKEW: &str = "clock_skew";
     /// systemd runs a unit that belongs to a Muster service.

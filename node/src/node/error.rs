@@ -78,7 +78,8 @@ pub enum NodeError {
         "another agent has started as node {0}: this data directory was cloned, or restored from a copy \
          that is older than the cluster. Two agents must never act as the same voter. No action is \
          needed on the host that you keep. On the other host, stop Muster, move its data directory away, \
-         remove its node if that is a different node, and run 'muster join'"
+         remove its node if that is a different node, and run 'muster join'; see \
+         docs/runbooks/restored-host.md"
     )]
     Twin(NodeName),
     /// Raft ended underneath.

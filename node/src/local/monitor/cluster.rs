@@ -1,9 +1,9 @@
 //! Probes of this agent's part in the cluster, and of the cluster's redundancy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_core::id::{Revision, ServiceName};
+use muster_core::id::{NodeId, Revision, ServiceName};
 use muster_core::problem::replication::Assessment;
 use muster_core::problem::{Problem, kind};
 use muster_core::scheduler::{self, Budget, ItemAction};
@@ -45,6 +45,9 @@ impl Monitor {
                 );
                 problems.insert(0, Problem::new(kind::LOG_STALLED, message));
             }
+            if let Some(awaited) = self.raft.awaited_after_rollback() {
+                problems.insert(0, self.rolled_back(&state, &awaited));
+            }
             if state.nodes.len() < 2 || state.membership.voters() != [self.me].into() {
                 redundant = now;
             }
@@ -59,6 +62,20 @@ impl Monitor {
             record(findings, Probe::Cluster, problems);
             tokio::time::sleep(TICK).await;
         }
+    }
+
+    fn rolled_back(&self, state: &State, awaited: &BTreeSet<u64>) -> Problem {
+        let names: Vec<String> = awaited.iter().map(|id| state.name_of(NodeId(*id))).collect();
+        let remedy = if names.is_empty() {
+            "it votes again when a leader has sent it the lost entries".to_owned()
+        } else {
+            format!("it waits for {}, which may have the lost entries", names.join(" and "))
+        };
+        let message = format!(
+            "the Raft log of {} was rolled back, because its disk was restored from an older copy or has lost writes; {remedy}",
+            self.name
+        );
+        Problem::new(kind::LOG_ROLLED_BACK, message)
     }
 
     fn refused(&self, (peer, cause): (std::net::IpAddr, Cause)) -> Problem {

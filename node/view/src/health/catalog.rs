@@ -14,6 +14,7 @@ pub(super) mod runbook {
     pub const INGRESS: &str = "docs/runbooks/ingress.md";
     pub const LOST_QUORUM: &str = "docs/runbooks/lost-quorum.md";
     pub const PAUSE: &str = "docs/runbooks/host-fails-in-pause.md";
+    pub const RESTORED_HOST: &str = "docs/runbooks/restored-host.md";
     pub const STALE_COPY: &str = "docs/runbooks/stale-database-copy.md";
     pub const VOLUMES: &str = "docs/runbooks/volumes.md";
 }
@@ -88,6 +89,7 @@ pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
         | kind::VOLUME_FAULT
         | kind::VOLUME_FULL
         | kind::VOLUME_DIFFERS => Some(runbook::VOLUMES),
+        kind::LOG_ROLLED_BACK => Some(runbook::RESTORED_HOST),
         kind::RESTORE_PENDING => Some(runbook::LOST_QUORUM),
         kind::LEASE_PENDING if status.cluster.pause.is_some() => Some(runbook::PAUSE),
         _ if concerns_routes(kind) => Some(runbook::INGRESS),

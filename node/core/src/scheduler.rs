@@ -16,6 +16,7 @@ mod explain;
 mod filter;
 mod fit;
 mod group;
+mod host_filter;
 mod item;
 mod losses;
 mod misplaced;
@@ -47,6 +48,7 @@ use plan_context::PlanContext;
 
 pub(crate) use fit::Fit;
 pub(crate) use group::named_by;
+pub(crate) use host_filter::host_objection;
 pub(crate) use occupancy::{Occupancy, carriers};
 pub use plan_context::is_brake_on;
 

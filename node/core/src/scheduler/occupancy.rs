@@ -185,6 +185,12 @@ impl Relations {
 }
 
 impl Occupancy {
+    /// One node, as if it ran nothing.
+    pub(super) fn empty(node: &Node) -> Self {
+        let host = Host { labels: Some(node.all_labels()), ..Host::default() };
+        Self { nodes: vec![node.id], hosts: vec![host], relations: Arc::default() }
+    }
+
     /// What these nodes carry, which come in the order of their ids, and from whom the services keep apart that are judged.
     pub(crate) fn of<'a>(
         state: &State,

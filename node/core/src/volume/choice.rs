@@ -7,6 +7,7 @@ use super::report::{Disk, MAX_UNKNOWN};
 use super::rules::Sound;
 use super::{Move, VolumeSet};
 use crate::id::{ClusterId, NodeId, ServiceName};
+use crate::scheduler::{self, Refused};
 use crate::spec::file::Size;
 use crate::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
 use crate::state::node::Node;
@@ -63,10 +64,19 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Why the service could never fail over to a node.
+    fn refusal(&self, node: &Node) -> Option<Refused> {
+        let applies = self.state.has_features(features::LEVEL_15_VOLUME_CHECKS);
+        applies.then(|| scheduler::host_objection(self.state, self.service, node)).flatten()
+    }
+
     /// Why a node cannot take a copy.
     pub(crate) fn objection(&self, node: &Node) -> Option<String> {
         if let Some(why) = self.unfit(node) {
             return Some(why.to_owned());
+        }
+        if let Some(refused) = self.refusal(node) {
+            return Some(refused.to_string());
         }
         let Some(pool) = self.state.volumes.pools.get(&node.id) else {
             return Some("has not reported its volume pool yet".to_owned());
@@ -92,11 +102,12 @@ impl<'a> Choice<'a> {
         free.saturating_sub(self.loads.get(&node).map_or(0, |load| load.pending_bytes))
     }
 
-    /// Whether a node that may be the best one has yet to report its pool.
+    /// Whether a node that may be the best one has yet to report its pool, or the paths that the service needs.
     pub(crate) fn awaits_reports(&self) -> bool {
-        let mut silent =
-            self.state.nodes.values().filter(|node| !self.state.volumes.pools.contains_key(&node.id));
-        silent.any(|node| self.unfit(node).is_none())
+        self.state.nodes.values().filter(|node| self.unfit(node).is_none()).any(|node| {
+            !self.state.volumes.pools.contains_key(&node.id)
+                || self.refusal(node) == Some(Refused::NotChecked)
+        })
     }
 
     /// V10: the reason not to create the volumes, if a pool may hold their data from after the backup that the cluster was

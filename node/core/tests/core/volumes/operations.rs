@@ -8,7 +8,7 @@ use muster_core::id::VolumeName;
 use muster_core::scheduler;
 use muster_core::spec::mount::Device;
 use muster_core::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
-use muster_core::spec::{Mode, Restart};
+use muster_core::spec::{HostPath, Mode, Restart};
 use muster_core::volume::host::{Step, next_step};
 use muster_core::volume::report::{CopyReport, Disk, Link, Observation};
 use muster_core::volume::{HostCommand, Import, OperatorCommand, VolumeCommand};
@@ -262,4 +262,22 @@ fn a_comparison_needs_two_current_copies_and_records_its_result() {
     let verified = world.volumes().verifying.map(|request| (request, 4096));
     world.send(A, CopyReport { verified, ..world.copy_report(A, in_sync()) }).reply.unwrap();
     assert_eq!((world.volumes().verifying, world.volumes().verified.unwrap().differing_bytes), (None, 4096));
+}
+
+#[test]
+fn copies_are_created_only_on_hosts_that_can_run_the_service() {
+    let (mut world, mut spec) = (World::new(3, 3), git(GIB));
+    let path = HostPath::Exists("/opt/app".to_owned());
+    spec.tasks[0].needs = [path.clone()].into();
+    world.put(spec).reply.unwrap();
+    for node in [A, B, C] {
+        world.report_pool(node, pool()).reply.unwrap();
+    }
+    for (node, missing) in [(A, None), (B, Some(path)), (C, None)] {
+        assert_eq!(world.copies(), [], "a host has not checked the path yet");
+        let (session, looked) = (world.state.nodes[&node].session.unwrap(), world.state.revision);
+        world.must(Command::NotePaths { node, session, missing: missing.into_iter().collect(), looked });
+    }
+    assert_eq!(world.copies(), [A, C]);
+    assert_refused(world.operate(OperatorCommand::Move { from: C, to: Some(B) }), "/opt/app");
 }

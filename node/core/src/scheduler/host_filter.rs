@@ -1,0 +1,26 @@
+//! Applies the filters that depend on a host alone, and not on its present instances. They decide where a service could run later.
+
+use super::filter::missing_paths;
+use super::fit::Fit;
+use super::occupancy::Occupancy;
+use super::refused::Refused;
+use crate::id::ServiceName;
+use crate::state::State;
+use crate::state::node::Node;
+
+/// The first reason why a node could not take over an exclusive service, even if it ran nothing else. An image that is being
+/// pulled is no reason. `apply` calls this, so a change of the result needs a feature level.
+pub(crate) fn host_objection(state: &State, service: &ServiceName, node: &Node) -> Option<Refused> {
+    let (service, occupancy) = (state.services.get(service)?, Occupancy::empty(node));
+    let (fit, site) = (Fit::of(state, &occupancy, service, None, None), occupancy.site(state, node)?);
+    let fence = service.spec.fence.filter(|fence| !state.can_fence(node.id, *fence)).map(Refused::NoFence);
+    let paths = missing_paths(&site, service, service.current()).cloned().map(Refused::Missing);
+    let is_unchecked = site.session.is_some_and(|session| !session.has_looked_for(service));
+    [Fit::role, Fit::operator, Fit::requirements, Fit::enforcement, Fit::partners, Fit::room]
+        .iter()
+        .flat_map(|filter| filter(&fit, &site))
+        .chain(fence)
+        .chain(paths.filter(|refused| !refused.is_pending()))
+        .chain(is_unchecked.then_some(Refused::NotChecked))
+        .next()
+}

@@ -148,7 +148,7 @@ impl State {
         for (&node, pool) in &self.volumes.pools {
             // The last report of a lost node is outdated.
             let Some(host) = self.nodes.get(&node).filter(|host| host.session.is_some()) else { continue };
-            let (name, Pool { location, error, unknown, .. }) = (&host.name, pool.as_ref());
+            let (name, Pool { location, error, unknown, undeleted, .. }) = (&host.name, pool.as_ref());
             let suits = |spec: &&ServiceSpec| {
                 labels::suits(host, &host.all_labels(), self.guards_secrets(spec), spec)
             };
@@ -156,6 +156,11 @@ impl State {
                 error.as_ref().filter(|_| holders.contains(&node) || waiting.iter().any(suits))
             {
                 let message = format!("{name} cannot store volumes: {error}");
+                found.push(VolumeProblem::new(kind::VOLUME_POOL, None, Some(node), message));
+            }
+            if let Some(why) = undeleted {
+                let message =
+                    format!("{name} {why}; unmount its snapshots there, and Muster then deletes it");
                 found.push(VolumeProblem::new(kind::VOLUME_POOL, None, Some(node), message));
             }
             if !unknown.is_empty() {

@@ -97,6 +97,17 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Why a node cannot take the copy beside the one on `partner`. DRBD replicates sectors, so their sizes must be equal.
+    pub(crate) fn mismatch(&self, node: NodeId, partner: NodeId) -> Option<String> {
+        let size =
+            |node| self.state.volumes.pools.get(&node).map(|it| it.sector_bytes).filter(|size| *size > 0);
+        let (own, other) = size(node).zip(size(partner)).filter(|(own, other)| own != other)?;
+        let partner = self.state.name_of(partner);
+        Some(format!(
+            "has a pool with sectors of {own} bytes, but the pool on {partner} has sectors of {other} bytes"
+        ))
+    }
+
     fn free_bytes(&self, node: NodeId) -> u64 {
         let free = self.state.volumes.pools.get(&node).map_or(0, |pool| pool.free_bytes);
         free.saturating_sub(self.loads.get(&node).map_or(0, |load| load.pending_bytes))
@@ -133,7 +144,15 @@ impl<'a> Choice<'a> {
     }
 
     /// The best node beside the copy on `partner`, other than `excluded`.
-    pub(crate) fn best(&self, partner: Option<NodeId>, excluded: Option<NodeId>) -> Option<NodeId> {
+    pub(crate) fn best(&self, partner: NodeId, excluded: Option<NodeId>) -> Option<NodeId> {
+        let fits = |node: &NodeId| {
+            ![Some(partner), excluded].contains(&Some(*node)) && self.mismatch(*node, partner).is_none()
+        };
+        self.ranked(Some(partner)).into_iter().find(fits)
+    }
+
+    /// The nodes that can take a copy, the best one first.
+    pub(crate) fn ranked(&self, partner: Option<NodeId>) -> Vec<NodeId> {
         let zone = |node: &Node| node.all_labels().get(ZONE).cloned();
         let taken = partner.and_then(|partner| zone(self.state.nodes.get(&partner)?));
         let prefer = self.state.services.get(self.service).map_or(&[][..], |it| &it.spec.placement.prefer);
@@ -150,8 +169,10 @@ impl<'a> Choice<'a> {
                 node.id,
             )
         };
-        let others = self.state.nodes.values().filter(|node| ![partner, excluded].contains(&Some(node.id)));
-        others.filter(|node| self.objection(node).is_none()).min_by_key(rank).map(|node| node.id)
+        let mut nodes: Vec<&Node> =
+            self.state.nodes.values().filter(|node| self.objection(node).is_none()).collect();
+        nodes.sort_by_cached_key(rank);
+        nodes.into_iter().map(|node| node.id).collect()
     }
 
     /// The hosts of the first two copies. One of them has the data to import.
@@ -159,12 +180,17 @@ impl<'a> Choice<'a> {
         if self.awaits_reports() {
             return None;
         }
-        let first = match self.state.import_node(self.service) {
-            None if self.unrecorded_data().is_some() => return None,
-            Some(node) => self.state.nodes.get(&node).filter(|node| self.objection(node).is_none())?.id,
-            None => self.best(None, None)?,
-        };
-        Some([first, self.best(Some(first), None)?])
+        let (source, nodes) = (self.state.import_node(self.service), self.ranked(None));
+        if source.is_none() && self.unrecorded_data().is_some() {
+            return None;
+        }
+        let has_partner =
+            |first: NodeId| nodes.iter().any(|node| *node != first && self.mismatch(*node, first).is_none());
+        let first = nodes
+            .iter()
+            .copied()
+            .find(|node| source.is_none_or(|source| source == *node) && has_partner(*node))?;
+        Some([first, self.best(first, None)?])
     }
 }
 
@@ -218,10 +244,10 @@ impl State {
         let has_lost_files = old.is_allocated
             && self.fresh_report(old).is_some_and(|report| report.volumes.len() < set.volumes.len())
             && self.has_features(features::LEVEL_15_LOST_COPIES);
-        let same_host =
-            self.nodes.get(&from).filter(|node| has_lost_files && choice.objection(node).is_none());
-        let to =
-            choice.best(Some(set.peer_of(from)?.id.node), Some(from)).or(same_host.map(|node| node.id))?;
+        let partner = set.peer_of(from)?.id.node;
+        let fits = |node: &&Node| choice.objection(node).or_else(|| choice.mismatch(from, partner)).is_none();
+        let same_host = self.nodes.get(&from).filter(fits).map(|node| node.id);
+        let to = choice.best(partner, Some(from)).or(same_host.filter(|_| has_lost_files))?;
         Some(Move { from, to })
     }
 }

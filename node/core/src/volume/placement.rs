@@ -113,7 +113,8 @@ impl State {
             }
             Some(_) | None => "needs a second host that can store a copy of the volumes".to_owned(),
         };
-        lasting(choice.objection(node).unwrap_or(other))
+        let mismatch = || self.volumes.pools.keys().find_map(|partner| choice.mismatch(node.id, *partner));
+        lasting(choice.objection(node).or_else(mismatch).unwrap_or(other))
     }
 
     fn initialization_objection(&self, set: &VolumeSet, own: &VolumeCopy) -> Option<Objection> {

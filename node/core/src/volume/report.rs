@@ -25,13 +25,32 @@ pub struct Pool {
     pub error: Option<String>,
     /// The names of the first files or logical volumes that belong to no copy in the state. They are never deleted.
     pub unknown: Vec<String>,
+    /// Why a discarded copy cannot be deleted.
+    pub undeleted: Option<String>,
+    /// The logical sector size of its disks; 0 if it is unknown.
+    pub sector_bytes: u32,
 }
 
 impl Pool {
+    /// The report without the fields that agents below feature level 15 would drop from their state.
+    #[must_use]
+    pub fn at_level_14(self) -> Self {
+        let Self { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, .. } = self;
+        Self {
+            location,
+            endpoint,
+            free_bytes,
+            has_xfs,
+            error: error.or(undeleted),
+            unknown,
+            ..Self::default()
+        }
+    }
+
     /// Whether it may be stored in the replicated state.
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
-        let mut texts = self.error.iter().chain(&self.unknown).chain([&self.location]);
+        let mut texts = self.error.iter().chain(&self.undeleted).chain(&self.unknown).chain([&self.location]);
         self.unknown.len() <= MAX_UNKNOWN && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
     }
 }

@@ -84,7 +84,9 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
         endpoint: None,
         free_bytes: free.as_ref().map_or(0, |free| free_for_data(*free)),
         has_xfs: tool::find("mkfs.xfs").is_some(),
-        error: free.err().or(undeleted).map(message),
+        sector_bytes: free.as_ref().ok().and_then(|_| store.sector_bytes()).unwrap_or(0),
+        error: free.err().map(message),
+        undeleted: undeleted.map(message),
         unknown: unknown(request, store),
     };
     let deleted = deletions.into_iter().filter(|(_, result)| result.is_ok()).map(|(name, _)| name.clone());

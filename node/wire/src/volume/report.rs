@@ -29,6 +29,8 @@ pub(super) fn pool_to_proto(node: NodeId, pool: &Pool) -> v1::StoredVolumePool {
         has_xfs: pool.has_xfs,
         error: pool.error.clone(),
         unknown: pool.unknown.clone(),
+        undeleted: pool.undeleted.clone(),
+        sector_bytes: pool.sector_bytes,
     }
 }
 
@@ -38,8 +40,21 @@ pub(super) fn pool_from_proto(pool: v1::StoredVolumePool) -> Result<(NodeId, Poo
         Ok(Endpoint { address, key: fixed(&pool.key, "pool.key")? })
     };
     let endpoint = pool.address.map(endpoint).transpose()?;
-    let v1::StoredVolumePool { node, location, free_bytes, has_xfs, error, unknown, .. } = pool;
-    Ok((NodeId(node), Pool { location, endpoint, free_bytes, has_xfs, error, unknown }))
+    let v1::StoredVolumePool {
+        node,
+        location,
+        free_bytes,
+        has_xfs,
+        error,
+        unknown,
+        undeleted,
+        sector_bytes,
+        ..
+    } = pool;
+    Ok((
+        NodeId(node),
+        Pool { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes },
+    ))
 }
 
 pub(super) fn copy_to_proto(report: &CopyReport) -> v1::VolumeCopyReport {

@@ -61,9 +61,27 @@ pub fn device() -> BoxedStrategy<Device> {
 
 fn pool() -> BoxedStrategy<Arc<Pool>> {
     let endpoint = any::<(IpAddr, [u8; 32])>().prop_map(|(address, key)| Endpoint { address, key });
-    (text(), option::of(endpoint), number(), any::<bool>(), option::of(text()), texts())
-        .prop_map(|(location, endpoint, free_bytes, has_xfs, error, unknown)| {
-            Arc::new(Pool { location, endpoint, free_bytes, has_xfs, error, unknown })
+    (
+        text(),
+        option::of(endpoint),
+        number(),
+        any::<bool>(),
+        option::of(text()),
+        texts(),
+        option::of(text()),
+        any::<u32>(),
+    )
+        .prop_map(|(location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes)| {
+            Arc::new(Pool {
+                location,
+                endpoint,
+                free_bytes,
+                has_xfs,
+                error,
+                unknown,
+                undeleted,
+                sector_bytes,
+            })
         })
         .boxed()
 }

@@ -10,7 +10,7 @@ use muster_core::spec::mount::Device;
 use muster_core::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
 use muster_core::spec::{HostPath, Mode, Restart};
 use muster_core::volume::host::{Step, next_step};
-use muster_core::volume::report::{CopyReport, Disk, Link, Observation};
+use muster_core::volume::report::{CopyReport, Disk, Link, Observation, Pool};
 use muster_core::volume::{HostCommand, Import, OperatorCommand, VolumeCommand};
 
 use super::scene::{
@@ -280,4 +280,22 @@ fn copies_are_created_only_on_hosts_that_can_run_the_service() {
     }
     assert_eq!(world.copies(), [A, C]);
     assert_refused(world.operate(OperatorCommand::Move { from: C, to: Some(B) }), "/opt/app");
+}
+
+#[test]
+fn the_two_pools_of_a_volume_have_the_same_sector_size() {
+    let with_sizes = |sizes: [u32; 3]| {
+        let mut world = World::new(3, 3);
+        world.put(git(GIB)).reply.unwrap();
+        for (node, sector_bytes) in [A, B, C].into_iter().zip(sizes) {
+            world.report_pool(node, Pool { sector_bytes, ..pool() }).reply.unwrap();
+        }
+        world
+    };
+    assert_eq!(with_sizes([4096, 512, 512]).copies(), [B, C]);
+    let mut world = with_sizes([512, 4096, 512]);
+    assert_eq!(world.copies(), [A, C]);
+    let why = "has a pool with sectors of 4096 bytes, but the pool on n1 has sectors of 512 bytes";
+    assert_refused(world.operate(OperatorCommand::Move { from: C, to: Some(B) }), why);
+    with_sizes([512, 4096, 1024]).assert_explains(B, why);
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_base::{blocking, clock};
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_core::volume::host::Directive;
 use muster_core::volume::report::{MAX_UNKNOWN, Pool};
 use muster_core::volume::{CopyId, Endpoint, HostCommand, VolumeCommand};
@@ -138,9 +138,14 @@ async fn provision(host: &Host, request: &Provision, endpoint: Endpoint) -> Arc<
     let answer = host.run("volume pool", "/", PROVISION_TIME, request).await;
     let mut result: Provisioned =
         answer.unwrap_or_else(|why| Provisioned { pool: failed(host, &why), ..Provisioned::default() });
+    if !host.state().has_features(features::LEVEL_15_VOLUME_CHECKS) {
+        result.pool = result.pool.at_level_14();
+    }
     let pool = &mut result.pool;
     pool.unknown.truncate(MAX_UNKNOWN);
-    for text in pool.unknown.iter_mut().chain(&mut pool.error).chain([&mut pool.location]) {
+    for text in
+        pool.unknown.iter_mut().chain(&mut pool.error).chain(&mut pool.undeleted).chain([&mut pool.location])
+    {
         *text = message(text);
     }
     pool.endpoint = Some(endpoint);

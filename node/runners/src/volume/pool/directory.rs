@@ -118,6 +118,11 @@ impl Store for Directory {
         file_system::free_bytes(&self.root)
     }
 
+    fn sector_bytes(&self) -> Option<u32> {
+        let device = self.root.ancestors().find_map(|path| std::fs::metadata(path).ok())?.dev();
+        store::sector_bytes_of(rustix::fs::major(device), rustix::fs::minor(device))
+    }
+
     fn path(&self, part: &Part) -> PathBuf {
         self.root.join(part.to_string())
     }

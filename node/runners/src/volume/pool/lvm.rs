@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Disks;
 use super::name::{Kind, PREFIX, Part};
-use super::store::{CHUNK_BYTES, Entries, Extent, SnapshotState, Store};
+use super::store::{self, CHUNK_BYTES, Entries, Extent, SnapshotState, Store};
 use crate::volume::{VolumeError, tool};
 
 /// This tag has the offset from which a logical volume has yet to be zeroed. It is set before the space is added.
@@ -188,6 +188,14 @@ impl Store for VolumeGroup {
         free.trim()
             .parse()
             .map_err(|_| VolumeError(format!("vgs reports the invalid size '{}'", free.trim())))
+    }
+
+    fn sector_bytes(&self) -> Option<u32> {
+        let of_disk = |line: &str| {
+            let mut numbers = line.split_whitespace().map(str::parse);
+            store::sector_bytes_of(numbers.next()?.ok()?, numbers.next()?.ok()?)
+        };
+        self.report("vgs", "pv_major,pv_minor").ok()?.lines().filter_map(of_disk).max()
     }
 
     fn path(&self, part: &Part) -> PathBuf {

@@ -51,6 +51,8 @@ pub(in crate::volume) trait Store {
     fn list(&self) -> Result<Entries, VolumeError>;
     /// Returns the space that Muster may still allocate.
     fn free_bytes(&self) -> Result<u64, VolumeError>;
+    /// Returns the largest logical sector size of its disks, if it can be determined.
+    fn sector_bytes(&self) -> Option<u32>;
     /// Returns the path of a part's file or logical volume.
     fn path(&self, part: &Part) -> PathBuf;
     /// Creates or extends a part, whose new space reads as zeros. Returns false if that is unfinished at the deadline.
@@ -78,6 +80,13 @@ pub(in crate::volume) fn at(pool: &str) -> Box<dyn Store> {
 
 pub(super) fn is_directory(pool: &str) -> bool {
     pool.contains('/')
+}
+
+/// Returns the logical sector size of a block device. A partition has that of its disk.
+pub(super) fn sector_bytes_of(major: u32, minor: u32) -> Option<u32> {
+    let read =
+        |queue| std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/{queue}/logical_block_size"));
+    read("queue").or_else(|_| read("../queue")).ok()?.trim().parse().ok()
 }
 
 /// Returns the entries whose names are valid.

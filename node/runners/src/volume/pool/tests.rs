@@ -194,11 +194,12 @@ fn only_discarded_copies_that_are_not_in_use_are_deleted() {
     let in_use =
         muster_guard::disk::open_unused(&loop_device::attach(&host.file(7, Kind::Data)).unwrap()).unwrap();
     let refused = run(&request);
-    assert!(refused.deleted.is_empty() && refused.pool.error.unwrap().contains("still in use"));
+    assert!(refused.deleted.is_empty() && refused.pool.undeleted.unwrap().contains("still in use"));
+    assert_eq!(refused.pool.error, None, "the pool can still take copies");
 
     drop(in_use);
     let done = run(&request);
-    assert_eq!((done.deleted, done.pool.error), (vec![name(7)], None));
+    assert_eq!((done.deleted, done.pool.undeleted), (vec![name(7)], None));
     assert_eq!(done.pool.unknown, ["muster_0123abcd_9_1000_data.git", "muster_0123abcd_9_1000_meta.git"]);
     assert_eq!(fs::read_dir(host.pool()).unwrap().count(), 5);
 }
@@ -225,6 +226,7 @@ fn writes_bypass_the_page_cache_and_every_flush_reaches_the_disk() {
     for (kind, sector_size) in [("ext4", "512"), ("ext4", "4096"), ("xfs", "512")] {
         let Some(host) = Host::new(kind, sector_size) else { return };
         assert_eq!(sizes(&host.request(7, 32)), Ok(vec![32]));
+        assert_eq!(run(&host.request(7, 32)).pool.sector_bytes.to_string(), sector_size);
         let device = loop_device::attach(&host.file(7, Kind::Data)).unwrap();
         let device = File::options().write(true).open(device).unwrap();
         // The first writes also convert an unwritten extent. The later ones change no metadata that would force a flush.

@@ -68,6 +68,7 @@ pub fn commands() -> Vec<Command> {
         has_xfs: true,
         error: Some("full".to_owned()),
         unknown: vec!["old".to_owned()],
+        ..Pool::default()
     });
     let copy = CopyId { node, number: Revision(5) };
     let of_hosts = [

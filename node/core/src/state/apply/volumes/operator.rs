@@ -73,12 +73,14 @@ impl State {
             return refuse(format!("the copy on {old} is the primary; first run 'musterctl move {service}'"));
         }
         let choice = Choice::new(self, service, set);
-        let Some(to) = to.or_else(|| choice.best(Some(partner), Some(from))) else {
+        let Some(to) = to.or_else(|| choice.best(partner, Some(from))) else {
             return refuse("no other host can store a copy; name one with --to to see the reason".to_owned());
         };
         let target = self.existing_node(to)?;
-        let objection =
-            (to == partner).then(|| "already has a copy".to_owned()).or_else(|| choice.objection(target));
+        let objection = (to == partner)
+            .then(|| "already has a copy".to_owned())
+            .or_else(|| choice.objection(target))
+            .or_else(|| choice.mismatch(to, partner));
         if let Some(why) = objection {
             return refuse(format!("{} {why}", target.name));
         }

@@ -7,6 +7,7 @@ pub mod host;
 mod placement;
 pub mod report;
 pub mod rules;
+mod unknown;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -227,7 +227,15 @@ impl<'a> Volumes<'a> {
             "volume {service}/{volume} will be filled from {source} on {name} when service {service} first starts"
         );
         let import = Import { node: convert::node(self.state, &name)?.id, source };
-        Ok(Prepared::new(OperatorCommand::Import(volume, import), message.clone(), message))
+        let warning = self.state.newer_unknown_copy(service, import.node).map(|newer| {
+            format!(
+                "the unknown copy on {name} is stale: {newer} has later writes. Import that one to keep them"
+            )
+        });
+        Ok(Prepared {
+            warning,
+            ..Prepared::new(OperatorCommand::Import(volume, import), message.clone(), message)
+        })
     }
 
     fn remove(&self) -> Result<Prepared, ApiError> {

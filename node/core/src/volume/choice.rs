@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::report::{Disk, MAX_UNKNOWN};
+use super::report::Disk;
 use super::rules::Sound;
 use super::{Move, VolumeSet};
-use crate::id::{ClusterId, NodeId, ServiceName};
+use crate::id::{NodeId, ServiceName};
 use crate::scheduler::{self, Refused};
 use crate::spec::file::Size;
 use crate::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
@@ -121,28 +121,6 @@ impl<'a> Choice<'a> {
         })
     }
 
-    /// V10: the reason not to create the volumes, if a pool may hold their data from after the backup that the cluster was
-    /// recovered from.
-    pub(crate) fn unrecorded_data(&self) -> Option<String> {
-        let cluster = self.state.cluster.as_ref()?.id;
-        let is_recovered = self.state.restore.as_ref().is_some_and(|restore| !restore.is_copy);
-        self.state.volumes.pools.iter().find_map(|(node, pool)| {
-            let found = match pool.unknown.iter().find(|name| may_be_copy_of(name, cluster, self.service)) {
-                Some(name) => format!("{name}, which may hold their data"),
-                None if is_recovered && pool.unknown.len() >= MAX_UNKNOWN => {
-                    "too many unknown entries to rule out that it holds their data".to_owned()
-                }
-                None => return None,
-            };
-            Some(format!(
-                "does not create empty volumes, because the pool {} on {} has {found}; to keep the data, mount it and run \
-                 'musterctl volume import', otherwise delete it",
-                pool.location,
-                self.state.name_of(*node)
-            ))
-        })
-    }
-
     /// The best node beside the copy on `partner`, other than `excluded`.
     pub(crate) fn best(&self, partner: NodeId, excluded: Option<NodeId>) -> Option<NodeId> {
         let fits = |node: &NodeId| {
@@ -181,7 +159,7 @@ impl<'a> Choice<'a> {
             return None;
         }
         let (source, nodes) = (self.state.import_node(self.service), self.ranked(None));
-        if source.is_none() && self.unrecorded_data().is_some() {
+        if source.is_none() && self.state.unrecorded_data(self.service).is_some() {
             return None;
         }
         let has_partner =
@@ -192,18 +170,6 @@ impl<'a> Choice<'a> {
             .find(|node| source.is_none_or(|source| source == *node) && has_partner(*node))?;
         Some([first, self.best(first, None)?])
     }
-}
-
-/// Whether a pool's entry, `muster_CLUSTER_NUMBER_MINOR_data.SERVICE`, holds data of this service. A shortened name, which has
-/// dots for its separators and ends in `+DIGEST`, is compared by its start.
-fn may_be_copy_of(entry: &str, cluster: ClusterId, service: &ServiceName) -> bool {
-    let fields = entry.strip_prefix(&format!("muster_{:.8}_", cluster.to_string()));
-    fields.and_then(|fields| fields.split_once("_data.")).is_some_and(|(_, label)| {
-        match label.split_once('+') {
-            Some((start, _)) => service.as_str().replace(['-', '_'], ".").starts_with(start),
-            None => label == service.as_str(),
-        }
-    })
 }
 
 impl State {

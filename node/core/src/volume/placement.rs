@@ -104,7 +104,7 @@ impl State {
         if choice.awaits_reports() {
             return pending("waits until all hosts have reported their volume pools");
         }
-        if let Some(why) = choice.unrecorded_data().filter(|_| self.import_node(service).is_none()) {
+        if let Some(why) = self.unrecorded_data(service).filter(|_| self.import_node(service).is_none()) {
             return lasting(why);
         }
         let other = match self.import_node(service) {

@@ -29,6 +29,32 @@ pub struct Pool {
     pub undeleted: Option<String>,
     /// The logical sector size of its disks; 0 if it is unknown.
     pub sector_bytes: u32,
+    /// The histories of the `unknown` entries that hold data.
+    pub histories: Vec<DataHistory>,
+}
+
+/// DRBD's generation identifiers of one volume of a copy. A copy begins a new generation when it is written without its peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataHistory {
+    /// The name of the file or logical volume.
+    pub name: String,
+    /// False for a new copy, and during a resynchronisation.
+    pub is_consistent: bool,
+    /// Its generation.
+    pub current: u64,
+    /// The generations that it has continued; DRBD keeps three.
+    pub earlier: Vec<u64>,
+}
+
+impl DataHistory {
+    /// Whether it has every acknowledged write that the other copy has.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.is_consistent
+            && (!other.is_consistent
+                || self.current == other.current
+                || self.earlier.contains(&other.current))
+    }
 }
 
 impl Pool {
@@ -51,7 +77,11 @@ impl Pool {
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
         let mut texts = self.error.iter().chain(&self.undeleted).chain(&self.unknown).chain([&self.location]);
-        self.unknown.len() <= MAX_UNKNOWN && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
+        let is_valid =
+            |history: &DataHistory| history.earlier.len() <= 3 && self.unknown.contains(&history.name);
+        self.unknown.len().max(self.histories.len()) <= MAX_UNKNOWN
+            && self.histories.iter().all(is_valid)
+            && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
     }
 }
 

@@ -224,8 +224,9 @@ fn no_empty_volume_is_created_beside_data_that_the_state_does_not_know() {
     assert_eq!(world.copies(), []);
     world.assert_explains(
         A,
-        "does not create empty volumes, because the pool vg0 on n3 has muster_00000000_9_1000_data.git, which may hold \
-         their data; to keep the data, mount it and run 'musterctl volume import', otherwise delete it",
+        "does not create empty volumes, because their data may be in muster_00000000_9_1000_data.git in the pool vg0 on n3; \
+         the other copy was not found and may be newer. Only if that one is lost for good, mount this one and run 'musterctl \
+         volume import'; delete it if it is not needed",
     );
     let import = muster_core::volume::Import { node: B, source: "/mnt".to_owned() };
     world.operate(OperatorCommand::Import(data(), import)).reply.unwrap();

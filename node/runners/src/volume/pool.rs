@@ -79,6 +79,11 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
     let copies = request.copies.iter().map(allocate).collect();
     let free = usable.and_then(|()| store.free_bytes());
     let undeleted = deletions.iter().find_map(|(_, result)| result.clone().err());
+    let unknown = unknown(request, store);
+    let history = |name: &String| {
+        let data = Part::parse(name).filter(|part| part.kind == Kind::Data && !part.is_temporary)?;
+        metadata::history(&store.activate(&data.sibling(Kind::Meta)).ok()?, name.clone())
+    };
     let pool = Pool {
         location: request.pool.clone(),
         endpoint: None,
@@ -87,7 +92,8 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
         sector_bytes: free.as_ref().ok().and_then(|_| store.sector_bytes()).unwrap_or(0),
         error: free.err().map(message),
         undeleted: undeleted.map(message),
-        unknown: unknown(request, store),
+        histories: unknown.iter().filter_map(history).collect(),
+        unknown,
     };
     let deleted = deletions.into_iter().filter(|(_, result)| result.is_ok()).map(|(name, _)| name.clone());
     Provisioned { pool, copies, deleted: deleted.collect() }

@@ -3,7 +3,7 @@
 use muster_core::id::{Generation, NodeId, Revision, SessionId};
 use muster_core::volume::Endpoint;
 use muster_core::volume::report::{
-    CopyReport, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
+    CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_proto::v1;
 use muster_proto::v1::volume_device_report::Snapshot;
@@ -20,6 +20,12 @@ fn position<T: PartialEq>(all: &[T], value: &T) -> u32 {
 }
 
 pub(super) fn pool_to_proto(node: NodeId, pool: &Pool) -> v1::StoredVolumePool {
+    let history = |DataHistory { name, is_consistent, current, earlier }| v1::VolumeDataHistory {
+        name,
+        consistent: is_consistent,
+        current,
+        earlier,
+    };
     v1::StoredVolumePool {
         node: node.0,
         location: pool.location.clone(),
@@ -31,6 +37,7 @@ pub(super) fn pool_to_proto(node: NodeId, pool: &Pool) -> v1::StoredVolumePool {
         unknown: pool.unknown.clone(),
         undeleted: pool.undeleted.clone(),
         sector_bytes: pool.sector_bytes,
+        histories: pool.histories.iter().cloned().map(history).collect(),
     }
 }
 
@@ -40,6 +47,13 @@ pub(super) fn pool_from_proto(pool: v1::StoredVolumePool) -> Result<(NodeId, Poo
         Ok(Endpoint { address, key: fixed(&pool.key, "pool.key")? })
     };
     let endpoint = pool.address.map(endpoint).transpose()?;
+    let history = |v1::VolumeDataHistory { name, consistent, current, earlier }| DataHistory {
+        name,
+        is_consistent: consistent,
+        current,
+        earlier,
+    };
+    let histories = pool.histories.into_iter().map(history).collect();
     let v1::StoredVolumePool {
         node,
         location,
@@ -53,7 +67,7 @@ pub(super) fn pool_from_proto(pool: v1::StoredVolumePool) -> Result<(NodeId, Poo
     } = pool;
     Ok((
         NodeId(node),
-        Pool { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes },
+        Pool { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes, histories },
     ))
 }
 

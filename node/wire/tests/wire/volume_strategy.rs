@@ -10,7 +10,7 @@ use muster_core::spec::mount::Device;
 use muster_core::spec::volume::{FileSystem, VolumeId};
 use muster_core::spec::{VolumeSpec, WhenAlone};
 use muster_core::volume::report::{
-    CopyReport, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
+    CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_core::volume::{
     CopyId, Endpoint, HostCommand, Import, Move, OperatorCommand, Snapshot, Verified, Volume, VolumeCommand,
@@ -61,17 +61,13 @@ pub fn device() -> BoxedStrategy<Device> {
 
 fn pool() -> BoxedStrategy<Arc<Pool>> {
     let endpoint = any::<(IpAddr, [u8; 32])>().prop_map(|(address, key)| Endpoint { address, key });
-    (
-        text(),
-        option::of(endpoint),
-        number(),
-        any::<bool>(),
-        option::of(text()),
-        texts(),
-        option::of(text()),
-        any::<u32>(),
-    )
-        .prop_map(|(location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes)| {
+    let history = (text(), any::<(bool, u64)>(), vec(number(), 0..3)).prop_map(
+        |(name, (is_consistent, current), earlier)| DataHistory { name, is_consistent, current, earlier },
+    );
+    let checks = (option::of(text()), any::<u32>(), vec(history, 0..2));
+    (text(), option::of(endpoint), number(), any::<bool>(), option::of(text()), texts(), checks)
+        .prop_map(|(location, endpoint, free_bytes, has_xfs, error, unknown, checks)| {
+            let (undeleted, sector_bytes, histories) = checks;
             Arc::new(Pool {
                 location,
                 endpoint,
@@ -81,6 +77,7 @@ fn pool() -> BoxedStrategy<Arc<Pool>> {
                 unknown,
                 undeleted,
                 sector_bytes,
+                histories,
             })
         })
         .boxed()

@@ -10,7 +10,7 @@ use muster_core::spec::mount::Device;
 use muster_core::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
 use muster_core::spec::{HostPath, Mode, Restart};
 use muster_core::volume::host::{Step, next_step};
-use muster_core::volume::report::{CopyReport, Disk, Link, Observation, Pool};
+use muster_core::volume::report::{CopyReport, DataHistory, Disk, Link, Observation, Pool};
 use muster_core::volume::{HostCommand, Import, OperatorCommand, VolumeCommand};
 
 use super::scene::{
@@ -298,4 +298,36 @@ fn the_two_pools_of_a_volume_have_the_same_sector_size() {
     let why = "has a pool with sectors of 4096 bytes, but the pool on n1 has sectors of 512 bytes";
     assert_refused(world.operate(OperatorCommand::Move { from: C, to: Some(B) }), why);
     with_sizes([512, 4096, 1024]).assert_explains(B, why);
+}
+
+#[test]
+fn only_the_unknown_copy_with_all_writes_is_advised_for_an_import() {
+    const ENTRY: &str = "muster_00000000_9_1000_data.git";
+    let advice = |copies: [(bool, u64, &[u64]); 2]| {
+        let mut world = World::new(3, 3);
+        world.put(git(GIB)).reply.unwrap();
+        for (node, (is_consistent, current, earlier)) in [A, B].into_iter().zip(copies) {
+            let history =
+                DataHistory { name: ENTRY.to_owned(), is_consistent, current, earlier: earlier.to_vec() };
+            let (unknown, histories) = (vec![ENTRY.to_owned()], vec![history]);
+            world.report_pool(node, Pool { unknown, histories, ..pool() }).reply.unwrap();
+        }
+        world.report_pool(C, pool()).reply.unwrap();
+        let why =
+            |world: &World| world.state.volume_objection(&git(GIB), &world.state.nodes[&A]).unwrap().why;
+        let (with_all_hosts, is_stale) =
+            (why(&world), world.state.newer_unknown_copy(&name("git"), A).is_some());
+        world.lose_host(C);
+        assert!(why(&world).ends_with("start n4 first, because it may have a newer copy"));
+        (with_all_hosts, is_stale)
+    };
+    for (copies, expected, is_stale) in [
+        ([(true, 2, &[][..]), (true, 4, &[2])], "on n3 has all writes", true),
+        ([(false, 6, &[4]), (true, 4, &[2])], "on n3 has all writes", true),
+        ([(true, 4, &[2]), (true, 2, &[])], "on n1 has all writes", false),
+        ([(true, 4, &[2]), (true, 6, &[2])], "does not show which is newer", false),
+    ] {
+        let found = advice(copies);
+        assert!(found.0.contains(expected) && found.1 == is_stale, "{found:?}");
+    }
 }

@@ -148,6 +148,7 @@ async fn provision(host: &Host, request: &Provision, endpoint: Endpoint) -> Arc<
     {
         *text = message(text);
     }
+    pool.histories.retain(|history| pool.unknown.contains(&history.name));
     pool.endpoint = Some(endpoint);
     let result = Arc::new(result);
     host.provisioned.send_replace(Arc::clone(&result));

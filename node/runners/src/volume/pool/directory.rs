@@ -127,6 +127,10 @@ impl Store for Directory {
         self.root.join(part.to_string())
     }
 
+    fn activate(&self, part: &Part) -> Result<PathBuf, VolumeError> {
+        Ok(self.path(part))
+    }
+
     fn allocate(&self, part: &Part, bytes: u64, _deadline: Instant) -> Result<bool, VolumeError> {
         self.extend(part, bytes).map(|()| true)
     }

@@ -140,14 +140,6 @@ impl VolumeGroup {
         self.change("lvchange", &old.iter().chain(&new).chain([&id]).map(String::as_str).collect::<Vec<_>>())
     }
 
-    fn activate(&self, part: &Part) -> Result<PathBuf, VolumeError> {
-        let path = self.path(part);
-        if !path.exists() {
-            self.change("lvchange", &["--yes", "--activate", "y", &self.id(part)])?;
-        }
-        Ok(path)
-    }
-
     /// Zeroes the rest of a logical volume, or at least one step of it, and records the progress.
     fn zero(&self, part: &Part, deadline: Instant) -> Result<bool, VolumeError> {
         let Extent { reserved: end, usable: mut offset } = self.get(part)?.extent();
@@ -200,6 +192,14 @@ impl Store for VolumeGroup {
 
     fn path(&self, part: &Part) -> PathBuf {
         format!("/dev/{}", self.id(part)).into()
+    }
+
+    fn activate(&self, part: &Part) -> Result<PathBuf, VolumeError> {
+        let path = self.path(part);
+        if !path.exists() {
+            self.change("lvchange", &["--yes", "--activate", "y", &self.id(part)])?;
+        }
+        Ok(path)
     }
 
     fn allocate(&self, part: &Part, bytes: u64, deadline: Instant) -> Result<bool, VolumeError> {

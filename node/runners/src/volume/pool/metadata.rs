@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use muster_core::volume::SIZE_STEP;
+use muster_core::volume::report::DataHistory;
 
 use crate::volume::{VolumeError, tool};
 
@@ -16,6 +17,10 @@ const DATA_PER_BYTE: u64 = 32 << 10;
 const SIZE_FIELD: u64 = 64;
 /// The position of `la_size_sect`.
 const DEVICE_SIZE_FIELD: u64 = 0;
+/// The position of `uuid`: the current generation, that of the bitmap, and two earlier ones.
+const GENERATIONS_FIELD: u64 = 8;
+/// The position of `flags`, whose lowest bit is `MDF_CONSISTENT`.
+const FLAGS_FIELD: u64 = 56;
 
 /// The sizes in a superblock.
 pub(super) struct Recorded {
@@ -50,4 +55,15 @@ pub(super) fn read(path: &Path) -> Result<Recorded, VolumeError> {
         device_bytes: u64::from_be_bytes(device).saturating_mul(512),
         capacity: bitmap * DATA_PER_BYTE,
     })
+}
+
+/// Reads the generation identifiers in the superblock, for the data with this name.
+pub(super) fn history(path: &Path, name: String) -> Option<DataHistory> {
+    let (file, mut generations, mut flags) = (File::open(path).ok()?, [[0; 8]; 4], [0; 4]);
+    file.read_exact_at(generations.as_flattened_mut(), GENERATIONS_FIELD).ok()?;
+    file.read_exact_at(&mut flags, FLAGS_FIELD).ok()?;
+    // The lowest bit is the role at the time, which DRBD ignores in comparisons.
+    let [current, earlier @ ..] = generations.map(|bytes| u64::from_be_bytes(bytes) & !1);
+    let earlier = earlier.into_iter().filter(|generation| *generation != 0).collect();
+    Some(DataHistory { name, is_consistent: u32::from_be_bytes(flags) & 1 == 1, current, earlier })
 }

@@ -55,6 +55,8 @@ pub(in crate::volume) trait Store {
     fn sector_bytes(&self) -> Option<u32>;
     /// Returns the path of a part's file or logical volume.
     fn path(&self, part: &Part) -> PathBuf;
+    /// Makes an existing part accessible, and returns its path.
+    fn activate(&self, part: &Part) -> Result<PathBuf, VolumeError>;
     /// Creates or extends a part, whose new space reads as zeros. Returns false if that is unfinished at the deadline.
     fn allocate(&self, part: &Part, bytes: u64, deadline: Instant) -> Result<bool, VolumeError>;
     /// Gives a complete part its final name, durably.

@@ -9,6 +9,7 @@ use muster_core::id::{Revision, ServiceName, VolumeName};
 use muster_core::spec::volume::FileSystem;
 use muster_core::volume::Endpoint;
 use muster_core::volume::host::Directive;
+use muster_core::volume::report::DataHistory;
 
 use super::*;
 use crate::volume::protocol::{Resource, Volume};
@@ -240,4 +241,18 @@ fn writes_bypass_the_page_cache_and_every_flush_reaches_the_disk() {
         let cached = tool::run("fincore", [Path::new("-bnoRES"), &host.file(7, Kind::Data)]);
         assert_eq!(cached.unwrap().trim(), "0", "{kind}");
     }
+}
+
+#[test]
+fn the_generations_of_unknown_data_are_those_that_drbdmeta_has_stored() {
+    let Some(host) = Host::new("ext4", "512") else { return };
+    run(&host.request(7, 32));
+    let histories = || run(&Provision { copies: Vec::new(), ..host.request(7, 32) }).pool.histories;
+    assert!(!histories()[0].is_consistent);
+    let meta = host.file(7, Kind::Meta).display().to_string();
+    tool::run("drbdmeta", ["--force", "-", "v08", &meta, "flex-external", "set-gi", "B1:A0:91:0:1:1"])
+        .unwrap();
+    let name = "muster_0123abcd_7_1000_data.git".to_owned();
+    let expected = DataHistory { name, is_consistent: true, current: 0xb0, earlier: vec![0xa0, 0x90] };
+    assert_eq!(histories(), [expected]);
 }

@@ -1,0 +1,116 @@
+//! V10: finds the data of a service in entries of the pools that the state does not know, and the newest copy among them.
+
+use super::report::{DataHistory, MAX_UNKNOWN, Pool};
+use crate::command::Role;
+use crate::id::{ClusterId, NodeId, ServiceName};
+use crate::state::State;
+
+const IMPORT: &str = "run 'musterctl volume import'";
+
+/// An unknown entry that may hold the data of a service.
+struct Found<'a> {
+    node: NodeId,
+    pool: &'a Pool,
+    name: &'a str,
+}
+
+impl Found<'_> {
+    fn history(&self) -> Option<&DataHistory> {
+        self.pool.histories.iter().find(|history| history.name == self.name)
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        self.history().zip(other.history()).is_some_and(|(own, other)| own.covers(other))
+    }
+
+    fn minor(&self) -> Option<&str> {
+        self.name.split('_').nth(3)
+    }
+}
+
+/// The copy that has all writes of the others.
+fn newest<'f, 'a>(found: &'f [Found<'a>]) -> Option<&'f Found<'a>> {
+    found.iter().find(|copy| found.iter().all(|other| copy.covers(other)))
+}
+
+/// Whether a pool's entry, `muster_CLUSTER_NUMBER_MINOR_data.SERVICE`, holds data of this service. A shortened name, which has
+/// dots for its separators and ends in `+DIGEST`, is compared by its start.
+fn may_be_copy_of(entry: &str, cluster: ClusterId, service: &ServiceName) -> bool {
+    let fields = entry.strip_prefix(&format!("muster_{:.8}_", cluster.to_string()));
+    fields.and_then(|fields| fields.split_once("_data.")).is_some_and(|(_, label)| {
+        match label.split_once('+') {
+            Some((start, _)) => service.as_str().replace(['-', '_'], ".").starts_with(start),
+            None => label == service.as_str(),
+        }
+    })
+}
+
+impl State {
+    /// The unknown copies of a service's first volume. Its other volumes have the same history.
+    fn unknown_copies(&self, service: &ServiceName) -> Vec<Found<'_>> {
+        let Some(cluster) = self.cluster.as_ref().map(|cluster| cluster.id) else { return Vec::new() };
+        let entries =
+            self.volumes.pools.iter().flat_map(|(node, pool)| {
+                pool.unknown.iter().map(move |name| Found { node: *node, pool, name })
+            });
+        let mut found: Vec<Found<'_>> =
+            entries.filter(|it| may_be_copy_of(it.name, cluster, service)).collect();
+        let first = found.iter().map(Found::minor).min().flatten().map(str::to_owned);
+        found.retain(|copy| copy.minor() == first.as_deref());
+        found
+    }
+
+    fn place_of_copy(&self, copy: &Found<'_>) -> String {
+        format!("{} in the pool {} on {}", copy.name, copy.pool.location, self.name_of(copy.node))
+    }
+
+    /// The reason not to create the volumes of a service, if a pool may hold their data from after the backup that the cluster was
+    /// recovered from.
+    pub(super) fn unrecorded_data(&self, service: &ServiceName) -> Option<String> {
+        let found = self.unknown_copies(service);
+        let places = || found.iter().map(|copy| self.place_of_copy(copy)).collect::<Vec<_>>().join(" and ");
+        let down = self.nodes.values().find(|node| node.session.is_none() && node.role != Role::Witness);
+        let why = match (found.len(), down, newest(&found)) {
+            (0, ..) => {
+                self.restore.as_ref().filter(|restore| !restore.is_copy)?;
+                let (node, pool) =
+                    self.volumes.pools.iter().find(|(_, it)| it.unknown.len() >= MAX_UNKNOWN)?;
+                format!(
+                    "the pool {} on {} has too many unknown entries to rule out that it holds their data; delete those that are \
+                     not needed",
+                    pool.location,
+                    self.name_of(*node)
+                )
+            }
+            (_, Some(down), _) => format!(
+                "their data may be in {}; start {} first, because it may have a newer copy",
+                places(),
+                down.name
+            ),
+            (1, ..) => format!(
+                "their data may be in {}; the other copy was not found and may be newer. Only if that one is lost for good, mount \
+                 this one and {IMPORT}; delete it if it is not needed",
+                places()
+            ),
+            (_, _, Some(newest)) => format!(
+                "the pools have copies of their data, of which {} has all writes; to keep the data, mount that one and {IMPORT}, \
+                 otherwise delete all copies",
+                self.place_of_copy(newest)
+            ),
+            (_, _, None) => format!(
+                "their data may be in {}, and DRBD's metadata does not show which is newer; compare their files, then {IMPORT} \
+                 for the right one",
+                places()
+            ),
+        };
+        Some(format!("does not create empty volumes, because {why}"))
+    }
+
+    /// The place of a newer unknown copy of a service's data, if the one on `node` is stale.
+    #[must_use]
+    pub fn newer_unknown_copy(&self, service: &ServiceName, node: NodeId) -> Option<String> {
+        let found = self.unknown_copies(service);
+        let (newest, mut own) = (newest(&found)?, found.iter().filter(|copy| copy.node == node).peekable());
+        (own.peek().is_some() && own.all(|copy| !copy.covers(newest))).then(|| self.place_of_copy(newest))
+    }
+}

@@ -135,13 +135,18 @@ pub struct VolumeCopy {
     pub is_allocated: bool,
     /// Its host's latest report.
     pub report: Option<CopyReport>,
+    /// V11: the highest mark that its host has stored on its disk.
+    pub mark: u64,
+    /// V11: whether it differs from the other copy in blocks that DRBD does not know, because one of their disks was rolled back.
+    /// It never connects again, and is replaced.
+    pub is_rolled_back: bool,
 }
 
 impl VolumeCopy {
     /// A copy that its host has yet to create.
     #[must_use]
     pub fn new(id: CopyId, now: Timestamp) -> Self {
-        Self { id, stale_since: Some(now), is_allocated: false, report: None }
+        Self { id, stale_since: Some(now), is_allocated: false, report: None, mark: 0, is_rolled_back: false }
     }
 
     /// Whether the record allows the service to run on this copy.
@@ -333,6 +338,12 @@ impl VolumeSet {
         self.copies.iter().filter(|copy| copy.is_current()).count()
     }
 
+    /// V11: whether the copies must not connect.
+    #[must_use]
+    pub fn has_rollback(&self) -> bool {
+        self.copies.iter().any(|copy| copy.is_rolled_back)
+    }
+
     /// V9: whether a copy replaces another one, and has not reported any data.
     #[must_use]
     pub fn is_empty_replacement(&self, copy: &VolumeCopy) -> bool {
@@ -381,8 +392,13 @@ impl VolumeSet {
         Ok(())
     }
 
-    /// Overrides V1 and V5 for the copy on `node`.
-    pub fn accept_loss(&mut self, node: NodeId, now: Timestamp) {
+    /// Overrides V1, V5 and V11 for the copy on `node`.
+    pub fn accept_loss<R: Rules>(&mut self, node: NodeId, now: Timestamp) {
+        if self.copy_on(node).is_some_and(|copy| copy.is_rolled_back) {
+            for copy in &mut self.copies {
+                (copy.mark, copy.is_rolled_back) = (0, copy.id.node != node && R::ROLLBACK_SEPARATES);
+            }
+        }
         self.keep_only(node, now);
         (self.forced, self.moving) = (Some(node), None);
     }
@@ -404,6 +420,9 @@ impl VolumeSet {
         if report.epoch != self.epoch && R::REPORT_NEEDS_EPOCH {
             return;
         }
+        if seen.is_rolled_back {
+            return self.note_rollback(node, now);
+        }
         if self.forced == Some(node) && seen.is_primary {
             self.forced = None;
         }
@@ -412,7 +431,7 @@ impl VolumeSet {
         }
         // V10: without a current copy, DRBD's own comparison decides. One host alone may have missed the loss of the connection.
         let is_compared = !peer_is_current && (peer_agrees || !R::COMPARISON_NEEDS_BOTH);
-        if seen.is_in_sync() && (is_current || is_compared) {
+        if seen.is_in_sync() && (is_current || is_compared) && !self.has_rollback() {
             self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
             (self.is_initialized, self.forced) = (true, None);
         } else if is_placed && seen.is_primary && is_current {
@@ -426,6 +445,15 @@ impl VolumeSet {
                 self.keep_only(peer_id.node, now);
             }
         }
+    }
+
+    /// V11. The host of a forced copy has yet to attach it again.
+    fn note_rollback(&mut self, node: NodeId, now: Timestamp) {
+        let own = self.copies.iter_mut().find(|copy| copy.id.node == node && !copy.is_rolled_back);
+        let Some(own) = own.filter(|_| self.forced != Some(node)) else { return };
+        (own.is_rolled_back, own.stale_since) = (true, own.stale_since.or(Some(now)));
+        (self.moving, self.verifying) = (None, None);
+        self.epoch = self.epoch.saturating_add(1);
     }
 
     /// V8: checks that the copy on `node` may format a volume, or record that it has.

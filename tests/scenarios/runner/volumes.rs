@@ -100,6 +100,7 @@ fn report(cluster: &Cluster, service: &ServiceName, node: NodeId, words: &[Strin
         verified: set.verifying.zip(number("differing")),
         error: option(words, "error").map(str::to_owned),
         volumes: volumes.collect(),
+        ..CopyReport::default()
     }
 }
 

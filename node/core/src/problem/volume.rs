@@ -82,6 +82,9 @@ impl State {
             return Some(gap.to_owned());
         };
         let gap = match (seen.link, seen.disk) {
+            _ if copy.is_rolled_back => {
+                "does not match the other one, because a disk was restored from an older image"
+            }
             (Link::Unconfigured, _) if !copy.is_allocated => "is being created",
             (Link::Unconfigured, _) => "is not attached",
             (_, Disk::Diskless) => "has failed",
@@ -267,6 +270,10 @@ impl<'a> Assessment<'a> {
             None if state.session_of(node).is_some() => format!("check the agent on {name}"),
             None if peer.is_current() => format!("start {name}, or {replace}"),
             None => format!("start {name}"),
+            Some(_) if self.set.has_rollback() => {
+                "it is replaced as soon as the other copy is current and a pool has space for a new one"
+                    .to_owned()
+            }
             Some((Link::Unconfigured, _)) => format!("see 'musterctl volume show {service}'"),
             Some((_, Disk::Diskless)) => format!("repair the disk, or {replace}"),
             Some((Link::Connected, _)) => format!("'musterctl volume show {service}' shows the progress"),

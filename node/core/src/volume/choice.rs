@@ -180,7 +180,7 @@ impl State {
     }
 
     /// The automatic replacement that is due for a service's volumes: that of a stale copy whose host has left, or has been lost
-    /// or had a failed disk for `replace_after`.
+    /// or had a failed disk for `replace_after`. A copy that was rolled back is replaced at once, on its own host if possible.
     #[must_use]
     pub fn due_replacement(&self, service: &ServiceName, now: Timestamp) -> Option<Move> {
         let set = self.volumes.sets.get(service).filter(|_| self.pause.is_none() && !self.is_held())?;
@@ -195,7 +195,8 @@ impl State {
             });
             let since =
                 node.lost.map(|lost| lost.since.max(stale_since)).or(has_failed.then_some(stale_since));
-            !node.maintenance && since.is_some_and(|since| now >= since.plus(after))
+            let is_rolled_back = copy.is_rolled_back && node.lost.is_none();
+            !node.maintenance && (is_rolled_back || since.is_some_and(|since| now >= since.plus(after)))
         })?;
         let from = old.id.node;
         if set.may_replace::<Sound>(from).is_err()
@@ -213,7 +214,8 @@ impl State {
         let partner = set.peer_of(from)?.id.node;
         let fits = |node: &&Node| choice.objection(node).or_else(|| choice.mismatch(from, partner)).is_none();
         let same_host = self.nodes.get(&from).filter(fits).map(|node| node.id);
-        let to = choice.best(partner, Some(from)).or(same_host.filter(|_| has_lost_files))?;
+        let to = same_host.filter(|_| old.is_rolled_back).or_else(|| choice.best(partner, Some(from)));
+        let to = to.or(same_host.filter(|_| has_lost_files))?;
         Some(Move { from, to })
     }
 }

@@ -8,6 +8,10 @@ use super::rules::{Rules, Sound};
 use super::{Endpoint, VolumeSet};
 use crate::id::{Generation, NodeId, Revision};
 
+/// Describes a copy to which V11 applies.
+pub const ROLLED_BACK: &str =
+    "a disk was restored from an older image, so this copy must be replaced by a full one";
+
 /// The part of the record that a host acts on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Directive {
@@ -51,13 +55,15 @@ impl VolumeSet {
     ) -> Option<Directive> {
         let own = self.copy_on(node)?;
         let peer =
-            self.peer_of(node).filter(|peer| peer.is_allocated).zip(endpoint).map(|(peer, endpoint)| Peer {
-                number: peer.id.number,
-                endpoint,
-                is_current: peer.is_current(),
-                is_leaving: self.moving.is_some_and(|moving| moving.from == peer.id.node),
-                is_empty: self.is_empty_replacement(peer),
-            });
+            self.peer_of(node).filter(|peer| peer.is_allocated && !self.has_rollback()).zip(endpoint).map(
+                |(peer, endpoint)| Peer {
+                    number: peer.id.number,
+                    endpoint,
+                    is_current: peer.is_current(),
+                    is_leaving: self.moving.is_some_and(|moving| moving.from == peer.id.node),
+                    is_empty: self.is_empty_replacement(peer),
+                },
+            );
         Some(Directive {
             placement,
             is_allocated: own.is_allocated,
@@ -107,6 +113,10 @@ pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
         // A primary without a disk reads and writes through its peer until the service has moved there.
         return (!seen.is_primary).then_some(Step::Down);
     }
+    if seen.is_rolled_back {
+        // V11: it stays without a connection. After an accepted loss, it is attached again with its own mark.
+        return directive.is_forced.then_some(Step::Down);
+    }
     let drops_peer = seen.is_primary && seen.disk == Disk::UpToDate;
     let peer = directive.peer.filter(|peer| !(peer.is_leaving && drops_peer));
     if seen.link == Link::StandAlone {
@@ -130,6 +140,7 @@ pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
 #[must_use]
 pub fn is_complete<R: Rules>(is_forced: bool, seen: &Observation) -> bool {
     match seen.disk {
+        _ if seen.is_rolled_back => false,
         Disk::UpToDate => true,
         Disk::Consistent => seen.was_abandoned || is_forced || !R::DISTRUSTS_CONSISTENT,
         Disk::Outdated => is_forced || !R::NEVER_FORCES,
@@ -179,6 +190,7 @@ pub fn may_mount(directive: &Directive) -> bool {
 pub fn why_incomplete(seen: &Observation) -> &'static str {
     match seen.disk {
         _ if seen.link == Link::Unconfigured => "this copy is not attached",
+        _ if seen.is_rolled_back => ROLLED_BACK,
         Disk::Diskless => "the disk of this copy has failed",
         Disk::Inconsistent => "this copy is being resynchronised",
         Disk::Outdated => "this copy lacks writes that the other one has",

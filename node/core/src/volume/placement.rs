@@ -146,6 +146,17 @@ impl State {
         if report.is_some_and(|report| report.seen.disk == Disk::Inconsistent) {
             return lasting(format!("has an incomplete copy of the volumes, which needs the one on {other}"));
         }
+        let can_serve = |copy: &VolumeCopy| {
+            let is_forced = set.forced == Some(copy.id.node);
+            copy.is_current()
+                && self.fresh_report(copy).is_none_or(|it| is_complete::<Sound>(is_forced, &it.seen))
+        };
+        if set.has_rollback() && !set.copies.iter().any(can_serve) {
+            return lasting(format!(
+                "has a copy of the volumes that may lack writes, because the disk of one host was restored from an older image; \
+                 see 'musterctl volume promote {service} --node {name}'"
+            ));
+        }
         let peer_is_lost = self.session_of(peer.id.node).is_none();
         if !copy.is_current() {
             let why = if peer.is_current() {

@@ -152,6 +152,8 @@ pub struct Observation {
     pub holder: Option<Generation>,
     /// V5: the disk was complete when V6 detached it in this boot, and has been attached only once since.
     pub was_abandoned: bool,
+    /// V11: when the copy was attached, the mark on its disk was below the recorded one.
+    pub is_rolled_back: bool,
 }
 
 impl Observation {
@@ -179,6 +181,8 @@ pub struct CopyReport {
     pub error: Option<String>,
     /// The volumes that exist in the pool.
     pub volumes: Vec<VolumeReport>,
+    /// V11: the latest mark that the agent has stored on the copy's disk; 0 if there is none.
+    pub mark: u64,
 }
 
 impl CopyReport {

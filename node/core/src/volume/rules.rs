@@ -29,6 +29,8 @@ pub trait Rules {
     const RECOVERY_DISTRUSTS: bool = true;
     /// V10: without a current copy, both hosts must report that they are in sync.
     const COMPARISON_NEEDS_BOTH: bool = true;
+    /// V11: after an accepted loss on a copy that was rolled back, the other copy is replaced.
+    const ROLLBACK_SEPARATES: bool = true;
 }
 
 /// The rules as specified.

@@ -11,7 +11,7 @@ use muster_core::volume::rules::{Rules, Sound};
 
 use self::faults::Fault::{
     self, AcceptLoss, Delay, DiskFailure, GracefulDisconnect, LinkLoss, PlacementLoss, Reboot, Recovery,
-    Replacement,
+    Replacement, Rollback,
 };
 use self::faults::{EMPTY_IS_CURRENT, FORMATTED_AGAIN, LOST_WRITE, ONLY_COPY_REPLACED};
 use self::search::{Faults, Search, Violation};
@@ -40,6 +40,8 @@ pub enum Flaw {
     OldHostAccepted,
     /// V9: a copy that may lack writes fills a replacement.
     AnySource,
+    /// V11: a copy is attached without a comparison of its mark.
+    IgnoresMark,
 }
 
 /// Defines rules that differ from the sound ones in these constants.
@@ -68,6 +70,7 @@ without! {
     IgnoresPeerNumber: REPORT_NEEDS_PEER_NUMBER;
     TrustsBackup: RECOVERY_DISTRUSTS;
     OneHostCompares: COMPARISON_NEEDS_BOTH;
+    ReconnectsAfterRollback: ROLLBACK_SEPARATES;
 }
 
 fn assert_safe<R: Rules>(faults: Faults<'_>, is_strict: bool) -> Search<R> {
@@ -123,6 +126,7 @@ fn every_mutant_of_the_rules_is_caught() {
     assert_caught::<IgnoresPeerNumber>(None, &[LinkLoss, Replacement], EMPTY_IS_CURRENT);
     assert_caught::<TrustsBackup>(None, &[LinkLoss, Recovery], FORMATTED_AGAIN);
     assert_caught::<OneHostCompares>(None, &[LinkLoss, Recovery], LOST_WRITE);
+    assert_caught::<ReconnectsAfterRollback>(None, &[Rollback, AcceptLoss, Reboot], LOST_WRITE);
 }
 
 #[test]
@@ -137,6 +141,7 @@ fn every_mutant_of_the_settings_and_programs_is_caught() {
     caught(Flaw::DiscardLeastChanges, &SPLIT_BRAIN, LOST_WRITE);
     caught(Flaw::OldHostAccepted, &[LinkLoss, Replacement], EMPTY_IS_CURRENT);
     caught(Flaw::AnySource, &[LinkLoss, DiskFailure, Replacement], LOST_WRITE);
+    caught(Flaw::IgnoresMark, &[Rollback, Reboot], LOST_WRITE);
 }
 
 /// Without one of these conditions of V3, no write is lost. The first two cover each other, and so do the second and V1: the

@@ -86,6 +86,7 @@ pub(super) fn copy_to_proto(report: &CopyReport) -> v1::VolumeCopyReport {
             suspended: seen.is_suspended,
             holder: seen.holder.map(|generation| generation.0),
             abandoned: seen.was_abandoned,
+            rolled_back: seen.is_rolled_back,
         }),
         progress: report.progress.map(|it| v1::VolumeProgress {
             verification: it.is_verification,
@@ -95,6 +96,7 @@ pub(super) fn copy_to_proto(report: &CopyReport) -> v1::VolumeCopyReport {
         verified_request: report.verified.map(|(request, _)| request.0),
         differing_bytes: report.verified.map_or(0, |(_, bytes)| bytes),
         error: report.error.clone(),
+        mark: report.mark,
         volumes: report.volumes.iter().map(volume_to_proto).collect(),
     }
 }
@@ -114,6 +116,7 @@ pub(super) fn copy_from_proto(report: v1::VolumeCopyReport) -> Result<CopyReport
             is_suspended: seen.suspended,
             holder: seen.holder.map(Generation),
             was_abandoned: seen.abandoned,
+            is_rolled_back: seen.rolled_back,
         },
         progress: report.progress.map(|it| Progress {
             is_verification: it.verification,
@@ -122,6 +125,7 @@ pub(super) fn copy_from_proto(report: v1::VolumeCopyReport) -> Result<CopyReport
         }),
         verified: report.verified_request.map(|request| (Revision(request), report.differing_bytes)),
         error: report.error,
+        mark: report.mark,
         volumes: report.volumes.into_iter().map(volume_from_proto).collect::<Result<_, _>>()?,
     })
 }

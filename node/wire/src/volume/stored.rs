@@ -67,6 +67,8 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         id: Some(id_to_proto(copy.id)),
         stale_since_ms: copy.stale_since.map(|since| since.0),
         allocated: copy.is_allocated,
+        mark: copy.mark,
+        rolled_back: copy.is_rolled_back,
         report: copy.report.as_ref().map(report::copy_to_proto),
     };
     v1::StoredVolumeSet {
@@ -126,6 +128,8 @@ fn copy_from_proto(copy: v1::StoredVolumeCopy) -> Result<VolumeCopy, DecodeError
         id: id_from_proto(required(copy.id, "volume.copy.id")?),
         stale_since: copy.stale_since_ms.map(Timestamp),
         is_allocated: copy.allocated,
+        mark: copy.mark,
+        is_rolled_back: copy.rolled_back,
         report: copy.report.map(report::copy_from_proto).transpose()?,
     })
 }

@@ -87,9 +87,9 @@ fn observation() -> BoxedStrategy<Observation> {
     use Disk::{Consistent, Diskless, Inconsistent, Outdated, Unknown, UpToDate};
     let disk = || select(vec![Diskless, Inconsistent, Outdated, Unknown, Consistent, UpToDate]);
     let link = select(vec![Link::Unconfigured, Link::StandAlone, Link::Connecting, Link::Connected]);
-    (link, option::of(revision()), disk(), disk(), option::of(generation()), any::<[bool; 4]>())
+    (link, option::of(revision()), disk(), disk(), option::of(generation()), any::<[bool; 5]>())
         .prop_map(|(link, peer_number, disk, peer_disk, holder, flags)| {
-            let [is_primary, peer_is_primary, is_suspended, was_abandoned] = flags;
+            let [is_primary, peer_is_primary, is_suspended, was_abandoned, is_rolled_back] = flags;
             Observation {
                 link,
                 peer_number,
@@ -100,6 +100,7 @@ fn observation() -> BoxedStrategy<Observation> {
                 is_suspended,
                 holder,
                 was_abandoned,
+                is_rolled_back,
             }
         })
         .boxed()
@@ -126,9 +127,9 @@ fn report() -> BoxedStrategy<CopyReport> {
         percent,
         seconds_left,
     });
-    let details = (option::of(progress), option::of((revision(), number())), option::of(text()));
+    let details = (option::of(progress), option::of((revision(), number())), option::of(text()), number());
     (session_id(), number(), observation(), details, vec(volume_report(), 0..3))
-        .prop_map(|(session, epoch, seen, (progress, verified, error), volumes)| CopyReport {
+        .prop_map(|(session, epoch, seen, (progress, verified, error, mark), volumes)| CopyReport {
             session,
             epoch,
             seen,
@@ -136,6 +137,7 @@ fn report() -> BoxedStrategy<CopyReport> {
             verified,
             error,
             volumes,
+            mark,
         })
         .boxed()
 }
@@ -183,8 +185,15 @@ fn volume() -> BoxedStrategy<Volume> {
 }
 
 fn set() -> BoxedStrategy<Arc<VolumeSet>> {
-    let copy = (copy_id(), option::of(stamp()), any::<bool>(), option::of(report())).prop_map(
-        |(id, stale_since, is_allocated, report)| VolumeCopy { id, stale_since, is_allocated, report },
+    let copy = (copy_id(), option::of(stamp()), any::<(bool, u64, bool)>(), option::of(report())).prop_map(
+        |(id, stale_since, (is_allocated, mark, is_rolled_back), report)| VolumeCopy {
+            id,
+            stale_since,
+            is_allocated,
+            report,
+            mark,
+            is_rolled_back,
+        },
     );
     let moving = (node_id(), node_id()).prop_map(|(from, to)| Move { from, to });
     let verified = (stamp(), number()).prop_map(|(time, differing_bytes)| Verified { time, differing_bytes });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::id::{NodeId, ServiceName};
 use muster_core::spec::volume::VolumeId;
-use muster_core::volume::host::why_incomplete;
+use muster_core::volume::host::{ROLLED_BACK, why_incomplete};
 use muster_core::volume::report::{CopyReport, Disk, Link, Progress};
 use muster_core::volume::{CopyId, Snapshot, Volume, VolumeCopy, VolumeSet};
 use muster_proto::v1;
@@ -163,7 +163,7 @@ impl View<'_> {
             connected: report.is_some_and(|report| report.seen.link == Link::Connected),
             stale_since_ms: copy.stale_since.map(|since| since.0),
             progress: self.volume_progress(set, false).filter(|_| state == CopyState::Copying),
-            error: error.unwrap_or_default().to_owned(),
+            error: error.or(copy.is_rolled_back.then_some(ROLLED_BACK)).unwrap_or_default().to_owned(),
             suspended: report.is_some_and(|report| report.seen.is_suspended),
             forced: set.forced == Some(node),
             state: state.to_string(),
@@ -194,7 +194,7 @@ fn copy_state(
         Disk::Inconsistent if seen.link == Link::Connected && seen.peer_disk == Disk::UpToDate => {
             CopyState::Copying
         }
-        _ if !copy.is_current() => CopyState::Stale,
+        _ if !copy.is_current() || seen.is_rolled_back => CopyState::Stale,
         Disk::UpToDate => CopyState::Current,
         Disk::Inconsistent | Disk::Outdated | Disk::Unknown | Disk::Consistent => CopyState::Undetermined,
     }

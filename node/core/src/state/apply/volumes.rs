@@ -184,7 +184,15 @@ impl State {
             |report: &CopyReport| before.volumes.iter().all(|volume| report.volume(&volume.name).is_some());
         for copy in set.copies.iter_mut().filter(|copy| copy.id.node == node) {
             copy.is_allocated |= has_all(report);
-            copy.report = Some(report.clone());
+            (copy.mark, copy.report) = (copy.mark.max(report.mark), Some(report.clone()));
+        }
+        let is_rolled_back = |set: &VolumeSet| set.copy_on(node).is_some_and(|copy| copy.is_rolled_back);
+        if is_rolled_back(set) && !is_rolled_back(&before) {
+            let message = format!(
+                "the copy of the volumes of {service} on {} lacks writes, because its disk was restored from an older image",
+                self.name_of(node)
+            );
+            events.push(self.volume_event(EventKind::VolumeChanged, service, node, message));
         }
         for volume in &mut set.volumes {
             // V10: the device may have grown since the backup.
@@ -208,8 +216,9 @@ impl State {
             events.push(self.volume_event(EventKind::VolumeChanged, service, node, message));
         }
         // Progress and usage change often, and must not invalidate plans.
-        let scheduled_by =
-            |it: &CopyReport| (it.session, it.seen.disk, it.seen.was_abandoned, it.error.clone());
+        let scheduled_by = |it: &CopyReport| {
+            (it.session, it.seen.disk, it.seen.was_abandoned, it.seen.is_rolled_back, it.error.clone())
+        };
         let known = before.copy_on(node).and_then(|copy| copy.report.as_ref());
         Ok(if known.map(scheduled_by) != Some(scheduled_by(report)) {
             Effect::TOPOLOGY

@@ -331,3 +331,46 @@ fn only_the_unknown_copy_with_all_writes_is_advised_for_an_import() {
         assert!(found.0.contains(expected) && found.1 == is_stale, "{found:?}");
     }
 }
+
+/// The report of a host that has attached a copy with an old mark.
+fn rolled_back() -> Observation {
+    Observation { link: Link::StandAlone, is_rolled_back: true, ..alone(Disk::Consistent) }
+}
+
+#[test]
+fn a_copy_that_was_rolled_back_never_connects_and_is_replaced_on_its_host() {
+    let mut world = running();
+    for mark in [40, 30] {
+        world.send(B, CopyReport { mark, ..world.copy_report(B, in_sync()) }).reply.unwrap();
+    }
+    assert_eq!(world.volumes().copies[1].mark, 40);
+    assert_eq!(step_of(&world, B, rolled_back()), None);
+    let old = world.volumes().copies[1].id;
+    world.report(B, rolled_back());
+    world.report(A, in_sync());
+    assert_eq!((world.current(), step_of(&world, A, in_sync())), (vec![A], Some(Step::Disconnect)));
+    world.host(A, HostCommand::ReplacePeer).reply.unwrap();
+    assert_eq!((world.copies(), &world.volumes().retired), (vec![A, B], &vec![old]));
+    assert_eq!((world.volumes().copies[1].mark, world.volumes().has_rollback()), (0, false));
+}
+
+#[test]
+fn after_a_rollback_of_the_only_current_copy_an_operator_chooses_one_and_the_other_is_replaced() {
+    let mut world = degraded();
+    world.lose_host(A);
+    world.open(A, Vec::new());
+    world.report(A, rolled_back());
+    world.come_to_rest();
+    assert_eq!((world.primary(), world.current()), (None, vec![]));
+    world.assert_explains(
+        B,
+        "has a copy of the volumes that may lack writes, because the disk of one host was restored from an older image; see \
+         'musterctl volume promote git --node n3'",
+    );
+    world.operate(OperatorCommand::AcceptLoss(A)).reply.unwrap();
+    assert_eq!(step_of(&world, A, rolled_back()), Some(Step::Down));
+    world.report(A, rolled_back());
+    world.report(A, alone(Disk::Consistent));
+    let due = world.state.due_replacement(&name("git"), world.now).unwrap();
+    assert_eq!((world.current(), due.from, due.to), (vec![A], B, B));
+}

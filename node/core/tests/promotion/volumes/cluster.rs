@@ -36,6 +36,7 @@ pub struct Host {
     pub holder: Option<(Generation, Phase)>,
     pub lag: Option<Lag>,
     pub was_abandoned: bool,
+    pub is_rolled_back: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,6 +71,7 @@ impl Cluster {
             is_suspended: own.is_suspended,
             holder: self.hosts[host].holder.map(|(generation, _)| generation),
             was_abandoned: self.hosts[host].was_abandoned,
+            is_rolled_back: self.hosts[host].is_rolled_back,
         }
     }
 
@@ -108,7 +110,14 @@ impl<R: Rules> Model<R> {
     /// Two copies that have just been allocated.
     pub fn start() -> Cluster {
         let (disk, history) = (Disk::Inconsistent, History::Blank);
-        let stored = Stored { disk, peer_is_outdated: false, history, has_all_writes: true };
+        let stored = Stored {
+            disk,
+            peer_is_outdated: false,
+            history,
+            has_all_writes: true,
+            has_gap: false,
+            has_old_mark: false,
+        };
         Cluster {
             drbd: Drbd([Resource::unconfigured(stored); HOSTS]),
             hosts: [Host::default(); HOSTS],
@@ -196,8 +205,15 @@ impl<R: Rules> Model<R> {
         };
         let (drbd, is_diskless) = (&mut cluster.drbd, seen.disk == Disk::Diskless);
         match step {
-            Step::Attach => drbd.0[host].attach(),
-            Step::Down => drbd.down(host),
+            Step::Attach => {
+                drbd.0[host].attach();
+                cluster.hosts[host].is_rolled_back =
+                    drbd.0[host].stored.has_old_mark && self.flaw != Some(Flaw::IgnoresMark);
+            }
+            Step::Down => {
+                drbd.down(host);
+                cluster.hosts[host].is_rolled_back = false;
+            }
             Step::Connect { discard } => {
                 let own = &mut drbd.0[host];
                 (own.link, own.discards) = (Link::Connecting, discard);

@@ -39,6 +39,10 @@ pub struct Stored {
     pub history: History,
     /// Known only to the model: it has every acknowledged write.
     pub has_all_writes: bool,
+    /// Known only to the model: it differs from the other copy in blocks that no resynchronisation would copy.
+    pub has_gap: bool,
+    /// V11: its mark is below the recorded one.
+    pub has_old_mark: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -224,7 +228,7 @@ impl Drbd {
             own.stored.history = History::Blank;
             if host == source || host == target {
                 (own.disk, own.stored.history) = (Disk::UpToDate, History::Shared);
-                own.stored.has_all_writes = has_all_writes;
+                own.stored.has_all_writes = has_all_writes && !own.stored.has_gap;
             }
         }
     }

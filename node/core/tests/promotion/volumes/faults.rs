@@ -29,10 +29,12 @@ pub enum Fault {
     AcceptLoss,
     /// `muster recover` from a backup that has the present copies.
     Recovery,
+    /// A host starts from an older image of its disk, in the worst case with the same metadata. The other copy has all writes.
+    Rollback,
 }
 
 impl Fault {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::LinkLoss,
         Self::Reboot,
         Self::PlacementLoss,
@@ -44,6 +46,7 @@ impl Fault {
         Self::Replacement,
         Self::AcceptLoss,
         Self::Recovery,
+        Self::Rollback,
     ];
 }
 
@@ -56,6 +59,7 @@ impl<R: Rules> Model<R> {
                 Fault::Recovery => backups.get(host).and_then(|backup| self.recover(&mut after, *backup)),
                 _ if self.directive(cluster, host).is_none() => None,
                 Fault::Delay => self.delay(&mut after, host),
+                Fault::Rollback => self.roll_back(&mut after, host),
                 Fault::Replacement => self.replace(&mut after, host),
                 Fault::AcceptLoss => self.accept_loss(&mut after, host),
                 _ => self.damage(&mut after, host, fault),
@@ -107,6 +111,20 @@ impl<R: Rules> Model<R> {
         })
     }
 
+    fn roll_back(&self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
+        let has_all_writes = |other: usize| {
+            self.directive(cluster, other).is_some() && cluster.drbd.0[other].stored.has_all_writes
+        };
+        let has_source = (0..HOSTS).any(|other| other != host && has_all_writes(other));
+        if !(cluster.has_data && has_source) || cluster.drbd.0[host].stored.history == History::Blank {
+            return None;
+        }
+        self.damage(cluster, host, Fault::Reboot)?;
+        let stored = &mut cluster.drbd.0[host].stored;
+        (stored.has_all_writes, stored.has_gap, stored.has_old_mark) = (false, true, true);
+        Some("FAULT: its disk returns to an earlier time")
+    }
+
     fn delay(&self, cluster: &mut Cluster, host: usize) -> Option<&'static str> {
         let seen = cluster.observe(host);
         let may_matter = seen.is_primary || seen.is_in_sync() || host == SPARE;
@@ -146,8 +164,21 @@ impl<R: Rules> Model<R> {
         if !(is_idle && set.is_initialized && seen.disk.has_data() && seen.link != Link::Connected) {
             return None;
         }
+        let resets_mark = set.copy_on(node(host))?.is_rolled_back;
+        // `apply` acts on a report of the host's present session, which shows a rollback.
+        if seen.is_rolled_back && !resets_mark {
+            return None;
+        }
         self.commit(cluster, host, Change::AcceptLoss).ok()?;
-        cluster.drbd.0[host].stored.has_all_writes = true;
+        // The other copy has the writes that this one has lost, and DRBD does not know of them.
+        if cluster.drbd.0[host].stored.has_gap {
+            for other in &mut cluster.drbd.0 {
+                other.stored.has_gap = other.stored.history != History::Blank;
+            }
+        }
+        let stored = &mut cluster.drbd.0[host].stored;
+        (stored.has_all_writes, stored.has_gap) = (true, false);
+        stored.has_old_mark &= !resets_mark;
         Some("OPERATOR: accepts a loss on this host")
     }
 

@@ -151,7 +151,7 @@ fn apply<R: Rules>(set: &mut VolumeSet, from: NodeId, change: Change) -> Result<
         Change::Replace => {
             set.replace::<R>(from, CopyId { node: node(SPARE), number: number(SPARE) }, NOW)?
         }
-        Change::AcceptLoss => set.accept_loss(from, NOW),
+        Change::AcceptLoss => set.accept_loss::<R>(from, NOW),
         Change::Recover => set.distrust::<R>(NOW),
     }
     Ok(())

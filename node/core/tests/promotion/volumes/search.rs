@@ -181,7 +181,8 @@ impl<R: Rules> Search<R> {
             && copies()
                 .all(|it| it.disk != Disk::UpToDate && !matches!(it.disk, Disk::Diskless | Disk::Unknown))
             && copies().any(|it| it.stored.history == History::Blank);
-        (set.current_count() == 2 && (0..HOSTS).any(serves)) || is_split || lacks_source
+        // V11: replacements are faults in this model.
+        (set.current_count() == 2 && (0..HOSTS).any(serves)) || set.has_rollback() || is_split || lacks_source
     }
 
     fn trace(&self, end: usize) -> String {

@@ -32,6 +32,7 @@ fn report() -> CopyReport {
             is_suspended: true,
             holder: Some(Generation(7)),
             was_abandoned: true,
+            is_rolled_back: false,
         },
         progress: Some(Progress { is_verification: true, percent: 50, seconds_left: 60 }),
         verified: Some((Revision(9), 4096)),
@@ -43,6 +44,7 @@ fn report() -> CopyReport {
             usage: Some(Usage { used_bytes: 20, free_bytes: 10 }),
             snapshot: Some(SnapshotReport { request: Revision(6), result: Ok("/a".to_owned()) }),
         }],
+        ..CopyReport::default()
     }
 }
 

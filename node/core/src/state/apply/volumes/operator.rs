@@ -125,6 +125,9 @@ impl State {
                 "the copy on {name} has failed or is incomplete, and holds no usable file system"
             ));
         }
+        if seen.is_rolled_back && !copy.is_rolled_back {
+            return refuse(format!("{name} has not reported the present state of its copy yet; try again"));
+        }
         let other_serves = self
             .fresh_report(peer)
             .is_some_and(|it| peer.is_current() && is_complete::<Sound>(false, &it.seen));
@@ -138,7 +141,7 @@ impl State {
             let other = self.name_of(peer.id.node);
             return refuse(format!("the copy on {other} is available, so no write has to be lost"));
         }
-        set.accept_loss(node, self.now);
+        set.accept_loss::<Sound>(node, self.now);
         let message = format!(
             "an operator made the copy of the volumes of {service} on {name} current, accepting a loss of writes"
         );

@@ -4,6 +4,7 @@
 
 mod copy;
 mod endpoint;
+mod mark;
 mod pool;
 mod questions;
 mod report;

@@ -9,7 +9,7 @@ use muster_core::volume::report::Observation;
 
 use super::protocol::{Change, Resource};
 use super::record::{self, Connection, Record};
-use super::{VolumeError, drbd, kernel};
+use super::{VolumeError, drbd, kernel, pool};
 
 /// Enough to abandon, demote, remove, attach and connect. The agent asks again if more is left to do.
 const MAX_STEPS: usize = 8;
@@ -38,6 +38,13 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             Ok(())
         }
         Change::Verify(service) => with_record(service, |record, _| drbd::verify(record)),
+        // A promotion holds the resource's lock for as long as it waits, and the mark does not need it.
+        Change::Mark(name, value) => match Record::read(&name.service)? {
+            Some(record) if record.name == *name && !record.is_rolled_back => {
+                pool::mark::raise(&record, *value)
+            }
+            Some(_) | None => Err(VolumeError("the copy is not attached".to_owned())),
+        },
         Change::Down(service) => with_record(service, |record, seen| match seen.holder {
             Some(_) => Err(VolumeError(format!("the previous volumes of {service} are still mounted"))),
             None if seen.is_primary => give_up(record),

@@ -67,6 +67,7 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
     let name = resource_name(service);
     let open = |minor| pool::open(&resource.pool, &resource.name, minor);
     let disks = resource.volumes.iter().map(|volume| open(volume.minor)).collect::<Result<Vec<_>, _>>()?;
+    let is_rolled_back = pool::mark::is_below(resource)?;
     // An interrupted attempt may have left a resource without disks.
     let _absent = setup(&["down", &name]);
     handler::install(resource, &disks)?;
@@ -82,6 +83,7 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
         agent: agent.to_owned(),
         connection: None,
         was_abandoned: record::remove(&abandoned_marker(&resource.name))?,
+        is_rolled_back,
     };
     record.write()?;
     for (volume, disks) in resource.volumes.iter().zip(&disks) {

@@ -17,6 +17,8 @@ pub(super) struct Minor {
     pub peer_disk: Disk,
     pub is_suspended: bool,
     pub out_of_sync_bytes: u64,
+    /// The amount written to the local disk since it was attached. It wraps around.
+    pub written_kib: u64,
     pub progress: Option<Progress>,
 }
 
@@ -30,6 +32,7 @@ impl Minor {
         peer_disk: Disk::Unknown,
         is_suspended: false,
         out_of_sync_bytes: 0,
+        written_kib: 0,
         progress: None,
     };
 
@@ -55,6 +58,7 @@ impl Minor {
             peer_disk: disk(disks.1),
             is_suspended: line.split_whitespace().last().is_some_and(|flags| flags.starts_with('s')),
             out_of_sync_bytes: 0,
+            written_kib: 0,
             progress: (is_verification || is_copying)
                 .then_some(Progress { is_verification, ..Progress::default() }),
         }
@@ -66,6 +70,7 @@ impl Minor {
         if let Some(kib) = field(line, "oos:").and_then(|text| text.parse::<u64>().ok()) {
             self.out_of_sync_bytes = kib.saturating_mul(1024);
         }
+        self.written_kib = field(line, "dw:").and_then(|text| text.parse().ok()).unwrap_or(self.written_kib);
         let Some(progress) = &mut self.progress else { return };
         if let Some(percent) = word_after("sync'ed:").or_else(|| word_after("verified:")) {
             progress.percent = percent.split('.').next().and_then(|it| it.parse().ok()).unwrap_or(0).min(100);
@@ -150,6 +155,12 @@ impl Kernel {
         running.max_by_key(|progress| (progress.seconds_left, 100 - progress.percent))
     }
 
+    /// A value that changes with every write to the disks of these devices.
+    #[must_use]
+    pub fn write_count(&self, numbers: &[u32]) -> u64 {
+        numbers.iter().map(|number| self.minor(*number).written_kib).fold(0, u64::wrapping_add)
+    }
+
     /// The amount of data that is known to differ between the copies.
     #[must_use]
     pub fn out_of_sync_bytes(&self, numbers: &[u32]) -> u64 {
@@ -209,6 +220,7 @@ srcversion: 96ED19D4C144624490A9AB1
         assert_eq!(kernel.progress(&[1000, 1001]), Some(copying));
         assert_eq!(kernel.progress(&[1024]), Some(Progress { is_verification: true, ..Progress::default() }));
         assert_eq!((kernel.progress(&[1000]), kernel.out_of_sync_bytes(&[1000, 1001])), (None, 2 << 20));
+        assert_eq!(kernel.write_count(&[1000, 1001, 1016]), 16);
     }
 
     proptest! {

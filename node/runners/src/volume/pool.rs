@@ -5,6 +5,7 @@ mod directory;
 mod loop_device;
 mod lvm;
 mod mapper;
+pub(super) mod mark;
 mod metadata;
 pub(super) mod name;
 mod requirements;

@@ -36,6 +36,9 @@ pub struct Resource {
     pub endpoint: Endpoint,
     /// The part of the record that the rules need.
     pub directive: Directive,
+    /// V11: the recorded mark.
+    #[serde(default)]
+    pub mark: u64,
 }
 
 /// One volume of a copy.
@@ -106,6 +109,8 @@ pub enum Change {
     },
     /// Starts to compare the copies.
     Verify(ServiceName),
+    /// V11: raises the mark of an attached copy to this value.
+    Mark(CopyName, u64),
     /// Removes a resource that the state no longer has on this host. Its data stays in the pool.
     Down(ServiceName),
 }

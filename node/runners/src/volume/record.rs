@@ -35,6 +35,9 @@ pub struct Record {
     pub(super) connection: Option<Connection>,
     /// See [`Observation::was_abandoned`].
     pub(super) was_abandoned: bool,
+    /// See [`Observation::is_rolled_back`].
+    #[serde(default)]
+    pub(super) is_rolled_back: bool,
 }
 
 /// The configuration of a connection.
@@ -100,6 +103,7 @@ impl Record {
             peer_number: self.connection.map(|connection| connection.peer_number),
             holder: presence::holder(&self.name.service)?,
             was_abandoned: self.was_abandoned,
+            is_rolled_back: self.is_rolled_back,
             ..kernel.observe(&self.minors)
         })
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::endpoint::Identity;
 use super::view::View;
-use super::{Host, message, report};
+use super::{Host, mark, message, report};
 
 /// The time limit of a change. Attaching reads the bitmap, which has 512 MiB for the largest volume.
 const CHANGE_TIME: Duration = Duration::from_secs(300);
@@ -46,6 +46,10 @@ pub(super) struct Outcome {
     pub error: Option<String>,
     /// The request of a finished comparison, and the amount of data that differs.
     pub verified: Option<(Revision, u64)>,
+    /// V11: the number of a copy, and the latest mark on its disk.
+    pub mark: Option<(Revision, u64)>,
+    /// Why the mark cannot be raised.
+    pub mark_error: Option<String>,
 }
 
 /// Runs until it is aborted. A change may wait for a hung disk, so the other loops are independent of it.
@@ -65,6 +69,7 @@ pub(super) async fn keep(host: Arc<Host>, identity: Arc<Identity>, service: Serv
         changer.run(views.clone()),
         end_suspension(&host, &service, views.clone()),
         replace_peer(&host, &service),
+        mark::keep(&host, &service, views.clone(), &outcome),
         report::keep(&host, &service, views, outcome.subscribe()),
     );
 }

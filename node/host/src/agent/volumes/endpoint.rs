@@ -100,6 +100,7 @@ mod tests {
             name: CopyName { cluster: String::new(), service, number: Revision(own.1) },
             volumes: Vec::new(),
             port: 7500,
+            mark: 0,
             endpoint: own.0.endpoint,
             directive: Directive { peer, ..Directive::default() },
         };

@@ -126,7 +126,7 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
 fn without_details(request: &Provision) -> Provision {
     let mut request = request.clone();
     for copy in &mut request.copies {
-        copy.directive = Directive::default();
+        (copy.directive, copy.mark) = (Directive::default(), 0);
         for volume in &mut copy.volumes {
             (volume.is_formatted, volume.agreed_bytes, volume.import) = (false, 0, None);
         }

@@ -132,6 +132,7 @@ pub(super) fn resource(
         name,
         volumes: volumes.collect(),
         port: set.port(),
+        mark: set.copy_on(node)?.mark,
         endpoint,
         directive: set.directive(node, placement.map(|placement| placement.generation), peer)?,
     })

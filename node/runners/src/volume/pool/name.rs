@@ -20,6 +20,8 @@ pub(in crate::volume) enum Kind {
     Data,
     /// DRBD's metadata.
     Meta,
+    /// The mark of V11. Only the first volume has one.
+    Mark,
     /// An operator's snapshot, with the revision of the request.
     Snapshot(Revision),
     /// A snapshot for one run of a job.
@@ -77,6 +79,7 @@ impl Part {
         let kind = match kind {
             "data" => Kind::Data,
             "meta" => Kind::Meta,
+            "mark" => Kind::Mark,
             _ if kind.starts_with("snap") => Kind::Snapshot(Revision(kind.get(4..)?.parse().ok()?)),
             _ => {
                 let (job, run) = kind.strip_prefix("job")?.split_at_checked(8)?;
@@ -97,6 +100,7 @@ impl fmt::Display for Part {
         match self.kind {
             Kind::Data => f.write_str("data"),
             Kind::Meta => f.write_str("meta"),
+            Kind::Mark => f.write_str("mark"),
             Kind::Snapshot(request) => write!(f, "snap{request}"),
             Kind::Job { job, run } => write!(f, "job{job:08x}{run:08x}"),
         }?;
@@ -142,7 +146,7 @@ mod tests {
         #[test]
         fn a_name_identifies_its_copy_and_fits_into_lvm(service in "[a-z0-9][a-z0-9._-]{0,61}", number in 0..1_u64 << 40, run: u32) {
             let [own, other] = ["a", "b"].map(|end| copy(&format!("{service}{end}"), number));
-            for kind in [Kind::Data, Kind::Meta, Kind::Snapshot(Revision(number)), Kind::Job { job: !run, run }] {
+            for kind in [Kind::Data, Kind::Meta, Kind::Mark, Kind::Snapshot(Revision(number)), Kind::Job { job: !run, run }] {
                 for part in [Part::new(&own, 3047, kind), Part::new(&own, 3047, kind).temporary()] {
                     let name = part.to_string();
                     prop_assert!(name.len() + name.matches('-').count() <= 96 && name.matches('_').count() == 4);

@@ -72,6 +72,7 @@ impl Host {
             port: 7500,
             endpoint: Endpoint { address: Ipv4Addr::LOCALHOST.into(), key: [0; 32] },
             directive: Directive::default(),
+            mark: 0,
         };
         Provision { pool, copies: vec![resource], retired: Vec::new(), discarded: Vec::new() }
     }
@@ -255,4 +256,20 @@ fn the_generations_of_unknown_data_are_those_that_drbdmeta_has_stored() {
     let name = "muster_0123abcd_7_1000_data.git".to_owned();
     let expected = DataHistory { name, is_consistent: true, current: 0xb0, earlier: vec![0xa0, 0x90] };
     assert_eq!(histories(), [expected]);
+}
+
+#[test]
+fn a_mark_only_grows_and_a_missing_one_is_below_every_recorded_one() {
+    let Some(host) = Host::new("ext4", "512") else { return };
+    let request = host.request(7, 32);
+    let (store, part) = (store::at(&request.pool), Part::new(&name(7), 1000, Kind::Mark));
+    let is_below = |mark| mark::is_below(&Resource { mark, ..request.copies[0].clone() }).unwrap();
+    assert!(mark::raise_in(&*store, &part, 9).is_err(), "a deleted copy gets no mark");
+    run(&request);
+    assert_eq!([0, 1].map(is_below), [false, true]);
+    for value in [9, 5] {
+        mark::raise_in(&*store, &part, value).unwrap();
+    }
+    assert_eq!([9, 10].map(is_below), [false, true]);
+    assert_eq!(run(&request).pool.unknown, [""; 0]);
 }

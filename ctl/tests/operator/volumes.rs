@@ -143,8 +143,12 @@ fn no_data_is_given_up_without_confirmation() {
     assert!(refused.contains("all data in orders-db/data will be deleted"), "{refused}");
     let retired = pb::VolumeRetiredStatus { node: "n3".into(), pool: "vg0".into(), number: 57 };
     fake.scene().status.volume_sets[0].retired.push(retired);
+    let snapshot =
+        pb::VolumeSnapshotStatus { node: "n1".into(), time_ms: 1_767_225_600_000, ..Default::default() };
+    fake.scene().status.volume_sets[0].volumes[0].snapshot = Some(snapshot);
     let refused = fake.ctl(&["volume", "remove", "orders-db"]).expect(107).stderr;
     assert!(refused.contains("including the old copy on n3"), "{refused}");
+    assert!(refused.contains("so will the snapshot of data on n1 from 2026-01-01T00:00:00"), "{refused}");
     let shown = fake.ctl(&["volume", "show", "orders-db"]).expect(0).stdout;
     assert!(shown.contains("on n3, muster_*_57_*_data.* in vg0"), "{shown}");
     assert!(fake.scene().writes.is_empty());

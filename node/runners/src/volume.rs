@@ -22,6 +22,7 @@ use std::io;
 
 pub use self::command::{Command, run};
 pub use self::converge::needs_resize;
+pub use self::snapshot::Mounted;
 
 /// A failure, with its object, cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -103,7 +103,7 @@ Examples:
     },
     /// Delete all volumes of a service, with their data and pending imports
     #[command(
-        after_help = "No other command deletes the data of a volume. Remove the service first. It requires the role admin.
+        after_help = "Their snapshots are deleted too. Remove the service first, and unmount the snapshots. It requires the role admin.
 
 Examples:
   musterctl volume remove git --yes"

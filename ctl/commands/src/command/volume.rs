@@ -197,11 +197,19 @@ fn comparison_result(set: VolumeSet) -> Result<String, Failure> {
     }
 }
 
+fn describe_snapshot(volume: &str, snapshot: &pb::VolumeSnapshotStatus) -> String {
+    format!(
+        "the snapshot of {volume} on {} from {}",
+        snapshot.node,
+        since(snapshot.time_ms, crate::clock::wall_ms())
+    )
+}
+
 async fn remove(run: &mut Run, target: &Target) -> Result<(), Failure> {
     let status = run.client.get_status(false).await?;
     let set = find(&status, target)?;
     let names: Vec<String> = set.volumes.iter().map(|it| format!("{}/{}", set.service, it.name)).collect();
-    run.confirm(if set.copies.is_empty() {
+    let data = if set.copies.is_empty() {
         format!("{} will be removed, and any pending import cancelled", listed(&names))
     } else if set.retired.is_empty() {
         format!("all data in {} will be deleted on both hosts", listed(&names))
@@ -214,6 +222,16 @@ async fn remove(run: &mut Run, target: &Target) -> Result<(), Failure> {
             listed(&nodes),
             set.service
         )
+    };
+    let snapshots: Vec<String> = set
+        .volumes
+        .iter()
+        .flat_map(|volume| volume.snapshot.iter().map(|it| describe_snapshot(&volume.name, it)))
+        .collect();
+    run.confirm(if snapshots.is_empty() {
+        data
+    } else {
+        format!("{data}, and so will {}", listed(&snapshots))
     })?;
     // The time at the prompt does not count.
     run.client.set_limit(run.client.limit());

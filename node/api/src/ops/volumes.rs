@@ -169,6 +169,8 @@ impl<'a> Volumes<'a> {
         let has_copy = |node| set.is_some_and(|set| set.copy_on(node).is_some());
         let from = convert::node(self.state, old)?.id;
         let to = convert::optional_node(self.state, &request.to)?.map(|node| node.id);
+        let mut snapshots = set.into_iter().flat_map(|set| &set.volumes).filter_map(|volume| volume.snapshot);
+        let has_snapshot = snapshots.any(|snapshot| snapshot.node == from);
         let is_moved = !has_copy(from) && to.is_some_and(has_copy);
         Ok(Prepared {
             command: (!is_moved).then_some(OperatorCommand::Move { from, to }),
@@ -179,7 +181,12 @@ impl<'a> Volumes<'a> {
                 format!("the copy of the volumes of {service} on {old} is already being replaced")
             },
             warning: Some(format!(
-                "the volumes of {service} have no redundancy until the new copy is complete"
+                "the volumes of {service} have no redundancy until the new copy is complete{}",
+                if has_snapshot {
+                    format!(". The snapshots on {old} are then deleted with the old copy")
+                } else {
+                    String::new()
+                }
             )),
         })
     }
@@ -250,7 +257,12 @@ impl<'a> Volumes<'a> {
             return Err(Refusal::Volume { service: service.clone(), why }.into());
         }
         let message = format!("the volumes of {service} are removed; their hosts delete the data");
-        Ok(Prepared::new(OperatorCommand::Remove, message.clone(), message))
+        let jobs =
+            self.state.services.values().filter(|it| it.spec.snapshots().any(|id| id.service == *service));
+        let jobs: Vec<&str> = jobs.map(|job| job.spec.name.as_str()).collect();
+        let warning = (!jobs.is_empty())
+            .then(|| format!("these jobs cannot run without the volumes: {}", jobs.join(", ")));
+        Ok(Prepared { warning, ..Prepared::new(OperatorCommand::Remove, message.clone(), message) })
     }
 }
 

@@ -45,6 +45,12 @@ pub enum FileSystem {
     Xfs,
 }
 
+/// Whether this is the name of an engine's volume or network, without a path or options.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+}
+
 impl FileSystem {
     /// The name in files and in the kernel.
     #[must_use]

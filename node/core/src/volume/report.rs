@@ -183,6 +183,8 @@ pub struct CopyReport {
     pub volumes: Vec<VolumeReport>,
     /// V11: the latest mark that the agent has stored on the copy's disk; 0 if there is none.
     pub mark: u64,
+    /// Whether a snapshot of this copy is mounted.
+    pub has_mounted_snapshot: bool,
 }
 
 impl CopyReport {

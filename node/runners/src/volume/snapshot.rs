@@ -13,7 +13,7 @@ use muster_core::volume::report::SnapshotReport;
 use super::pool::message;
 use super::pool::name::{Kind, Part, job_id};
 use super::pool::store::{self, Store};
-use super::protocol::{Resource, Volume};
+use super::protocol::{CopyName, Resource, Volume};
 use super::{VolumeError, tool};
 
 /// The least space for the differences between a snapshot and its volume.
@@ -33,6 +33,30 @@ pub(super) struct Taken {
     pub options: String,
     /// Only snapshots that are neither open nor mounted are deleted. Keep this value until the device is mounted.
     _in_use: File,
+}
+
+/// The snapshots that are mounted on this host, in any mount namespace.
+#[derive(Debug, Default)]
+pub struct Mounted(Vec<Part>);
+
+impl Mounted {
+    /// Reads them from sysfs, which needs no privileges.
+    #[must_use]
+    pub fn read() -> Self {
+        let mounts =
+            ["ext4", "xfs"].iter().flat_map(|kind| std::fs::read_dir(format!("/sys/fs/{kind}"))).flatten();
+        let devices = mounts.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let names = devices
+            .filter(|device| device.starts_with("dm-"))
+            .filter_map(|device| std::fs::read_to_string(format!("/sys/block/{device}/dm/name")).ok());
+        Self(names.filter_map(|name| Part::of_device(name.trim_end())).filter(Part::is_snapshot).collect())
+    }
+
+    /// Whether one of them belongs to this copy.
+    #[must_use]
+    pub fn has_one_of(&self, copy: &CopyName) -> bool {
+        self.0.iter().any(|part| part.is_of(copy))
+    }
 }
 
 /// Takes a new snapshot for a run of a job.

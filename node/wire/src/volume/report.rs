@@ -96,6 +96,7 @@ pub(super) fn copy_to_proto(report: &CopyReport) -> v1::VolumeCopyReport {
         verified_request: report.verified.map(|(request, _)| request.0),
         differing_bytes: report.verified.map_or(0, |(_, bytes)| bytes),
         error: report.error.clone(),
+        snapshot_mounted: report.has_mounted_snapshot,
         mark: report.mark,
         volumes: report.volumes.iter().map(volume_to_proto).collect(),
     }
@@ -125,6 +126,7 @@ pub(super) fn copy_from_proto(report: v1::VolumeCopyReport) -> Result<CopyReport
         }),
         verified: report.verified_request.map(|request| (Revision(request), report.differing_bytes)),
         error: report.error,
+        has_mounted_snapshot: report.snapshot_mounted,
         mark: report.mark,
         volumes: report.volumes.into_iter().map(volume_from_proto).collect::<Result<_, _>>()?,
     })

@@ -127,17 +127,21 @@ fn report() -> BoxedStrategy<CopyReport> {
         percent,
         seconds_left,
     });
-    let details = (option::of(progress), option::of((revision(), number())), option::of(text()), number());
-    (session_id(), number(), observation(), details, vec(volume_report(), 0..3))
-        .prop_map(|(session, epoch, seen, (progress, verified, error, mark), volumes)| CopyReport {
-            session,
-            epoch,
-            seen,
-            progress,
-            verified,
-            error,
-            volumes,
-            mark,
+    let details = (option::of(progress), option::of((revision(), number())), option::of(text()));
+    (session_id(), number(), observation(), details, vec(volume_report(), 0..3), any::<(u64, bool)>())
+        .prop_map(|(session, epoch, seen, (progress, verified, error), volumes, checks)| {
+            let (mark, has_mounted_snapshot) = checks;
+            CopyReport {
+                session,
+                epoch,
+                seen,
+                progress,
+                verified,
+                error,
+                volumes,
+                mark,
+                has_mounted_snapshot,
+            }
         })
         .boxed()
 }

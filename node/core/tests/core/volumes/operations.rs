@@ -374,3 +374,18 @@ fn after_a_rollback_of_the_only_current_copy_an_operator_chooses_one_and_the_oth
     let due = world.state.due_replacement(&name("git"), world.now).unwrap();
     assert_eq!((world.current(), due.from, due.to), (vec![A], B, B));
 }
+
+#[test]
+fn a_copy_with_a_mounted_snapshot_is_neither_replaced_nor_removed() {
+    let mut world = running();
+    world
+        .send(B, CopyReport { has_mounted_snapshot: true, ..world.copy_report(B, in_sync()) })
+        .reply
+        .unwrap();
+    assert_refused(world.operate(OperatorCommand::Move { from: B, to: None }), "a snapshot is mounted on n3");
+    world.must(Command::RemoveService { service: name("git") });
+    world.come_to_rest();
+    assert_refused(world.operate(OperatorCommand::Remove), "a snapshot is mounted on n3");
+    world.report(B, in_sync());
+    world.operate(OperatorCommand::Remove).reply.unwrap();
+}

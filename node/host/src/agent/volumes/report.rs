@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::id::ServiceName;
+use muster_core::state::features;
 use muster_core::volume::HostCommand;
 use muster_core::volume::report::{CopyReport, Link, Usage, VolumeReport};
 use tokio::sync::watch;
@@ -92,7 +93,9 @@ fn report(
         }
     }
     let pool_error = allocation.map_or(&provisioned.pool.error, |allocation| &allocation.error);
+    let has_checks = view.state.has_features(features::LEVEL_15_VOLUME_CHECKS);
     Some(CopyReport {
+        has_mounted_snapshot: has_checks && view.mounted.has_one_of(&resource.name),
         session: view.state.session_of(host.settings.node)?.id,
         epoch: view.state.volumes.sets.get(service)?.epoch,
         seen: attached.map(|found| found.seen).unwrap_or_default(),

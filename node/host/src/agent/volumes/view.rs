@@ -11,6 +11,7 @@ use muster_core::state::State;
 use muster_core::state::slot::Phase;
 use muster_core::volume::Endpoint;
 use muster_core::volume::report::{Observation, Usage};
+use muster_runners::volume::Mounted;
 use muster_runners::volume::kernel::{self, Kernel};
 use muster_runners::volume::protocol::{CopyName, Resource, Volume};
 use muster_runners::volume::record::{self, Record};
@@ -25,6 +26,7 @@ pub(super) struct View {
     /// When the observation began.
     pub time: Instant,
     pub kernel: Kernel,
+    pub mounted: Mounted,
     /// The copies that the state has on this host.
     pub wanted: BTreeMap<ServiceName, Resource>,
     /// The resources in the kernel.
@@ -56,7 +58,7 @@ impl View {
                 let devices = record.minors.iter().map(|minor| (*minor, device(*minor))).collect();
                 found.insert(service, Found { record, seen, devices });
             }
-            Ok(Self { state, time, kernel, wanted, found })
+            Ok(Self { state, time, kernel, mounted: Mounted::read(), wanted, found })
         };
         blocking::run(observe).await?
     }

@@ -71,6 +71,13 @@ impl Part {
         matches!(self.kind, Kind::Snapshot(_) | Kind::Job { .. })
     }
 
+    /// Returns the part behind a device-mapper device. LVM names it `GROUP-VOLUME`, and doubles the hyphens in both.
+    pub(in crate::volume) fn of_device(device: &str) -> Option<Self> {
+        let in_group =
+            || Self::parse(&device.get(device.rfind(&format!("-{PREFIX}"))? + 1..)?.replace("--", "-"));
+        Self::parse(device).or_else(in_group)
+    }
+
     /// Accepts only the exact text that `Display` writes.
     pub(in crate::volume) fn parse(name: &str) -> Option<Self> {
         let (fields, label) = name.strip_prefix(PREFIX)?.split_once('.')?;
@@ -151,6 +158,7 @@ mod tests {
                     let name = part.to_string();
                     prop_assert!(name.len() + name.matches('-').count() <= 96 && name.matches('_').count() == 4);
                     prop_assert!(part.is_of(&own) && !part.is_of(&other));
+                    prop_assert_eq!(&Part::of_device(&format!("my--vg-{}", name.replace('-', "--"))).unwrap(), &part);
                     prop_assert_eq!(Part::parse(&name), Some(part));
                 }
             }

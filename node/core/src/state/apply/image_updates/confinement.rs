@@ -4,6 +4,7 @@
 
 use crate::spec::driver::container::{ContainerOptions, ContainerSpec};
 use crate::spec::mount::{Device, Mount};
+use crate::spec::volume::is_plain_name;
 use crate::spec::{Driver, TaskSpec};
 
 /// The capabilities that both Podman and Docker grant by default.
@@ -59,12 +60,6 @@ pub(super) fn known_host_access(container: &ContainerSpec) -> Option<&'static st
 /// trust a peer with user ID 0.
 fn is_foreign_network(network: &str) -> bool {
     network == HOST_NETWORK || network.starts_with("ns:") || network.starts_with("container:")
-}
-
-/// Whether this is the name of an engine's volume or network, without a path or options.
-fn is_plain_name(name: &str) -> bool {
-    name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
 fn is_foreign_storage(mount: &Mount) -> bool {

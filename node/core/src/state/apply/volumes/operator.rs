@@ -5,14 +5,14 @@ use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
 use crate::refusal::Refusal;
-use crate::spec::volume::VolumeId;
-use crate::state::State;
+use crate::spec::volume::{VolumeId, is_plain_name};
 use crate::state::apply::{Applied, Effect};
+use crate::state::{State, features};
 use crate::volume::choice::Choice;
 use crate::volume::host::is_complete;
 use crate::volume::report::Link;
 use crate::volume::rules::Sound;
-use crate::volume::{Denied, Import, MAX_SETS, Move, OperatorCommand, Snapshot, VolumeSet};
+use crate::volume::{Denied, Import, MAX_SETS, Move, OperatorCommand, Snapshot, VolumeCopy, VolumeSet};
 
 impl State {
     pub(super) fn operate_volumes(
@@ -72,6 +72,7 @@ impl State {
         if placement.is_some_and(|placement| placement.node == from) {
             return refuse(format!("the copy on {old} is the primary; first run 'musterctl move {service}'"));
         }
+        set.copy_on(from).into_iter().try_for_each(|copy| self.check_unmounted(service, copy))?;
         let choice = Choice::new(self, service, set);
         let Some(to) = to.or_else(|| choice.best(partner, Some(from))) else {
             return refuse("no other host can store a copy; name one with --to to see the reason".to_owned());
@@ -165,11 +166,9 @@ impl State {
         let name = self.existing_node(import.node)?.name.clone();
         let (service, source) = (&id.service, &import.source);
         let refuse = |why: String| Err(refusal(service, why));
-        let is_engine_name = source.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && source.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
         if source.len() > MAX_MESSAGE_BYTES
             || source.contains(char::is_control)
-            || !(source.starts_with('/') || is_engine_name)
+            || !(source.starts_with('/') || is_plain_name(source))
         {
             return refuse(
                 "the source must be an absolute path or the name of a container engine's volume".to_owned(),
@@ -210,10 +209,37 @@ impl State {
         Ok(Effect::TOPOLOGY)
     }
 
+    /// Refuses to delete a copy while one of its snapshots is in use.
+    fn check_unmounted(&self, service: &ServiceName, copy: &VolumeCopy) -> Result<(), Refusal> {
+        if !self.fresh_report(copy).is_some_and(|report| report.has_mounted_snapshot) {
+            return Ok(());
+        }
+        let why = format!(
+            "a snapshot is mounted on {}, and would be deleted with that copy; unmount it first",
+            self.name_of(copy.id.node)
+        );
+        Err(refusal(service, why))
+    }
+
+    /// A job that has started with a snapshot of a service's volumes.
+    fn running_reader(&self, service: &ServiceName) -> Option<&ServiceName> {
+        let jobs = self.services.values().filter(|it| it.spec.snapshots().any(|id| id.service == *service));
+        let is_placed = |job: &&ServiceName| self.slots_of(job).any(|(_, slot)| !slot.placements.is_empty());
+        jobs.map(|job| &job.spec.name)
+            .find(is_placed)
+            .filter(|_| self.has_features(features::LEVEL_15_VOLUME_CHECKS))
+    }
+
     fn remove_volumes(&mut self, service: &ServiceName, events: &mut Vec<Event>) -> Applied {
         let is_declared = self.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty());
         if is_declared || self.volume_placement(service).is_some() {
             let why = format!("the service still uses them; first run 'musterctl service remove {service}'");
+            return Err(refusal(service, why));
+        }
+        let mut copies = self.volumes.sets.get(service).into_iter().flat_map(|set| &set.copies);
+        copies.try_for_each(|copy| self.check_unmounted(service, copy))?;
+        if let Some(job) = self.running_reader(service) {
+            let why = format!("the job {job} is reading a snapshot; wait for its run, or cancel it");
             return Err(refusal(service, why));
         }
         let (set, has_imports) = (self.volumes.sets.remove(service), self.import_node(service).is_some());

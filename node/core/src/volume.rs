@@ -113,6 +113,17 @@ pub struct Snapshot {
     pub node: NodeId,
     /// The time of the request.
     pub time: Timestamp,
+    /// V12: the progress of an operator's request to return the volume to this snapshot.
+    pub restore: Option<Restore>,
+}
+
+/// The progress of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Restore {
+    /// The volume is unchanged.
+    Requested,
+    /// The volume may be partly overwritten, and must not be mounted.
+    Begun,
 }
 
 /// Identifies a copy among those that a service has ever had (V9).
@@ -222,6 +233,10 @@ pub enum HostCommand {
     BeginFormat(Generation, VolumeName),
     /// V8: records that a volume is formatted, before the first task starts.
     FinishFormat(Generation, VolumeName),
+    /// V12: asks for permission to overwrite a volume with its snapshot.
+    BeginRestore(Generation, VolumeName),
+    /// V12: records that a volume is restored, before it is mounted.
+    FinishRestore(Generation, VolumeName),
     /// Replaces the other copy, which has been lost or failed for `replace_after`.
     ReplacePeer,
     /// Reports that this discarded copy is deleted.
@@ -244,6 +259,8 @@ pub enum OperatorCommand {
     Snapshot(VolumeName),
     /// Deletes the snapshot of a volume.
     RemoveSnapshot(VolumeName),
+    /// Returns a volume to its snapshot, which was requested at this revision.
+    Restore(VolumeName, Revision),
     /// Compares the copies.
     Verify,
     /// Sets the initial content of a volume that is not formatted yet.
@@ -332,6 +349,23 @@ impl VolumeSet {
         self.copies.iter().find(|copy| copy.id.node != node)
     }
 
+    /// V12: the node that has to finish a restore before the service can start anywhere else.
+    #[must_use]
+    pub fn restoring_node(&self) -> Option<NodeId> {
+        self.volumes
+            .iter()
+            .find_map(|volume| volume.snapshot.filter(|it| it.restore.is_some()))
+            .map(|it| it.node)
+    }
+
+    /// Forgets the restores of the snapshots that are not on this node.
+    fn cancel_restores(&mut self, except: Option<NodeId>) {
+        let snapshots = self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut());
+        snapshots
+            .filter(|snapshot| Some(snapshot.node) != except)
+            .for_each(|snapshot| snapshot.restore = None);
+    }
+
     /// The number of current copies.
     #[must_use]
     pub fn current_count(&self) -> usize {
@@ -400,6 +434,7 @@ impl VolumeSet {
             }
         }
         self.keep_only(node, now);
+        self.cancel_restores(Some(node));
         (self.forced, self.moving) = (Some(node), None);
     }
 
@@ -521,6 +556,7 @@ impl VolumeSet {
             (copy.stale_since, copy.is_allocated, copy.report) = (Some(now), true, None);
         }
         self.volumes.iter_mut().for_each(|volume| volume.is_formatted = true);
+        self.cancel_restores(None);
         (self.is_initialized, self.forced, self.moving, self.verifying) = (true, None, None, None);
         self.epoch = self.epoch.saturating_add(1);
     }

@@ -102,6 +102,8 @@ fn host_to_proto(command: &HostCommand) -> Host {
         HostCommand::Exclude(generation) => Host::Exclude(generation.0),
         HostCommand::BeginFormat(generation, volume) => Host::BeginFormat(format(generation, volume)),
         HostCommand::FinishFormat(generation, volume) => Host::FinishFormat(format(generation, volume)),
+        HostCommand::BeginRestore(generation, volume) => Host::BeginRestore(format(generation, volume)),
+        HostCommand::FinishRestore(generation, volume) => Host::FinishRestore(format(generation, volume)),
         HostCommand::ReplacePeer => Host::ReplacePeer(true),
         HostCommand::Deleted => Host::Deleted(true),
     }
@@ -113,6 +115,8 @@ fn host_from_proto(command: Host) -> Result<HostCommand, DecodeError> {
         Host::Exclude(generation) => HostCommand::Exclude(Generation(generation)),
         Host::BeginFormat(it) => HostCommand::BeginFormat(Generation(it.generation), name(&it.volume)?),
         Host::FinishFormat(it) => HostCommand::FinishFormat(Generation(it.generation), name(&it.volume)?),
+        Host::BeginRestore(it) => HostCommand::BeginRestore(Generation(it.generation), name(&it.volume)?),
+        Host::FinishRestore(it) => HostCommand::FinishRestore(Generation(it.generation), name(&it.volume)?),
         Host::ReplacePeer(_) => HostCommand::ReplacePeer,
         Host::Deleted(_) => HostCommand::Deleted,
     })
@@ -126,6 +130,9 @@ fn operator_to_proto(command: &OperatorCommand) -> Operator {
         OperatorCommand::AcceptLoss(node) => Operator::AcceptLoss(node.0),
         OperatorCommand::Snapshot(volume) => Operator::Snapshot(volume.to_string()),
         OperatorCommand::RemoveSnapshot(volume) => Operator::RemoveSnapshot(volume.to_string()),
+        OperatorCommand::Restore(volume, snapshot) => {
+            Operator::Restore(v1::VolumeRestore { volume: volume.to_string(), snapshot: snapshot.0 })
+        }
         OperatorCommand::Verify => Operator::Verify(true),
         OperatorCommand::Import(volume, import) => Operator::ImportData(source_to_proto(volume, import)),
         OperatorCommand::Remove => Operator::Remove(true),
@@ -138,6 +145,7 @@ fn operator_from_proto(command: Operator) -> Result<OperatorCommand, DecodeError
         Operator::AcceptLoss(node) => OperatorCommand::AcceptLoss(NodeId(node)),
         Operator::Snapshot(volume) => OperatorCommand::Snapshot(name(&volume)?),
         Operator::RemoveSnapshot(volume) => OperatorCommand::RemoveSnapshot(name(&volume)?),
+        Operator::Restore(it) => OperatorCommand::Restore(name(&it.volume)?, Revision(it.snapshot)),
         Operator::Verify(_) => OperatorCommand::Verify,
         Operator::ImportData(source) => {
             let (volume, import) = source_from_proto(source)?;

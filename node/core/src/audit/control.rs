@@ -105,6 +105,7 @@ fn describe_volume(
         }
         OperatorCommand::Snapshot(volume) => ("volume snapshot", format!("{service}/{volume}")),
         OperatorCommand::RemoveSnapshot(volume) => ("volume snapshot", format!("{service}/{volume} remove")),
+        OperatorCommand::Restore(volume, _) => ("volume restore", format!("{service}/{volume}")),
         OperatorCommand::Verify => ("volume verify", service.to_string()),
         OperatorCommand::Import(volume, import) => (
             "volume import",

@@ -28,6 +28,7 @@ use super::replica_sets::PromotionCommand;
 use crate::command::Command;
 use crate::refusal::Refusal;
 use crate::state::pause::LeaseCommand;
+use crate::volume::{OperatorCommand, VolumeCommand};
 
 /// The lowest level that this version speaks.
 pub const LOWEST: u32 = 1;
@@ -145,6 +146,7 @@ pub const LEVEL_15_DISK_MARKS: u32 = 15;
 /// A copy of a volume whose files are lost is replaced on the same host, if no other host can store it.
 pub const LEVEL_15_LOST_COPIES: u32 = 15;
 /// Hosts report sector sizes, unknown data, rollbacks, differences and mounted snapshots of volumes, and `apply` acts on them.
+/// A volume can be restored from its snapshot.
 pub const LEVEL_15_VOLUME_CHECKS: u32 = 15;
 
 impl Command {
@@ -180,6 +182,9 @@ impl Command {
             Self::Job { .. } => Some(LEVEL_13_JOBS),
             Self::ClaimRepaired(_) => Some(LEVEL_14_CLAIMS),
             Self::PutUser { .. } => Some(LEVEL_14_PUT_USER),
+            Self::Volume(VolumeCommand::Operator { command: OperatorCommand::Restore(..), .. }) => {
+                Some(LEVEL_15_VOLUME_CHECKS)
+            }
             Self::Volume(_) => Some(LEVEL_14_VOLUMES),
             Self::Ingress(_) | Self::PutIngressSecret(_) => Some(LEVEL_14_INGRESS),
             _ => None,

@@ -203,6 +203,7 @@ impl State {
             || !self.has_source(set, from)
             || self.volume_placement(service).is_some_and(|placement| placement.node == from)
             || self.import_node(service) == Some(from)
+            || set.restoring_node() == Some(from)
         {
             return None;
         }

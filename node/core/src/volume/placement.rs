@@ -96,6 +96,12 @@ impl State {
         if let Some(source) = self.import_node(&spec.name).filter(|source| *source != node.id) {
             return lasting(format!("waits for the import of the volumes on {}", self.name_of(source)));
         }
+        if let Some(source) = set.restoring_node().filter(|source| *source != node.id) {
+            return lasting(format!(
+                "waits until a volume is restored from its snapshot on {}",
+                self.name_of(source)
+            ));
+        }
         self.copy_objection(spec, set, copy)
     }
 
@@ -208,6 +214,9 @@ impl State {
                 "has no copy of the volume {id}, which does not exist or is not formatted yet"
             ));
         };
+        if set.volume(&id.volume).and_then(|volume| volume.snapshot?.restore).is_some() {
+            return pending(format!("waits until the volume {id} is restored"));
+        }
         let report =
             set.copy_on(node).filter(|copy| copy.is_current()).and_then(|copy| self.fresh_report(copy));
         if report.is_none_or(|report| report.seen.disk != Disk::UpToDate) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_core::id::{NodeId, Revision, ServiceName};
 use muster_core::spec::volume::{FileSystem, VolumeId};
 use muster_core::time::Timestamp;
-use muster_core::volume::{Move, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes};
+use muster_core::volume::{Move, Restore, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes};
 use muster_proto::v1;
 use muster_proto::v1::stored_volume_record::Kind;
 
@@ -61,6 +61,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
             request: it.request.0,
             node: it.node.0,
             time_ms: it.time.0,
+            restore_has_begun: it.restore.map(|restore| restore == Restore::Begun),
         }),
     };
     let copy = |copy: &VolumeCopy| v1::StoredVolumeCopy {
@@ -119,6 +120,9 @@ fn volume_from_proto(volume: &v1::StoredVolume) -> Result<Volume, DecodeError> {
             request: Revision(it.request),
             node: NodeId(it.node),
             time: Timestamp(it.time_ms),
+            restore: it
+                .restore_has_begun
+                .map(|has_begun| if has_begun { Restore::Begun } else { Restore::Requested }),
         }),
     })
 }

@@ -13,8 +13,8 @@ use muster_core::volume::report::{
     CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_core::volume::{
-    CopyId, Endpoint, HostCommand, Import, Move, OperatorCommand, Snapshot, Verified, Volume, VolumeCommand,
-    VolumeCopy, VolumeSet, Volumes,
+    CopyId, Endpoint, HostCommand, Import, Move, OperatorCommand, Restore, Snapshot, Verified, Volume,
+    VolumeCommand, VolumeCopy, VolumeSet, Volumes,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -152,6 +152,8 @@ pub fn command() -> BoxedStrategy<Command> {
         generation().prop_map(HostCommand::Exclude),
         (generation(), name()).prop_map(|(generation, name)| HostCommand::BeginFormat(generation, name)),
         (generation(), name()).prop_map(|(generation, name)| HostCommand::FinishFormat(generation, name)),
+        (generation(), name()).prop_map(|(generation, name)| HostCommand::BeginRestore(generation, name)),
+        (generation(), name()).prop_map(|(generation, name)| HostCommand::FinishRestore(generation, name)),
         select(vec![HostCommand::ReplacePeer, HostCommand::Deleted]),
     ];
     let operator = prop_oneof![
@@ -159,6 +161,7 @@ pub fn command() -> BoxedStrategy<Command> {
         node_id().prop_map(OperatorCommand::AcceptLoss),
         name().prop_map(OperatorCommand::Snapshot),
         name().prop_map(OperatorCommand::RemoveSnapshot),
+        (name(), revision()).prop_map(|(name, snapshot)| OperatorCommand::Restore(name, snapshot)),
         (name(), import()).prop_map(|(name, import)| OperatorCommand::Import(name, import)),
         select(vec![OperatorCommand::Verify, OperatorCommand::Remove]),
     ];
@@ -175,7 +178,8 @@ pub fn command() -> BoxedStrategy<Command> {
 
 fn volume() -> BoxedStrategy<Volume> {
     let snapshot =
-        (revision(), node_id(), stamp()).prop_map(|(request, node, time)| Snapshot { request, node, time });
+        (revision(), node_id(), stamp(), option::of(select(vec![Restore::Requested, Restore::Begun])))
+            .prop_map(|(request, node, time, restore)| Snapshot { request, node, time, restore });
     (name(), select(FileSystem::VALUES), number(), number(), any::<bool>(), option::of(snapshot))
         .prop_map(|(name, file_system, wanted_bytes, agreed_bytes, is_formatted, snapshot)| Volume {
             name,

@@ -1,6 +1,7 @@
 //! Applies the commands about volumes, and keeps their records in line with the service specs and the nodes.
 
 mod operator;
+mod snapshots;
 mod specs;
 
 use std::sync::Arc;
@@ -136,6 +137,16 @@ impl State {
                 }
                 self.finish_format(service, set, node, name, events);
                 Ok(Effect::TOPOLOGY)
+            }
+            HostCommand::BeginRestore(generation, name) | HostCommand::FinishRestore(generation, name) => {
+                let id = VolumeId { service: service.clone(), volume: name.clone() };
+                self.advance_restore(
+                    &id,
+                    set,
+                    (node, *generation),
+                    matches!(command, HostCommand::FinishRestore(..)),
+                    events,
+                )
             }
             HostCommand::ReplacePeer => {
                 let Some(due) = self.due_replacement(service, self.now) else { return Ok(Effect::NONE) };

@@ -1,6 +1,6 @@
 //! Applies the commands of operators about volumes.
 
-use super::refusal;
+use super::{refusal, snapshots};
 use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
@@ -12,7 +12,7 @@ use crate::volume::choice::Choice;
 use crate::volume::host::is_complete;
 use crate::volume::report::Link;
 use crate::volume::rules::Sound;
-use crate::volume::{Denied, Import, MAX_SETS, Move, OperatorCommand, Snapshot, VolumeCopy, VolumeSet};
+use crate::volume::{Denied, Import, MAX_SETS, Move, OperatorCommand, VolumeCopy, VolumeSet};
 
 impl State {
     pub(super) fn operate_volumes(
@@ -34,11 +34,14 @@ impl State {
             OperatorCommand::Snapshot(volume) => {
                 self.edit_volumes(service, events, |state, set, _| state.request_snapshot(&id(volume), set))
             }
-            OperatorCommand::RemoveSnapshot(name) => self.edit_volumes(service, events, |_, set, _| {
-                let volume = set.volumes.iter_mut().find(|volume| volume.name == *name);
-                let volume = volume.ok_or_else(|| Refusal::NoSuchVolume(id(name).to_string()))?;
-                Ok(if volume.snapshot.take().is_some() { Effect::CHANGED } else { Effect::NONE })
-            }),
+            OperatorCommand::RemoveSnapshot(volume) => {
+                self.edit_volumes(service, events, |_, set, _| snapshots::remove(&id(volume), set))
+            }
+            OperatorCommand::Restore(volume, request) => {
+                self.edit_volumes(service, events, |state, set, events| {
+                    state.request_restore(&id(volume), *request, set, events)
+                })
+            }
             OperatorCommand::Verify => self.edit_volumes(service, events, |state, set, _| {
                 let is_in_sync =
                     |copy| state.fresh_report(copy).is_some_and(|report| report.seen.is_in_sync());
@@ -71,6 +74,11 @@ impl State {
         let placement = self.volume_placement(service);
         if placement.is_some_and(|placement| placement.node == from) {
             return refuse(format!("the copy on {old} is the primary; first run 'musterctl move {service}'"));
+        }
+        if set.restoring_node() == Some(from) {
+            return refuse(format!(
+                "the copy on {old} has the snapshot from which a volume is being restored"
+            ));
         }
         set.copy_on(from).into_iter().try_for_each(|copy| self.check_unmounted(service, copy))?;
         let choice = Choice::new(self, service, set);
@@ -149,17 +157,6 @@ impl State {
         events.push(self.volume_event(EventKind::VolumeLossAccepted, service, node, message));
         self.forget_failures(service);
         Ok(Effect::TOPOLOGY)
-    }
-
-    fn request_snapshot(&self, id: &VolumeId, set: &mut VolumeSet) -> Applied {
-        let mut nodes = set.copies.iter().map(|copy| copy.id.node);
-        let node = nodes.find(|node| self.snapshot_objection(id, *node).is_none());
-        let volume = set.volumes.iter_mut().find(|volume| volume.name == id.volume);
-        let volume = volume.ok_or_else(|| Refusal::NoSuchVolume(id.to_string()))?;
-        let why = "a snapshot needs a formatted volume with a current copy on a responding host";
-        let node = node.ok_or_else(|| refusal(&id.service, why))?;
-        volume.snapshot = Some(Snapshot { request: self.revision, node, time: self.now });
-        Ok(Effect::CHANGED)
     }
 
     fn import_volume(&mut self, id: VolumeId, import: &Import, events: &mut Vec<Event>) -> Applied {

@@ -1,0 +1,145 @@
+//! Applies the commands that take, remove and restore the snapshot of a volume.
+
+use super::refusal;
+use crate::event::{Event, EventKind};
+use crate::id::{Generation, NodeId, Revision, SlotId};
+use crate::plan::Target;
+use crate::refusal::Refusal;
+use crate::scheduler;
+use crate::spec::volume::VolumeId;
+use crate::state::State;
+use crate::state::apply::{Applied, Effect};
+use crate::volume::{Denied, Restore, Snapshot, VolumeSet};
+
+fn snapshot_of<'a>(set: &'a mut VolumeSet, id: &VolumeId) -> Result<&'a mut Option<Snapshot>, Refusal> {
+    let volume = set.volumes.iter_mut().find(|volume| volume.name == id.volume);
+    Ok(&mut volume.ok_or_else(|| Refusal::NoSuchVolume(id.to_string()))?.snapshot)
+}
+
+fn restoring(id: &VolumeId) -> Refusal {
+    refusal(
+        &id.service,
+        format!("{id} is being restored from its snapshot; start the service to finish that"),
+    )
+}
+
+/// Removes the snapshot, and cancels a restore that has not changed the volume yet.
+pub(super) fn remove(id: &VolumeId, set: &mut VolumeSet) -> Applied {
+    match snapshot_of(set, id)?.take().map(|snapshot| snapshot.restore) {
+        None => Ok(Effect::NONE),
+        Some(None) => Ok(Effect::CHANGED),
+        Some(Some(Restore::Requested)) => Ok(Effect::TOPOLOGY),
+        Some(Some(Restore::Begun)) => Err(restoring(id)),
+    }
+}
+
+impl State {
+    pub(super) fn request_snapshot(&self, id: &VolumeId, set: &mut VolumeSet) -> Applied {
+        let mut nodes = set.copies.iter().map(|copy| copy.id.node);
+        let node = nodes.find(|node| self.snapshot_objection(id, *node).is_none());
+        let snapshot = snapshot_of(set, id)?;
+        if snapshot.is_some_and(|snapshot| snapshot.restore.is_some()) {
+            return Err(restoring(id));
+        }
+        let why = "a snapshot needs a formatted volume with a current copy on a responding host";
+        let node = node.ok_or_else(|| refusal(&id.service, why))?;
+        *snapshot = Some(Snapshot { request: self.revision, node, time: self.now, restore: None });
+        Ok(Effect::CHANGED)
+    }
+
+    /// V12: records the request, and restarts the service on the host of the snapshot.
+    pub(super) fn request_restore(
+        &mut self,
+        id: &VolumeId,
+        request: Revision,
+        set: &mut VolumeSet,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        let service = &id.service;
+        let Some(snapshot) = snapshot_of(set, id)?.filter(|snapshot| snapshot.request == request) else {
+            return Err(refusal(service, format!("{id} has no snapshot, or it was replaced meanwhile")));
+        };
+        if snapshot.restore.is_some() {
+            return Ok(Effect::NONE);
+        }
+        if let Some(why) = self.restore_obstacle(id, set, snapshot) {
+            return Err(refusal(service, format!("{id} cannot be restored, because {why}")));
+        }
+        if let Some(generation) = self.volume_placement(service).map(|placement| placement.generation) {
+            let target =
+                Target { node: snapshot.node, session: self.session_of(snapshot.node).map(|it| it.id) };
+            let slot = SlotId { service: service.clone(), index: 0 };
+            self.revoke(&slot, generation, Some(target), "a volume is restored from its snapshot", events)
+                .map_err(|why| refusal(service, why))?;
+        }
+        *snapshot_of(set, id)? = Some(Snapshot { restore: Some(Restore::Requested), ..snapshot });
+        self.forget_failures(service);
+        let message = format!("volume {id} will be restored from its snapshot when the service starts");
+        events.push(self.volume_event(EventKind::VolumeChanged, service, snapshot.node, message));
+        Ok(Effect::TOPOLOGY)
+    }
+
+    fn restore_obstacle(&self, id: &VolumeId, set: &VolumeSet, snapshot: Snapshot) -> Option<String> {
+        let (node, name) = (snapshot.node, self.name_of(snapshot.node));
+        let Some(report) =
+            set.copy_on(node).filter(|copy| copy.is_current()).and_then(|it| self.fresh_report(it))
+        else {
+            return Some(format!(
+                "its snapshot is on {name}, which is not responding or has no current copy"
+            ));
+        };
+        let taken = report.volume(&id.volume).and_then(|volume| volume.snapshot.as_ref());
+        let moves = self.volume_placement(&id.service).is_none_or(|placement| placement.node != node);
+        let refused = self
+            .nodes
+            .get(&node)
+            .filter(|_| moves)
+            .and_then(|it| scheduler::host_objection(self, &id.service, it));
+        match taken.filter(|taken| taken.request == snapshot.request).map(|taken| &taken.result) {
+            None => Some("its snapshot is not complete yet".to_owned()),
+            Some(Err(why)) => Some(format!("its snapshot has failed: {why}")),
+            Some(Ok(_)) if self.pause.is_some() || self.is_held() => {
+                Some("the cluster is paused or being recovered".to_owned())
+            }
+            Some(Ok(_)) if set.moving.is_some() => Some("a copy is being replaced".to_owned()),
+            Some(Ok(_)) if set.restoring_node().is_some_and(|other| other != node) => {
+                Some("another volume of the service is being restored on the other host".to_owned())
+            }
+            Some(Ok(_)) => refused.map(|why| format!("its snapshot is on {name}, which {why}")),
+        }
+    }
+
+    /// V12: grants a restore to the current placement on the host of the snapshot, or records its end.
+    pub(super) fn advance_restore(
+        &self,
+        id: &VolumeId,
+        set: &mut VolumeSet,
+        (node, generation): (NodeId, Generation),
+        is_finished: bool,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        let service = &id.service;
+        if !self.is_placed(service, node, Some(generation)) {
+            return Err(refusal(service, Denied::NotPlaced));
+        }
+        if !set.copy_on(node).is_some_and(|copy| copy.is_current()) {
+            return Err(refusal(service, Denied::NotCurrent));
+        }
+        let Some(snapshot) =
+            snapshot_of(set, id)?.as_mut().filter(|it| it.node == node && it.restore.is_some())
+        else {
+            // The last request is repeated if its response was lost.
+            return if is_finished {
+                Ok(Effect::NONE)
+            } else {
+                Err(refusal(service, "no restore is pending on this node"))
+            };
+        };
+        snapshot.restore = (!is_finished).then_some(Restore::Begun);
+        if is_finished {
+            let message = format!("volume {id} was restored from its snapshot");
+            events.push(self.volume_event(EventKind::VolumeChanged, service, node, message));
+        }
+        Ok(Effect::TOPOLOGY)
+    }
+}

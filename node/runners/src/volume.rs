@@ -14,6 +14,7 @@ mod pool;
 mod presence;
 pub mod protocol;
 pub mod record;
+mod restore;
 mod snapshot;
 mod tool;
 

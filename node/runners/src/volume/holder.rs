@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_base::clock;
-use muster_core::id::{Generation, ServiceName};
+use muster_core::id::{Generation, ServiceName, VolumeName};
 use muster_core::spec::volume::VolumeId;
 use muster_core::volume::host::{Promotion, may_mount, promotion};
 use muster_core::volume::report::Disk;
@@ -13,7 +13,7 @@ use nix::sys::signal::SigSet;
 
 use super::protocol::{Answer, Question, Resource, Volume};
 use super::record::{self, Record};
-use super::{VolumeError, agent, drbd, file_system, handler, presence, snapshot};
+use super::{VolumeError, agent, drbd, file_system, handler, presence, restore, snapshot};
 use crate::mount;
 
 /// The time limit for the promotion and for each answer of the cluster. The restart policy applies after it.
@@ -106,6 +106,9 @@ impl Order {
         if !volume.is_formatted {
             self.format(&record, &device, volume, said)?;
         }
+        if volume.is_restoring {
+            self.restore(&record, &snapshot::source(&resource, volume)?, &device, said)?;
+        }
         file_system::repair_on_request(&device, volume.file_system, &self.options, &said)?;
         file_system::check(&device, volume.file_system, &said)?;
         let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), said };
@@ -156,17 +159,7 @@ impl Order {
         volume: &Volume,
         said: fn(&str),
     ) -> Result<(), VolumeError> {
-        let commit = |question: fn(_, _, _) -> Question| {
-            let question =
-                question(self.volume.service.clone(), Generation(self.generation), volume.name.clone());
-            repeat(said, || match agent::ask(record, &question, || true) {
-                Answer::Done => Ok(Ok(())),
-                Answer::Wait(why) => Ok(Err(why)),
-                Answer::Refused(why) => Err(VolumeError(why)),
-                Answer::Resource(_) => Err(VolumeError("the agent gave an unexpected answer".to_owned())),
-            })
-        };
-        commit(Question::BeginFormat)?;
+        self.commit(record, Question::BeginFormat, said)?;
         // The thread gives the temporary mount a namespace of its own.
         let format = || {
             mount::enter_new_namespace().map_err(|errno| VolumeError::io("cannot mount")(errno.into()))?;
@@ -174,7 +167,40 @@ impl Order {
         };
         std::thread::scope(|scope| scope.spawn(format).join())
             .map_err(|_| VolumeError("formatting was interrupted".to_owned()))??;
-        commit(Question::FinishFormat)
+        self.commit(record, Question::FinishFormat, said)
+    }
+
+    /// V12. The grant follows the exclusive open, so that no other holder has mounted the volume since an earlier restore.
+    fn restore(
+        &self,
+        record: &Record,
+        source: &Path,
+        device: &Path,
+        said: fn(&str),
+    ) -> Result<(), VolumeError> {
+        let devices = restore::Devices::open(source, device)?;
+        self.commit(record, Question::BeginRestore, said)?;
+        said(&format!("restoring volume {} from its snapshot", self.volume));
+        let written = devices.copy(&said).map_err(VolumeError::io("cannot restore the volume"))?;
+        said(&format!("the volume is restored; {} KiB differed from the snapshot", written >> 10));
+        self.commit(record, Question::FinishRestore, said)
+    }
+
+    /// Has the agent commit a command about this volume.
+    fn commit(
+        &self,
+        record: &Record,
+        question: fn(ServiceName, Generation, VolumeName) -> Question,
+        said: fn(&str),
+    ) -> Result<(), VolumeError> {
+        let question =
+            question(self.volume.service.clone(), Generation(self.generation), self.volume.volume.clone());
+        repeat(said, || match agent::ask(record, &question, || true) {
+            Answer::Done => Ok(Ok(())),
+            Answer::Wait(why) => Ok(Err(why)),
+            Answer::Refused(why) => Err(VolumeError(why)),
+            Answer::Resource(_) => Err(VolumeError("the agent gave an unexpected answer".to_owned())),
+        })
     }
 
     fn mount(

@@ -60,6 +60,9 @@ pub struct Volume {
     pub import: Option<String>,
     /// The operator's request for a snapshot on this host. The pool keeps no other snapshot of an operator.
     pub snapshot: Option<Revision>,
+    /// V12: whether it has to be restored from that snapshot, on whichever host has it, before it is mounted.
+    #[serde(default)]
+    pub is_restoring: bool,
 }
 
 /// The request of `muster volume pool`, which is answered by [`Provisioned`].
@@ -126,6 +129,10 @@ pub enum Question {
     BeginFormat(ServiceName, Generation, VolumeName),
     /// V8.
     FinishFormat(ServiceName, Generation, VolumeName),
+    /// V12.
+    BeginRestore(ServiceName, Generation, VolumeName),
+    /// V12.
+    FinishRestore(ServiceName, Generation, VolumeName),
 }
 
 /// The agent's response to a [`Question`].

@@ -79,6 +79,20 @@ pub(super) fn take_for_job(
     Ok(Taken { device, options: options.to_owned(), _in_use: in_use })
 }
 
+/// Returns the device of the operator's snapshot, for a restore.
+pub(super) fn source(resource: &Resource, volume: &Volume) -> Result<PathBuf, VolumeError> {
+    let elsewhere = || VolumeError("the volume has to be restored on the host of its snapshot".to_owned());
+    let snapshot =
+        Part::new(&resource.name, volume.minor, Kind::Snapshot(volume.snapshot.ok_or_else(elsewhere)?));
+    let _lock = store::lock()?;
+    store::at(&resource.pool).snapshot_state(&snapshot)?.device.ok_or_else(|| {
+        let id = format!("{}/{}", resource.name.service, volume.name);
+        VolumeError(format!(
+            "the snapshot is lost; cancel the restore with 'musterctl volume snapshot {id} --remove'"
+        ))
+    })
+}
+
 /// Deletes the snapshots of a job, except those of runs that are still in progress.
 pub(super) fn remove_for_job(pool: &str, job: &ServiceName) -> Result<(), VolumeError> {
     let _lock = store::lock_within(CLEAN_UP_WAIT)?;

@@ -64,6 +64,12 @@ async fn converse(host: &Host, mut stream: UnixStream) -> io::Result<()> {
         Question::FinishFormat(service, generation, volume) => {
             commit(host, &service, HostCommand::FinishFormat(generation, volume)).await
         }
+        Question::BeginRestore(service, generation, volume) => {
+            commit(host, &service, HostCommand::BeginRestore(generation, volume)).await
+        }
+        Question::FinishRestore(service, generation, volume) => {
+            commit(host, &service, HostCommand::FinishRestore(generation, volume)).await
+        }
     };
     stream.write_all(&serde_json::to_vec(&answer)?).await
 }

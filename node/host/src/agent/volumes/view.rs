@@ -122,6 +122,7 @@ pub(super) fn resource(
             wanted_bytes: volume.wanted_bytes,
             agreed_bytes: volume.agreed_bytes,
             is_formatted: volume.is_formatted,
+            is_restoring: volume.snapshot.is_some_and(|snapshot| snapshot.restore.is_some()),
             import: import.filter(|import| import.node == node).map(|import| import.source.clone()),
             snapshot: volume
                 .snapshot

@@ -44,6 +44,7 @@ impl Disk {
             is_formatted: false,
             import: None,
             snapshot: None,
+            is_restoring: false,
         };
         Some(Self { device: device.trim().into(), folder, volume })
     }

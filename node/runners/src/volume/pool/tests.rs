@@ -64,6 +64,7 @@ impl Host {
             is_formatted: false,
             import: None,
             snapshot: None,
+            is_restoring: false,
         };
         let resource = Resource {
             pool: pool.clone(),

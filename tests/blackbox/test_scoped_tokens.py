@@ -49,7 +49,8 @@ CLOSED = """
     renewCertificateOfHost apply putService listEndpoints removeService explainService startService stopService
     moveInstance failOverInstance resumeRollout revertRollout reloadService signalService annotateService drillService
     switchOver promoteInstance reinitInstance upgradeDatabase pauseFailover resumeFailover listVolumes getVolumes
-    moveVolumes promoteVolumes snapshotVolume verifyVolumes importVolume removeVolumes listSecrets getSecret
+    moveVolumes promoteVolumes snapshotVolume restoreVolume verifyVolumes importVolume removeVolumes
+    listSecrets getSecret
     createSecret putSecret removeSecret rotateSecretsKey listUsers getUser putUser createUser removeUser
     issueCertificate revokeUserCertificates createApiToken listApiTokens revokeApiToken listJoinTokens createJoinToken
     revokeJoinToken listCertificates renewCertificate revokeNodeCertificates getCa rotateCa finishCaRotation listHooks

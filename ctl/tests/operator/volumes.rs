@@ -122,6 +122,7 @@ fn a_snapshot_is_awaited_with_its_result() {
                 state: if look == 1 { "pending" } else { state }.into(),
                 path: "/pool/snap".into(),
                 error: "no space".into(),
+                restoring: false,
             });
         });
         let ended = fake.ctl(&["volume", "snapshot", "orders-db/data"]).expect(code);
@@ -166,4 +167,27 @@ fn a_wait_for_a_service_shows_the_creation_of_its_volumes() {
     let late =
         fake.ctl(&["wait", "service/orders-db", "--for", "running", "--timeout", "1s"]).expect(124).stderr;
     assert!(late.contains("the volumes of orders-db to be created (n2: creating)"), "{late}");
+}
+
+#[test]
+fn a_restore_names_the_loss_and_is_awaited() {
+    let (fake, restore) = (cluster(), ["volume", "restore", "orders-db/data", "--yes"]);
+    assert!(fake.ctl(&restore).expect(105).stderr.contains("snapshot of volume orders-db/data"));
+    let snapshot = pb::VolumeSnapshotStatus {
+        node: "n2".into(),
+        time_ms: 1_767_225_600_000,
+        restoring: true,
+        ..Default::default()
+    };
+    fake.scene().status.volume_sets[0].volumes[0].snapshot = Some(snapshot);
+    let refused = fake.ctl(&restore[..3]).expect(107).stderr;
+    assert!(
+        refused.contains("since 2026-01-01T00:00:00") && refused.contains("will restart on n2"),
+        "{refused}"
+    );
+    assert!(fake.scene().writes.is_empty());
+    let late = fake.ctl(&[&restore[..], &["--timeout", "1s"]].concat()).expect(124).stderr;
+    assert!(late.contains("to be filled from the snapshot on n2"), "{late}");
+    script(&fake, |look, set| set.volumes[0].snapshot.as_mut().unwrap().restoring = look < 2);
+    assert!(fake.ctl(&restore).expect(0).stdout.contains("is restored from its snapshot"));
 }

@@ -136,6 +136,8 @@ pub struct VolumeSnapshot {
     pub path: Option<String>,
     /// The reason why it has failed.
     pub error: Option<String>,
+    /// Whether a `volume restore` from it is pending or in progress.
+    pub restoring: bool,
 }
 
 /// The initial content of a volume.
@@ -232,6 +234,7 @@ impl From<pb::VolumeStatus> for Volume {
         };
         let snapshot = |it: pb::VolumeSnapshotStatus| VolumeSnapshot {
             revision: it.request,
+            restoring: it.restoring,
             node: it.node,
             time: iso(it.time_ms),
             state: it.state.as_str().into(),

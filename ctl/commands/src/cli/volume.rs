@@ -85,6 +85,23 @@ Examples:
         #[arg(long)]
         detach: bool,
     },
+    /// Return a volume to its snapshot, and give up all later changes
+    #[command(
+        after_help = "The service is stopped, and starts again on the host of the snapshot once both copies are restored. A stopped
+service is restored at its next start. The snapshot is kept. It requires the role admin.
+
+Examples:
+  musterctl volume snapshot git/data    before a risky change
+  musterctl volume restore git/data --yes"
+    )]
+    Restore {
+        /// The volume.
+        #[command(flatten)]
+        target: OneVolume,
+        /// Do not wait until the service runs
+        #[arg(long)]
+        detach: bool,
+    },
     /// Compare the two copies block by block
     #[command(
         after_help = "The service keeps running, but both hosts read all data. The exit status is 1 if the copies differ.

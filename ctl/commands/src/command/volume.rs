@@ -43,6 +43,7 @@ pub async fn volume(run: &mut Run, verb: VolumeVerb) -> Result<Exit, Failure> {
             promote(run, &target.name, &node, detach).await
         }
         VolumeVerb::Snapshot { target, remove, detach } => snapshot(run, &target.name, remove, detach).await,
+        VolumeVerb::Restore { target, detach } => restore(run, &target.name, detach).await,
         VolumeVerb::Verify { target, detach } => verify(run, &target.name, detach).await,
         VolumeVerb::Remove(target) => remove(run, &target.name).await,
         VolumeVerb::Import { target, node, from } => {
@@ -168,6 +169,44 @@ async fn snapshot(run: &mut Run, target: &Target, remove: bool, detach: bool) ->
     };
     finish(run, target, reply, |_, set, _| volume::snapshot_taken(set, &target.volume, revision), describe)
         .await
+}
+
+async fn restore(run: &mut Run, target: &Target, detach: bool) -> Result<(), Failure> {
+    let (status, service) = (run.client.get_status(false).await?, &target.service);
+    if target.volume.is_empty() {
+        return Err(Failure::Usage(format!("name one volume, as in {service}/data")));
+    }
+    let set = find(&status, target)?;
+    let Some(snapshot) = volume::snapshot_of(set, &target.volume) else {
+        return Err(Failure::NoSuch { what: "snapshot", name: format!("of volume {target}"), nearest: None });
+    };
+    let runs = set.in_use && find_service(&status, service).is_ok_and(|it| it.wanted > 0);
+    run.confirm(format!(
+        "all changes to {target} since {} will be lost on both hosts{}",
+        since(snapshot.time_ms, crate::clock::wall_ms()),
+        if runs {
+            format!(", and service {service} will restart on {}", snapshot.node)
+        } else {
+            String::new()
+        }
+    ))?;
+    // The time at the prompt does not count.
+    run.client.set_limit(run.client.limit());
+    let reply = administer(run, target, AdminAct::Restore(snapshot.request)).await?;
+    if detach || !runs {
+        return run.acted(reply, &target.to_string(), "");
+    }
+    let (mut running, request) = (Running::new(vec![service.clone()]), snapshot.request);
+    let evaluate = |status: &pb::ClusterStatus, set: &pb::VolumeSetStatus, now| match (
+        volume::restored(set, &target.volume, request),
+        running.evaluate(status, now),
+    ) {
+        (Verdict::Done, verdict) | (Verdict::Waiting(_), verdict @ Verdict::Over(_)) | (verdict, _) => {
+            verdict
+        }
+    };
+    let message = format!("volume {target} is restored from its snapshot, and service {service} is running");
+    finish(run, target, reply, evaluate, |_| Ok(message)).await
 }
 
 async fn verify(run: &mut Run, target: &Target, detach: bool) -> Result<(), Failure> {

@@ -193,6 +193,9 @@ fn properties(set: &VolumeSet, screen: &Screen) -> Table {
                 "snapshot",
                 format!("{} at {time}, {} on {}{result}", volume.name, snapshot.state, snapshot.node),
             );
+            if snapshot.restoring {
+                row("restore", format!("{} from that snapshot, when the service starts", volume.name));
+            }
         }
     }
     head

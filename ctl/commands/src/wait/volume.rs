@@ -51,6 +51,11 @@ pub(super) fn preparation(status: &pb::ClusterStatus, service: &pb::ServiceStatu
         return Some(format!("{}created ({})", subject(set), obstacles(set)));
     }
     let is_starting = service.instances.iter().any(|instance| instance.state() == InstanceState::Starting);
+    if let Some(snapshot) =
+        set.volumes.iter().flat_map(|it| &it.snapshot).find(|it| is_starting && it.restoring)
+    {
+        return Some(restore_step(set, snapshot));
+    }
     let volume = set.volumes.iter().find(|volume| is_starting && !volume.formatted)?;
     Some(match &volume.pending_import {
         Some(import) => format!("{}filled from {} on {}", subject(set), import.source, import.node),
@@ -81,11 +86,30 @@ pub fn moved(set: &pb::VolumeSetStatus, request: &pb::VolumeMoveStatus) -> Verdi
     }
 }
 
+/// The operator's snapshot of a volume.
+pub fn snapshot_of<'a>(set: &'a pb::VolumeSetStatus, volume: &str) -> Option<&'a pb::VolumeSnapshotStatus> {
+    set.volumes.iter().find(|it| it.name == volume)?.snapshot.as_ref()
+}
+
+/// The volume has returned to the snapshot that was requested at `revision`.
+pub fn restored(set: &pb::VolumeSetStatus, volume: &str, revision: u64) -> Verdict {
+    match snapshot_of(set, volume).filter(|snapshot| snapshot.request == revision) {
+        None => {
+            ended(set, format!("the snapshot of volume {}/{volume} was removed or replaced", set.service))
+        }
+        Some(snapshot) if snapshot.restoring => Verdict::Waiting(vec![restore_step(set, snapshot)]),
+        Some(_) => Verdict::Done,
+    }
+}
+
+fn restore_step(set: &pb::VolumeSetStatus, snapshot: &pb::VolumeSnapshotStatus) -> String {
+    format!("{}filled from the snapshot on {}", subject(set), snapshot.node)
+}
+
 /// The snapshot that was requested at `revision`, or a later one, exists.
 pub fn snapshot_taken(set: &pb::VolumeSetStatus, volume: &str, revision: u64) -> Verdict {
     let name = format!("the snapshot of volume {}/{volume}", set.service);
-    let snapshot = set.volumes.iter().find(|it| it.name == volume).and_then(|it| it.snapshot.as_ref());
-    match snapshot.filter(|it| it.request >= revision).map(|it| (it.state(), it)) {
+    match snapshot_of(set, volume).filter(|it| it.request >= revision).map(|it| (it.state(), it)) {
         None => ended(set, format!("{name} was removed")),
         Some((SnapshotState::Ready, _)) => Verdict::Done,
         Some((SnapshotState::Failed, it)) => {

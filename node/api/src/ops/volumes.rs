@@ -3,7 +3,7 @@
 use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_core::command::Command;
-use muster_core::id::{ServiceName, VolumeName};
+use muster_core::id::{Revision, ServiceName, VolumeName};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction, WAITING_FOR_HOSTS};
 use muster_core::spec::ServiceSpec;
@@ -43,6 +43,7 @@ impl Summarize for v1::AdministerVolumeRequest {
             Some(AdminAct::ImportData(it)) => {
                 CallSummary::new("volume import", format!("{target} node={} from={}", it.node, it.source))
             }
+            Some(AdminAct::Restore(_)) => CallSummary::new("volume restore", target),
             Some(AdminAct::Remove(_)) => CallSummary::new("volume remove", target),
             None => CallSummary::new("volume", target),
         })
@@ -86,7 +87,7 @@ impl Operations {
         .await
     }
 
-    /// Accepts a loss of writes, records an import, or removes volumes.
+    /// Accepts a loss of writes, records an import or a restore, or removes volumes.
     pub(crate) async fn administer_volume(
         &self,
         context: &CallContext,
@@ -98,6 +99,7 @@ impl Operations {
             let prepared = match convert::required(request.act, "act")? {
                 AdminAct::AcceptLoss(node) => volumes.accept_loss(&node)?,
                 AdminAct::ImportData(import) => volumes.import(import)?,
+                AdminAct::Restore(snapshot) => volumes.restore(Revision(snapshot))?,
                 AdminAct::Remove(_) => volumes.remove()?,
             };
             self.submit_for_volumes(context, request.request, &volumes, prepared).await
@@ -202,6 +204,14 @@ impl<'a> Volumes<'a> {
         Ok(Prepared::new(command, done, format!("volume {id} has no snapshot")))
     }
 
+    fn restore(&self, snapshot: Revision) -> Result<Prepared, ApiError> {
+        self.state.require_features(features::LEVEL_15_VOLUME_CHECKS)?;
+        let volume = self.required_volume()?;
+        let message =
+            format!("volume {}/{volume} is restored from its snapshot when the service starts", self.service);
+        Ok(Prepared::new(OperatorCommand::Restore(volume, snapshot), message.clone(), message))
+    }
+
     fn verify(&self) -> Prepared {
         let copies = format!("the copies of the volumes of {}", self.service);
         let (done, unchanged) =
@@ -214,13 +224,19 @@ impl<'a> Volumes<'a> {
         let (service, node) = (&self.service, convert::node(self.state, name)?.id);
         let set = self.state.volumes.sets.get(service);
         let is_primary = self.state.volume_placement(service).is_some_and(|it| it.node == node);
+        let restore = match set.and_then(|set| set.restoring_node()) {
+            Some(other) if other != node => {
+                ". The restore from a snapshot is given up, and may have damaged the file system"
+            }
+            Some(_) | None => "",
+        };
         let is_promoted = is_primary && set.is_some_and(|set| set.forced.is_none());
         Ok(Prepared {
             command: (!is_promoted).then_some(OperatorCommand::AcceptLoss(node)),
             done: format!("the copy of the volumes of {service} on {name} is now the only current one"),
             unchanged: format!("the copy of the volumes of {service} on {name} is already current"),
             warning: Some(format!(
-                "the other copy is overwritten when its host returns; writes that {name} lacks are lost then"
+                "the other copy is overwritten when its host returns; writes that {name} lacks are lost then{restore}"
             )),
         })
     }

@@ -31,6 +31,11 @@ pub(super) const VOLUMES: &[Route] = &[
         .operands(&[Volume])
         .flags(&["remove"])
         .detaches(),
+    Route::new("restoreVolume", "POST /v1/volumes/{service}/restore", "volume restore")
+        .admin(&["AdministerVolume"])
+        .operands(&[Volume])
+        .detaches()
+        .confirms(),
     Route::new("verifyVolumes", "POST /v1/volumes/{service}/verify", "volume verify")
         .operator(&["ActOnVolume"])
         .named()

@@ -137,6 +137,7 @@ impl View<'_> {
         };
         v1::VolumeSnapshotStatus {
             request: wanted.request.0,
+            restoring: wanted.restore.is_some(),
             node: self.state.name_of(wanted.node),
             time_ms: wanted.time.0,
             state: state.to_string(),

@@ -85,6 +85,8 @@ pub struct VolumeSet {
     pub verifying: Option<Revision>,
     /// The result of the latest comparison of these two copies.
     pub verified: Option<Verified>,
+    /// V13: the request for a snapshot of each copy, from a comparison that has found differences.
+    pub kept: Option<Kept>,
 }
 
 /// One volume of a set.
@@ -185,6 +187,15 @@ pub struct Verified {
     pub differing_bytes: u64,
 }
 
+/// A request to keep both versions of the differing blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Kept {
+    /// The revision of the request.
+    pub request: Revision,
+    /// Its time.
+    pub time: Timestamp,
+}
+
 /// The address and the public key of a host, for replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Endpoint {
@@ -263,6 +274,8 @@ pub enum OperatorCommand {
     Restore(VolumeName, Revision),
     /// Compares the copies.
     Verify,
+    /// Deletes the snapshots that a comparison has kept.
+    ForgetDifferences,
     /// Sets the initial content of a volume that is not formatted yet.
     Import(VolumeName, Import),
     /// Deletes all volumes of the service, and cancels their imports.
@@ -310,6 +323,7 @@ impl VolumeSet {
             retired: Vec::new(),
             verifying: None,
             verified: None,
+            kept: None,
         }
     }
 
@@ -364,6 +378,18 @@ impl VolumeSet {
         snapshots
             .filter(|snapshot| Some(snapshot.node) != except)
             .for_each(|snapshot| snapshot.restore = None);
+    }
+
+    /// V13: the request for a snapshot of this copy, unless the copy is newer.
+    #[must_use]
+    pub fn kept_of(&self, copy: &VolumeCopy) -> Option<Kept> {
+        self.kept.filter(|kept| copy.id.number < kept.request)
+    }
+
+    /// Whether the copies still differ, according to the latest reports.
+    #[must_use]
+    pub fn has_differences(&self) -> bool {
+        self.copies.iter().filter_map(|copy| copy.report.as_ref()).any(|report| report.has_differences)
     }
 
     /// The number of current copies.
@@ -543,6 +569,7 @@ impl VolumeSet {
             volume.snapshot.take_if(|snapshot| snapshot.node == from);
         }
         (self.moving, self.verifying, self.verified) = (None, None, None);
+        self.kept.take_if(|kept| self.copies.iter().all(|copy| copy.id.number > kept.request));
         self.epoch = self.epoch.saturating_add(1);
         Ok(())
     }

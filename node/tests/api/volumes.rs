@@ -96,6 +96,7 @@ impl Git {
             device_bytes: volume.wanted_bytes,
             usage: None,
             snapshot: None,
+            kept: None,
         });
         let seen = Observation {
             link: Link::Connected,

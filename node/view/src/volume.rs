@@ -74,6 +74,8 @@ pub struct Volume {
     pub usage: Option<VolumeUsage>,
     /// The snapshot of `volume snapshot`.
     pub snapshot: Option<VolumeSnapshot>,
+    /// The snapshots of each copy from the time at which `volume verify` found differences.
+    pub kept: Vec<VolumeSnapshot>,
     /// The data that is copied into it when its service first starts.
     pub pending_import: Option<VolumeImport>,
 }
@@ -249,6 +251,7 @@ impl From<pb::VolumeStatus> for Volume {
             formatted: wire.formatted,
             usage: wire.usage.map(usage),
             snapshot: wire.snapshot.map(snapshot),
+            kept: wire.kept.into_iter().map(snapshot).collect(),
             pending_import: wire.pending_import.map(|it| VolumeImport { node: it.node, source: it.source }),
         }
     }

@@ -133,6 +133,7 @@ fn operator_to_proto(command: &OperatorCommand) -> Operator {
         OperatorCommand::Restore(volume, snapshot) => {
             Operator::Restore(v1::VolumeRestore { volume: volume.to_string(), snapshot: snapshot.0 })
         }
+        OperatorCommand::ForgetDifferences => Operator::ForgetDifferences(true),
         OperatorCommand::Verify => Operator::Verify(true),
         OperatorCommand::Import(volume, import) => Operator::ImportData(source_to_proto(volume, import)),
         OperatorCommand::Remove => Operator::Remove(true),
@@ -146,6 +147,7 @@ fn operator_from_proto(command: Operator) -> Result<OperatorCommand, DecodeError
         Operator::Snapshot(volume) => OperatorCommand::Snapshot(name(&volume)?),
         Operator::RemoveSnapshot(volume) => OperatorCommand::RemoveSnapshot(name(&volume)?),
         Operator::Restore(it) => OperatorCommand::Restore(name(&it.volume)?, Revision(it.snapshot)),
+        Operator::ForgetDifferences(_) => OperatorCommand::ForgetDifferences,
         Operator::Verify(_) => OperatorCommand::Verify,
         Operator::ImportData(source) => {
             let (volume, import) = source_from_proto(source)?;

@@ -91,6 +91,7 @@ fn report(cluster: &Cluster, service: &ServiceName, node: NodeId, words: &[Strin
         device_bytes: volume.agreed_bytes,
         usage: number("used").map(|used_bytes| Usage { used_bytes, free_bytes: 100 - used_bytes }),
         snapshot: None,
+        kept: None,
     });
     CopyReport {
         session: state.session_of(node).expect("a session").id,

@@ -104,7 +104,8 @@ Examples:
     },
     /// Compare the two copies block by block
     #[command(
-        after_help = "The service keeps running, but both hosts read all data. The exit status is 1 if the copies differ.
+        after_help = "The service keeps running, but both hosts read all data. The exit status is 1 if the copies differ. Each host
+then takes a snapshot, which keeps its version until you replace a copy or use --forget.
 
 Examples:
   musterctl volume verify git
@@ -114,6 +115,9 @@ Examples:
         /// The volumes.
         #[command(flatten)]
         target: AnyVolume,
+        /// Compare nothing, and delete the snapshots that an earlier comparison has kept
+        #[arg(long)]
+        forget: bool,
         /// Do not wait for the result
         #[arg(long)]
         detach: bool,

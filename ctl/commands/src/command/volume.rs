@@ -44,7 +44,11 @@ pub async fn volume(run: &mut Run, verb: VolumeVerb) -> Result<Exit, Failure> {
         }
         VolumeVerb::Snapshot { target, remove, detach } => snapshot(run, &target.name, remove, detach).await,
         VolumeVerb::Restore { target, detach } => restore(run, &target.name, detach).await,
-        VolumeVerb::Verify { target, detach } => verify(run, &target.name, detach).await,
+        VolumeVerb::Verify { target, forget: true, .. } => {
+            let reply = act(run, &target.name, Act::ForgetDifferences(true)).await?;
+            run.acted(reply, &target.name.to_string(), "")
+        }
+        VolumeVerb::Verify { target, forget: false, detach } => verify(run, &target.name, detach).await,
         VolumeVerb::Remove(target) => remove(run, &target.name).await,
         VolumeVerb::Import { target, node, from } => {
             let import = AdminAct::ImportData(pb::VolumeImportStatus { node, source: from });
@@ -265,7 +269,9 @@ async fn remove(run: &mut Run, target: &Target) -> Result<(), Failure> {
     let snapshots: Vec<String> = set
         .volumes
         .iter()
-        .flat_map(|volume| volume.snapshot.iter().map(|it| describe_snapshot(&volume.name, it)))
+        .flat_map(|volume| {
+            volume.snapshot.iter().chain(&volume.kept).map(|it| describe_snapshot(&volume.name, it))
+        })
         .collect();
     run.confirm(if snapshots.is_empty() {
         data

@@ -185,14 +185,12 @@ fn properties(set: &VolumeSet, screen: &Screen) -> Table {
                 format!("{} from {} on {}, at the first start", volume.name, import.source, import.node),
             );
         }
-        if let Some(snapshot) = &volume.snapshot {
+        let kept = volume.kept.iter().map(|snapshot| ("kept", snapshot));
+        for (label, snapshot) in volume.snapshot.iter().map(|snapshot| ("snapshot", snapshot)).chain(kept) {
             let result = snapshot.path.as_ref().or(snapshot.error.as_ref());
             let result = result.map(|text| format!(": {text}")).unwrap_or_default();
             let time = since_iso(&snapshot.time, screen);
-            row(
-                "snapshot",
-                format!("{} at {time}, {} on {}{result}", volume.name, snapshot.state, snapshot.node),
-            );
+            row(label, format!("{} at {time}, {} on {}{result}", volume.name, snapshot.state, snapshot.node));
             if snapshot.restoring {
                 row("restore", format!("{} from that snapshot, when the service starts", volume.name));
             }

@@ -119,9 +119,12 @@ pub fn snapshot_taken(set: &pb::VolumeSetStatus, volume: &str, revision: u64) ->
     }
 }
 
-/// No comparison is in progress.
+/// No comparison is in progress, and the hosts have kept their versions of any differences.
 pub fn compared(set: &pb::VolumeSetStatus) -> Verdict {
+    let is_keeping =
+        set.volumes.iter().flat_map(|it| &it.kept).any(|it| it.state() == SnapshotState::Pending);
     let detail = match set.verify_progress {
+        None if is_keeping => "taking snapshots of the differences".to_owned(),
         _ if !set.verifying => return Verdict::Done,
         Some(progress) => progress_text(progress.into()),
         None if set.state() == VolumeSetState::Redundant => "starting".to_owned(),

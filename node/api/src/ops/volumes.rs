@@ -27,6 +27,7 @@ impl Summarize for v1::ActOnVolumeRequest {
         Some(match &self.act {
             Some(Act::MoveCopy(it)) => CallSummary::new("volume move", format!("{target} from={}", it.from)),
             Some(Act::Snapshot(_)) => CallSummary::new("volume snapshot", target),
+            Some(Act::ForgetDifferences(_)) => CallSummary::new("volume verify", format!("{target} forget")),
             Some(Act::Verify(_)) => CallSummary::new("volume verify", target),
             None => CallSummary::new("volume", target),
         })
@@ -81,6 +82,7 @@ impl Operations {
                 Act::MoveCopy(request) => volumes.move_copy(&request)?,
                 Act::Snapshot(is_wanted) => volumes.snapshot(is_wanted)?,
                 Act::Verify(_) => volumes.verify(),
+                Act::ForgetDifferences(_) => volumes.forget_differences()?,
             };
             self.submit_for_volumes(context, request.request, &volumes, prepared).await
         })
@@ -172,7 +174,8 @@ impl<'a> Volumes<'a> {
         let from = convert::node(self.state, old)?.id;
         let to = convert::optional_node(self.state, &request.to)?.map(|node| node.id);
         let mut snapshots = set.into_iter().flat_map(|set| &set.volumes).filter_map(|volume| volume.snapshot);
-        let has_snapshot = snapshots.any(|snapshot| snapshot.node == from);
+        let has_snapshot =
+            snapshots.any(|snapshot| snapshot.node == from) || set.is_some_and(|set| set.kept.is_some());
         let is_moved = !has_copy(from) && to.is_some_and(has_copy);
         Ok(Prepared {
             command: (!is_moved).then_some(OperatorCommand::Move { from, to }),
@@ -217,6 +220,16 @@ impl<'a> Volumes<'a> {
         let (done, unchanged) =
             (format!("{copies} are being compared"), format!("{copies} are already being compared"));
         Prepared::new(OperatorCommand::Verify, done, unchanged)
+    }
+
+    fn forget_differences(&self) -> Result<Prepared, ApiError> {
+        self.state.require_features(features::LEVEL_15_VOLUME_CHECKS)?;
+        let service = &self.service;
+        Ok(Prepared::new(
+            OperatorCommand::ForgetDifferences,
+            format!("the snapshots from the comparison of the volumes of {service} are being deleted"),
+            format!("the volumes of {service} have no snapshots from a comparison"),
+        ))
     }
 
     fn accept_loss(&self, name: &str) -> Result<Prepared, ApiError> {

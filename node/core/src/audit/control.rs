@@ -107,6 +107,7 @@ fn describe_volume(
         OperatorCommand::RemoveSnapshot(volume) => ("volume snapshot", format!("{service}/{volume} remove")),
         OperatorCommand::Restore(volume, _) => ("volume restore", format!("{service}/{volume}")),
         OperatorCommand::Verify => ("volume verify", service.to_string()),
+        OperatorCommand::ForgetDifferences => ("volume verify", format!("{service} forget")),
         OperatorCommand::Import(volume, import) => (
             "volume import",
             format!("{service}/{volume} node={} from={}", state.name_of(import.node), import.source),

@@ -327,12 +327,26 @@ impl<'a> Assessment<'a> {
     }
 
     fn difference(&self) -> Option<VolumeProblem> {
-        let differing = self.set.verified.map(|it| Size(it.differing_bytes)).filter(|size| size.0 > 0)?;
-        let service = self.service;
-        let message = format!(
-            "the copies of the volumes of {service} differed in {differing} at the latest comparison; check the disks of both \
-             hosts, then replace the damaged copy with 'musterctl volume move'"
-        );
+        let (service, set) = (self.service, self.set);
+        let differing = set.verified.map(|it| Size(it.differing_bytes)).filter(|size| size.0 > 0);
+        let is_overwritten = set.kept.is_some() && !set.has_differences();
+        let mut message = match differing {
+            _ if is_overwritten => format!(
+                "a comparison found differences between the copies of the volumes of {service}, and their earlier versions are \
+                 kept in snapshots; check the files ('musterctl volume show {service}'), then run 'musterctl volume verify \
+                 {service} --forget'"
+            ),
+            Some(differing) => format!(
+                "the copies of the volumes of {service} differed in {differing} at the latest comparison; check the disks of both \
+                 hosts, then replace the damaged copy with 'musterctl volume move'"
+            ),
+            None => return None,
+        };
+        for (node, report) in self.reports() {
+            if let Some(why) = report.volumes.iter().find_map(|it| it.kept.as_ref()?.result.as_ref().err()) {
+                message += &format!(". No snapshot keeps the version on {}: {why}", self.state.name_of(node));
+            }
+        }
         Some(self.problem(kind::VOLUME_DIFFERS, None, message))
     }
 

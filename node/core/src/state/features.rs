@@ -182,9 +182,10 @@ impl Command {
             Self::Job { .. } => Some(LEVEL_13_JOBS),
             Self::ClaimRepaired(_) => Some(LEVEL_14_CLAIMS),
             Self::PutUser { .. } => Some(LEVEL_14_PUT_USER),
-            Self::Volume(VolumeCommand::Operator { command: OperatorCommand::Restore(..), .. }) => {
-                Some(LEVEL_15_VOLUME_CHECKS)
-            }
+            Self::Volume(VolumeCommand::Operator {
+                command: OperatorCommand::Restore(..) | OperatorCommand::ForgetDifferences,
+                ..
+            }) => Some(LEVEL_15_VOLUME_CHECKS),
             Self::Volume(_) => Some(LEVEL_14_VOLUMES),
             Self::Ingress(_) | Self::PutIngressSecret(_) => Some(LEVEL_14_INGRESS),
             _ => None,

@@ -185,13 +185,15 @@ pub struct CopyReport {
     pub mark: u64,
     /// Whether a snapshot of this copy is mounted.
     pub has_mounted_snapshot: bool,
+    /// Whether a comparison has found differences, and no resynchronisation has overwritten them yet.
+    pub has_differences: bool,
 }
 
 impl CopyReport {
     /// Whether it may be stored in the replicated state.
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
-        let snapshots = self.volumes.iter().filter_map(|volume| volume.snapshot.as_ref());
+        let snapshots = self.volumes.iter().flat_map(|volume| volume.snapshot.iter().chain(&volume.kept));
         let mut texts =
             snapshots.map(|snapshot| snapshot.result.as_ref().unwrap_or_else(|why| why)).chain(&self.error);
         self.volumes.len() <= MAX_VOLUMES && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
@@ -228,6 +230,8 @@ pub struct VolumeReport {
     pub usage: Option<Usage>,
     /// The result of the latest request for a snapshot on this host.
     pub snapshot: Option<SnapshotReport>,
+    /// V13: the snapshot that keeps this copy's version of the differing blocks.
+    pub kept: Option<SnapshotReport>,
 }
 
 /// The use of a file system. Hosts report it again when it has changed by a percent.

@@ -39,6 +39,8 @@ pub struct Resource {
     /// V11: the recorded mark.
     #[serde(default)]
     pub mark: u64,
+    /// V13: the request for a snapshot of each volume.
+    pub kept: Option<Revision>,
 }
 
 /// One volume of a copy.

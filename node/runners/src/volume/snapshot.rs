@@ -14,7 +14,7 @@ use super::pool::message;
 use super::pool::name::{Kind, Part, job_id};
 use super::pool::store::{self, Store};
 use super::protocol::{CopyName, Resource, Volume};
-use super::{VolumeError, tool};
+use super::{VolumeError, record, tool};
 
 /// The least space for the differences between a snapshot and its volume.
 const MIN_BYTES: u64 = 32 << 20;
@@ -103,25 +103,58 @@ pub(super) fn remove_for_job(pool: &str, job: &ServiceName) -> Result<(), Volume
     own.try_for_each(|part| delete_unused(&*store, &part))
 }
 
-/// Deletes the snapshots of a volume that are no longer needed, takes the one that an operator has requested, and reports on it.
-pub(super) fn maintain(store: &dyn Store, resource: &Resource, volume: &Volume) -> Option<SnapshotReport> {
+/// A snapshot that is kept until the state no longer requests it.
+struct Lasting {
+    part: Part,
+    request: Revision,
+    /// Whether it keeps the differences that a comparison has found (V13). Otherwise it is the operator's.
+    keeps_differences: bool,
+}
+
+impl Lasting {
+    /// The part whose note has the reason for a failure.
+    fn noted(&self) -> Part {
+        self.part.sibling(if self.keeps_differences { Kind::Data } else { Kind::Meta })
+    }
+
+    fn failure(&self, cause: &str) -> VolumeError {
+        VolumeError(if self.keeps_differences { cause.to_owned() } else { format!("{cause}; {AGAIN}") })
+    }
+}
+
+/// Deletes the snapshots of a volume that are no longer needed, and takes the requested ones. Returns the reports on the
+/// operator's snapshot and on that of V13.
+pub(super) fn maintain(
+    store: &dyn Store,
+    resource: &Resource,
+    volume: &Volume,
+) -> [Option<SnapshotReport>; 2] {
     let data = Part::new(&resource.name, volume.minor, Kind::Data);
-    let wanted = volume.snapshot.map(|request| data.sibling(Kind::Snapshot(request)));
+    let wanted = [(volume.snapshot, false), (resource.kept, true)].map(|(request, keeps_differences)| {
+        request.map(|request| Lasting {
+            part: data.sibling(Kind::Snapshot(request)),
+            request,
+            keeps_differences,
+        })
+    });
     let entries = store.list().unwrap_or_default();
     let of_volume =
         store::parts(&entries).filter(|part| part.is_snapshot() && part.sibling(Kind::Data) == data);
-    for part in of_volume.filter(|part| Some(part) != wanted.as_ref()) {
+    for part in of_volume.filter(|part| wanted.iter().flatten().all(|wanted| wanted.part != *part)) {
         // The next run tries again.
         let _failed = store::lock().and_then(|_lock| delete_unused(store, &part));
     }
-    let (request, wanted) = volume.snapshot.zip(wanted)?;
-    let taken = if entries.contains_key(&wanted.to_string()) {
-        Ok(())
-    } else {
-        take_once(store, resource, &wanted, request)
-    };
-    let device = taken.and_then(|()| device_of(store, &wanted, request));
-    Some(SnapshotReport { request, result: device.map(|path| path.display().to_string()).map_err(message) })
+    wanted.map(|wanted| {
+        let wanted = wanted?;
+        let taken = if entries.contains_key(&wanted.part.to_string()) {
+            Ok(())
+        } else {
+            take_once(store, resource, &wanted)
+        };
+        let device = taken.and_then(|()| device_of(store, &wanted));
+        let result = device.map(|path| path.display().to_string()).map_err(message);
+        Some(SnapshotReport { request: wanted.request, result })
+    })
 }
 
 fn delete_unused(store: &dyn Store, snapshot: &Part) -> Result<(), VolumeError> {
@@ -132,46 +165,40 @@ fn delete_unused(store: &dyn Store, snapshot: &Part) -> Result<(), VolumeError> 
     }
 }
 
-/// Returns the device of an operator's snapshot. One that has missed a write is deleted, so that no reboot activates it again.
-fn device_of(store: &dyn Store, snapshot: &Part, request: Revision) -> Result<PathBuf, VolumeError> {
+/// Returns the device of a snapshot. One that has missed a write is deleted, so that no reboot activates it again.
+fn device_of(store: &dyn Store, snapshot: &Lasting) -> Result<PathBuf, VolumeError> {
     let _lock = store::lock()?;
-    if let Some(device) = store.snapshot_state(snapshot)?.device {
+    if let Some(device) = store.snapshot_state(&snapshot.part)?.device {
         return Ok(device);
     }
-    let lost = VolumeError(format!("the snapshot has run out of space or was deactivated; {AGAIN}"));
-    record_failure(store, snapshot, request, &lost)?;
-    delete_unused(store, snapshot)?;
+    let lost = snapshot.failure("the snapshot has run out of space or was deactivated");
+    record_failure(store, snapshot, &lost)?;
+    delete_unused(store, &snapshot.part)?;
     Err(lost)
 }
 
-/// Takes an operator's snapshot. A later attempt would have other content than requested, so a failure is final.
-fn take_once(
-    store: &dyn Store,
-    resource: &Resource,
-    snapshot: &Part,
-    request: Revision,
-) -> Result<(), VolumeError> {
-    let note = store.note(&snapshot.sibling(Kind::Meta))?;
-    if let Some(why) = note.as_deref().and_then(|note| note.strip_prefix(&format!("{request} "))) {
+/// Takes a snapshot. A later attempt would have other content than requested, so a failure is final.
+fn take_once(store: &dyn Store, resource: &Resource, snapshot: &Lasting) -> Result<(), VolumeError> {
+    let note = store.note(&snapshot.noted())?;
+    if let Some(why) = note.as_deref().and_then(|note| note.strip_prefix(&format!("{} ", snapshot.request))) {
         return Err(VolumeError(why.to_owned()));
     }
-    let prepared = prepare(snapshot.minor);
+    let minors: Vec<u32> = resource.volumes.iter().map(|volume| volume.minor).collect();
+    let prepared = if snapshot.keeps_differences && record::kernel()?.out_of_sync_bytes(&minors) == 0 {
+        Err(snapshot.failure("the copies were resynchronised before the snapshot could be taken"))
+    } else {
+        prepare(snapshot.part.minor)
+    };
     let _lock = store::lock()?;
-    let missing = VolumeError(format!("the snapshot was interrupted or deleted; {AGAIN}"));
-    record_failure(store, snapshot, request, &missing)?;
-    let Err(error) = prepared.and_then(|()| take(store, resource, snapshot)) else { return Ok(()) };
-    record_failure(store, snapshot, request, &error)?;
+    record_failure(store, snapshot, &snapshot.failure("the snapshot was interrupted or deleted"))?;
+    let Err(error) = prepared.and_then(|()| take(store, resource, &snapshot.part)) else { return Ok(()) };
+    record_failure(store, snapshot, &error)?;
     Err(error)
 }
 
 /// Stores the reason that is reported whenever the snapshot of this request does not exist.
-fn record_failure(
-    store: &dyn Store,
-    snapshot: &Part,
-    request: Revision,
-    why: &VolumeError,
-) -> Result<(), VolumeError> {
-    store.set_note(&snapshot.sibling(Kind::Meta), &format!("{request} {}", message(why.clone())))
+fn record_failure(store: &dyn Store, snapshot: &Lasting, why: &VolumeError) -> Result<(), VolumeError> {
+    store.set_note(&snapshot.noted(), &format!("{} {}", snapshot.request, message(why.clone())))
 }
 
 /// Checks that the copy is complete, and writes out the cache of its file system if it is mounted on this host.

@@ -6,7 +6,7 @@ use muster_core::volume::report::{
     CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_proto::v1;
-use muster_proto::v1::volume_device_report::Snapshot;
+use muster_proto::v1::volume_device_report::{Kept, Snapshot};
 
 use crate::error::{DecodeError, at_position, fixed, required};
 
@@ -96,6 +96,7 @@ pub(super) fn copy_to_proto(report: &CopyReport) -> v1::VolumeCopyReport {
         verified_request: report.verified.map(|(request, _)| request.0),
         differing_bytes: report.verified.map_or(0, |(_, bytes)| bytes),
         error: report.error.clone(),
+        differences: report.has_differences,
         snapshot_mounted: report.has_mounted_snapshot,
         mark: report.mark,
         volumes: report.volumes.iter().map(volume_to_proto).collect(),
@@ -126,6 +127,7 @@ pub(super) fn copy_from_proto(report: v1::VolumeCopyReport) -> Result<CopyReport
         }),
         verified: report.verified_request.map(|request| (Revision(request), report.differing_bytes)),
         error: report.error,
+        has_differences: report.differences,
         has_mounted_snapshot: report.snapshot_mounted,
         mark: report.mark,
         volumes: report.volumes.into_iter().map(volume_from_proto).collect::<Result<_, _>>()?,
@@ -139,6 +141,8 @@ fn volume_to_proto(volume: &VolumeReport) -> v1::VolumeDeviceReport {
         device_bytes: volume.device_bytes,
         used_bytes: volume.usage.map(|usage| usage.used_bytes),
         free_bytes: volume.usage.map_or(0, |usage| usage.free_bytes),
+        kept_request: volume.kept.as_ref().map_or(0, |kept| kept.request.0),
+        kept: volume.kept.clone().map(|it| it.result.map_or_else(Kept::KeptError, Kept::KeptPath)),
         snapshot_request: volume.snapshot.as_ref().map_or(0, |snapshot| snapshot.request.0),
         snapshot: volume
             .snapshot
@@ -152,7 +156,12 @@ fn volume_from_proto(volume: v1::VolumeDeviceReport) -> Result<VolumeReport, Dec
         Snapshot::SnapshotPath(path) => Ok(path),
         Snapshot::SnapshotError(why) => Err(why),
     });
+    let kept = volume.kept.map(|kept| match kept {
+        Kept::KeptPath(path) => Ok(path),
+        Kept::KeptError(why) => Err(why),
+    });
     Ok(VolumeReport {
+        kept: kept.map(|result| SnapshotReport { request: Revision(volume.kept_request), result }),
         name: super::name(&volume.name)?,
         allocated_bytes: volume.allocated_bytes,
         device_bytes: volume.device_bytes,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_core::id::{NodeId, Revision, ServiceName};
 use muster_core::spec::volume::{FileSystem, VolumeId};
 use muster_core::time::Timestamp;
-use muster_core::volume::{Move, Restore, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes};
+use muster_core::volume::{Kept, Move, Restore, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes};
 use muster_proto::v1;
 use muster_proto::v1::stored_volume_record::Kind;
 
@@ -83,6 +83,8 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         moving: set.moving.map(|it| v1::VolumeCopyMove { from: it.from.0, to: Some(it.to.0) }),
         retired: set.retired.iter().copied().map(id_to_proto).collect(),
         verifying: set.verifying.map(|request| request.0),
+        kept_request: set.kept.map(|kept| kept.request.0),
+        kept_ms: set.kept.map_or(0, |kept| kept.time.0),
         verified_ms: set.verified.map(|verified| verified.time.0),
         differing_bytes: set.verified.map_or(0, |verified| verified.differing_bytes),
     }
@@ -103,6 +105,9 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
         moving: set.moving.map(moving).transpose()?,
         retired: set.retired.into_iter().map(id_from_proto).collect(),
         verifying: set.verifying.map(Revision),
+        kept: set
+            .kept_request
+            .map(|request| Kept { request: Revision(request), time: Timestamp(set.kept_ms) }),
         verified: set
             .verified_ms
             .map(|ms| Verified { time: Timestamp(ms), differing_bytes: set.differing_bytes }),

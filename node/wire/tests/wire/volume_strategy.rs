@@ -13,7 +13,7 @@ use muster_core::volume::report::{
     CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_core::volume::{
-    CopyId, Endpoint, HostCommand, Import, Move, OperatorCommand, Restore, Snapshot, Verified, Volume,
+    CopyId, Endpoint, HostCommand, Import, Kept, Move, OperatorCommand, Restore, Snapshot, Verified, Volume,
     VolumeCommand, VolumeCopy, VolumeSet, Volumes,
 };
 use proptest::collection::vec;
@@ -108,15 +108,18 @@ fn observation() -> BoxedStrategy<Observation> {
 
 fn volume_report() -> BoxedStrategy<VolumeReport> {
     let usage = (number(), number()).prop_map(|(used_bytes, free_bytes)| Usage { used_bytes, free_bytes });
-    let snapshot = (revision(), prop::result::maybe_ok(text(), text()))
-        .prop_map(|(request, result)| SnapshotReport { request, result });
-    (name(), number(), number(), option::of(usage), option::of(snapshot))
-        .prop_map(|(name, allocated_bytes, device_bytes, usage, snapshot)| VolumeReport {
+    let snapshot = || {
+        (revision(), prop::result::maybe_ok(text(), text()))
+            .prop_map(|(request, result)| SnapshotReport { request, result })
+    };
+    (name(), number(), number(), option::of(usage), option::of(snapshot()), option::of(snapshot()))
+        .prop_map(|(name, allocated_bytes, device_bytes, usage, snapshot, kept)| VolumeReport {
             name,
             allocated_bytes,
             device_bytes,
             usage,
             snapshot,
+            kept,
         })
         .boxed()
 }
@@ -128,9 +131,9 @@ fn report() -> BoxedStrategy<CopyReport> {
         seconds_left,
     });
     let details = (option::of(progress), option::of((revision(), number())), option::of(text()));
-    (session_id(), number(), observation(), details, vec(volume_report(), 0..3), any::<(u64, bool)>())
+    (session_id(), number(), observation(), details, vec(volume_report(), 0..3), any::<(u64, bool, bool)>())
         .prop_map(|(session, epoch, seen, (progress, verified, error), volumes, checks)| {
-            let (mark, has_mounted_snapshot) = checks;
+            let (mark, has_mounted_snapshot, has_differences) = checks;
             CopyReport {
                 session,
                 epoch,
@@ -141,6 +144,7 @@ fn report() -> BoxedStrategy<CopyReport> {
                 volumes,
                 mark,
                 has_mounted_snapshot,
+                has_differences,
             }
         })
         .boxed()
@@ -163,7 +167,7 @@ pub fn command() -> BoxedStrategy<Command> {
         name().prop_map(OperatorCommand::RemoveSnapshot),
         (name(), revision()).prop_map(|(name, snapshot)| OperatorCommand::Restore(name, snapshot)),
         (name(), import()).prop_map(|(name, import)| OperatorCommand::Import(name, import)),
-        select(vec![OperatorCommand::Verify, OperatorCommand::Remove]),
+        select(vec![OperatorCommand::Verify, OperatorCommand::ForgetDifferences, OperatorCommand::Remove]),
     ];
     let command =
         prop_oneof![
@@ -205,10 +209,17 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
     );
     let moving = (node_id(), node_id()).prop_map(|(from, to)| Move { from, to });
     let verified = (stamp(), number()).prop_map(|(time, differing_bytes)| Verified { time, differing_bytes });
-    let requests = (option::of(node_id()), option::of(moving), option::of(revision()), option::of(verified));
+    let kept = (revision(), stamp()).prop_map(|(request, time)| Kept { request, time });
+    let requests = (
+        option::of(node_id()),
+        option::of(moving),
+        option::of(revision()),
+        option::of(verified),
+        option::of(kept),
+    );
     (any::<(u8, u64, bool)>(), vec(volume(), 0..3), vec(copy, 0..3), vec(copy_id(), 0..3), requests)
         .prop_map(|((index, epoch, is_initialized), volumes, copies, retired, requests)| {
-            let (forced, moving, verifying, verified) = requests;
+            let (forced, moving, verifying, verified, kept) = requests;
             Arc::new(VolumeSet {
                 index,
                 volumes,
@@ -220,6 +231,7 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
                 retired,
                 verifying,
                 verified,
+                kept,
             })
         })
         .boxed()

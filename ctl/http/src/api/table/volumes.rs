@@ -39,6 +39,7 @@ pub(super) const VOLUMES: &[Route] = &[
     Route::new("verifyVolumes", "POST /v1/volumes/{service}/verify", "volume verify")
         .operator(&["ActOnVolume"])
         .named()
+        .flags(&["forget"])
         .detaches(),
     Route::new("importVolume", "POST /v1/volumes/{service}/import", "volume import")
         .admin(&["AdministerVolume"])

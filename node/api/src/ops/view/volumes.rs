@@ -6,7 +6,7 @@ use muster_core::id::{NodeId, ServiceName};
 use muster_core::spec::volume::VolumeId;
 use muster_core::volume::host::{ROLLED_BACK, why_incomplete};
 use muster_core::volume::report::{CopyReport, Disk, Link, Progress};
-use muster_core::volume::{CopyId, Snapshot, Volume, VolumeCopy, VolumeSet};
+use muster_core::volume::{CopyId, Kept, Snapshot, Volume, VolumeCopy, VolumeSet};
 use muster_proto::v1;
 use muster_view::state::{CopyRole, CopyState, HasState, SnapshotState, VolumeSetState};
 
@@ -107,6 +107,14 @@ impl View<'_> {
     fn volume(&self, service: &ServiceName, set: &VolumeSet, volume: &Volume) -> v1::VolumeStatus {
         let usage = set.copies.iter().find_map(|copy| self.copy_report(copy)?.volume(&volume.name)?.usage);
         let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
+        let kept = |copy: &VolumeCopy| {
+            let Kept { request, time } = set.kept_of(copy)?;
+            Some(self.volume_snapshot(
+                set,
+                volume,
+                Snapshot { request, node: copy.id.node, time, restore: None },
+            ))
+        };
         v1::VolumeStatus {
             name: volume.name.to_string(),
             file_system: volume.file_system.as_str().to_owned(),
@@ -116,6 +124,7 @@ impl View<'_> {
             usage: usage
                 .map(|it| v1::VolumeUsageStatus { used_bytes: it.used_bytes, free_bytes: it.free_bytes }),
             snapshot: volume.snapshot.map(|snapshot| self.volume_snapshot(set, volume, snapshot)),
+            kept: set.copies.iter().filter_map(kept).collect(),
             pending_import: self.pending_import(&id),
         }
     }
@@ -127,9 +136,11 @@ impl View<'_> {
         wanted: Snapshot,
     ) -> v1::VolumeSnapshotStatus {
         let report = set.copy_on(wanted.node).and_then(|copy| self.copy_report(copy));
-        let taken = report.and_then(|report| report.volume(&volume.name)?.snapshot.as_ref());
-        let (state, path, error) = match taken.filter(|it| it.request == wanted.request).map(|it| &it.result)
-        {
+        let mut taken = report
+            .and_then(|report| report.volume(&volume.name))
+            .into_iter()
+            .flat_map(|it| it.snapshot.iter().chain(&it.kept));
+        let (state, path, error) = match taken.find(|it| it.request == wanted.request).map(|it| &it.result) {
             Some(Ok(path)) => (SnapshotState::Ready, path.as_str(), ""),
             Some(Err(error)) => (SnapshotState::Failed, "", error.as_str()),
             None if report.is_some() => (SnapshotState::Pending, "", ""),

@@ -17,7 +17,7 @@ use crate::volume::choice::Choice;
 use crate::volume::report::{CopyReport, Pool};
 use crate::volume::rules::Sound;
 use crate::volume::{
-    CopyId, Denied, HostCommand, MAX_RETIRED, Move, Verified, VolumeCommand, VolumeCopy, VolumeSet,
+    CopyId, Denied, HostCommand, Kept, MAX_RETIRED, Move, Verified, VolumeCommand, VolumeCopy, VolumeSet,
 };
 
 const REPORT_LIMIT: Refusal =
@@ -216,6 +216,9 @@ impl State {
             if set.copies.iter().all(|copy| allocated(copy) >= Some(volume.wanted_bytes)) {
                 volume.agreed_bytes = volume.wanted_bytes;
             }
+        }
+        if report.has_differences && set.verifying.is_some() {
+            set.kept.get_or_insert(Kept { request: self.revision, time: self.now });
         }
         if let Some((_, differing_bytes)) =
             report.verified.filter(|(request, _)| set.verifying == Some(*request))

@@ -389,3 +389,29 @@ fn a_copy_with_a_mounted_snapshot_is_neither_replaced_nor_removed() {
     world.report(B, in_sync());
     world.operate(OperatorCommand::Remove).reply.unwrap();
 }
+
+#[test]
+fn both_versions_of_a_difference_are_kept_until_the_operator_decides() {
+    let mut world = running();
+    world.operate(OperatorCommand::Verify).reply.unwrap();
+    // The first difference is reported long before the comparison ends.
+    world.send(B, CopyReport { has_differences: true, ..world.copy_report(B, in_sync()) }).reply.unwrap();
+    assert!(world.volumes().copies.iter().all(|copy| world.volumes().kept_of(copy).is_some()));
+    let verified = world.volumes().verifying.map(|request| (request, 4096));
+    world
+        .send(A, CopyReport { verified, has_differences: true, ..world.copy_report(A, in_sync()) })
+        .reply
+        .unwrap();
+
+    let mut decided = world.clone();
+    decided.operate(OperatorCommand::Move { from: B, to: None }).reply.unwrap();
+    assert_eq!(decided.volumes().kept, None);
+
+    // A reconnection has overwritten the secondary's version.
+    world.report(A, in_sync());
+    world.report(B, in_sync());
+    assert!(world.state.volume_problems()[0].problem.message.contains("kept in snapshots"));
+    assert_refused(world.operate(OperatorCommand::Verify), "--forget");
+    world.operate(OperatorCommand::ForgetDifferences).reply.unwrap();
+    assert_eq!((world.volumes().kept, world.state.volume_problems()), (None, vec![]));
+}

@@ -157,6 +157,7 @@ impl World {
                 device_bytes,
                 usage: None,
                 snapshot: None,
+                kept: None,
             }],
             ..CopyReport::default()
         }

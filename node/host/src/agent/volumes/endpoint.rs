@@ -101,6 +101,7 @@ mod tests {
             volumes: Vec::new(),
             port: 7500,
             mark: 0,
+            kept: None,
             endpoint: own.0.endpoint,
             directive: Directive { peer, ..Directive::default() },
         };

@@ -88,13 +88,18 @@ fn report(
         let minor = resource.volumes.iter().find(|it| it.name == volume.name).map(|it| it.minor);
         let device = attached.zip(minor).and_then(|(found, minor)| found.devices.get(&minor).copied());
         (volume.device_bytes, volume.usage) = device.unwrap_or_default();
-        if let Some(Ok(text) | Err(text)) = volume.snapshot.as_mut().map(|snapshot| &mut snapshot.result) {
+        for snapshot in volume.snapshot.iter_mut().chain(&mut volume.kept) {
+            let (Ok(text) | Err(text)) = &mut snapshot.result;
             *text = message(text);
         }
     }
     let pool_error = allocation.map_or(&provisioned.pool.error, |allocation| &allocation.error);
     let has_checks = view.state.has_features(features::LEVEL_15_VOLUME_CHECKS);
     Some(CopyReport {
+        has_differences: has_checks
+            && attached.is_some_and(|found| {
+                found.seen.is_in_sync() && view.kernel.out_of_sync_bytes(&found.record.minors) > 0
+            }),
         has_mounted_snapshot: has_checks && view.mounted.has_one_of(&resource.name),
         session: view.state.session_of(host.settings.node)?.id,
         epoch: view.state.volumes.sets.get(service)?.epoch,
@@ -131,8 +136,14 @@ mod tests {
         let report = |epoch, used_bytes| {
             let usage = Some(Usage { used_bytes, free_bytes: 10_000 - used_bytes });
             let name = VolumeName::new("data").unwrap();
-            let volumes =
-                vec![VolumeReport { name, allocated_bytes: 0, device_bytes: 0, usage, snapshot: None }];
+            let volumes = vec![VolumeReport {
+                name,
+                allocated_bytes: 0,
+                device_bytes: 0,
+                usage,
+                snapshot: None,
+                kept: None,
+            }];
             CopyReport { epoch, volumes, ..CopyReport::default() }
         };
         let recorded = report(1, 110);

@@ -135,6 +135,7 @@ pub(super) fn resource(
         name,
         volumes: volumes.collect(),
         port: set.port(),
+        kept: set.kept_of(set.copy_on(node)?).map(|kept| kept.request),
         mark: set.copy_on(node)?.mark,
         endpoint,
         directive: set.directive(node, placement.map(|placement| placement.generation), peer)?,

@@ -26,7 +26,7 @@ pub(super) fn provide(
         Ok(entries) => (entries, resource.volumes.iter().try_for_each(refresh)),
         Err(error) => return (Vec::new(), allocated.err().or(Some(error))),
     };
-    let report = |(volume, snapshot): (&Volume, _)| {
+    let report = |(volume, [snapshot, kept]): (&Volume, [_; 2])| {
         let [meta, data] = wanted(resource, volume).map(|(part, _)| entries.get(&part.to_string()));
         let usable = meta.and(data)?.usable;
         let allocated_bytes = if refreshed.is_ok() { usable } else { usable.min(volume.agreed_bytes) };
@@ -36,6 +36,7 @@ pub(super) fn provide(
             device_bytes: 0,
             usage: None,
             snapshot,
+            kept,
         })
     };
     let volumes = resource.volumes.iter().zip(snapshots).filter_map(report).collect();

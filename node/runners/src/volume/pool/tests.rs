@@ -74,6 +74,7 @@ impl Host {
             endpoint: Endpoint { address: Ipv4Addr::LOCALHOST.into(), key: [0; 32] },
             directive: Directive::default(),
             mark: 0,
+            kept: None,
         };
         Provision { pool, copies: vec![resource], retired: Vec::new(), discarded: Vec::new() }
     }

@@ -43,6 +43,7 @@ fn report() -> CopyReport {
             device_bytes: 30,
             usage: Some(Usage { used_bytes: 20, free_bytes: 10 }),
             snapshot: Some(SnapshotReport { request: Revision(6), result: Ok("/a".to_owned()) }),
+            kept: None,
         }],
         ..CopyReport::default()
     }

@@ -42,6 +42,13 @@ impl State {
                     state.request_restore(&id(volume), *request, set, events)
                 })
             }
+            OperatorCommand::ForgetDifferences => self.edit_volumes(service, events, |_, set, _| {
+                let before = (set.kept.take(), set.verified);
+                if !set.has_differences() {
+                    set.verified.take_if(|verified| verified.differing_bytes > 0);
+                }
+                Ok(if before == (None, set.verified) { Effect::NONE } else { Effect::CHANGED })
+            }),
             OperatorCommand::Verify => self.edit_volumes(service, events, |state, set, _| {
                 let is_in_sync =
                     |copy| state.fresh_report(copy).is_some_and(|report| report.seen.is_in_sync());
@@ -50,6 +57,13 @@ impl State {
                         service,
                         "the copies can be compared only while they are connected and in sync",
                     ));
+                }
+                if set.kept.is_some() && set.verifying.is_none() && !set.has_differences() {
+                    let why = format!(
+                        "the snapshots from an earlier comparison are still kept; check them, and delete them with 'musterctl \
+                         volume verify {service} --forget'"
+                    );
+                    return Err(refusal(service, why));
                 }
                 let was_running = set.verifying.is_some();
                 set.verifying.get_or_insert(state.revision);
@@ -92,6 +106,10 @@ impl State {
             .or_else(|| choice.mismatch(to, partner));
         if let Some(why) = objection {
             return refuse(format!("{} {why}", target.name));
+        }
+        // The operator has chosen the other copy's version. After a resynchronisation, that version may exist only in a snapshot.
+        if set.has_differences() {
+            set.kept = None;
         }
         let moving = Move { from, to };
         match set.may_replace::<Sound>(from) {

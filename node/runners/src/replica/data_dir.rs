@@ -371,6 +371,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_copy_after_a_failed_rewind_keeps_the_diverged_data() {
+        let root = tempfile::tempdir().unwrap();
+        let mut dir = open(&root.path().join("db"), "a", Some(1));
+        fill(&mut dir, "one").await;
+        dir.keep_copy().await.unwrap();
+        dir.claim(Some("one".to_owned()), true).unwrap();
+        let diverged = dir.old_directories();
+        dir.make_room().await.unwrap();
+        fill(&mut dir, "one").await;
+        assert_eq!((diverged.len(), dir.old_directories()), (1, diverged));
+        dir.make_room().await.unwrap();
+        assert!(dir.old_directories().is_empty(), "complete data takes its place");
+    }
+
+    #[tokio::test]
     async fn retention_never_deletes_foreign_data() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("db");

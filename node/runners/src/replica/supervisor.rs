@@ -509,7 +509,7 @@ impl<B: Backend> Supervisor<B> {
             return self.backend.rewind(directive).await;
         }
         say("copying the primary's data");
-        self.dir.prune(1).await?;
+        self.dir.make_room().await?;
         let incoming = self.dir.incoming().await?;
         if let Err(error) = self.backend.copy(directive, &incoming, &self.progress).await {
             self.dir.discard_incoming().await;

@@ -146,6 +146,14 @@ impl DataDir {
         rename_durably(&incoming, &self.path).map_err(Error::io("create", &self.path))
     }
 
+    /// Removes the oldest directory if [`Self::install`] will add one beyond the limit. Disposable data adds none, and the
+    /// directory from before a failed rewind may have the only copy of the diverged writes.
+    pub async fn make_room(&self) -> Result<(), Error> {
+        let is_own =
+            matches!(self.data, Data::Present | Data::Partial) && self.record.anchor == self.read_anchor();
+        self.prune(usize::from(is_own && !self.is_disposable)).await
+    }
+
     /// Deletes the present data if it is disposable, and otherwise sets it aside.
     async fn vacate(&mut self) -> Result<(), Error> {
         let is_known = self.record.anchor == self.read_anchor();

@@ -25,6 +25,8 @@ pub(super) fn check(old: &Path, new: &Layout, settings: &Settings, files: &Path)
     values.extend(
         settings.parameters.iter().map(|(name, value)| (format!("the parameter {name}"), value.clone())),
     );
+    let repository = new.spec.settings.copy.pgbackrest.as_ref();
+    values.extend(repository.and_then(|it| it.config.clone()).map(|path| ("pgbackrest".to_owned(), path)));
     values.extend(settings.hba.iter().map(|line| ("hba".to_owned(), line.clone())));
     for name in ["postgresql.conf", "postgresql.auto.conf"] {
         let text = adopt::flatten(&files.join(name), 0).unwrap_or_default();

@@ -132,7 +132,10 @@ fn prepare(state: &State, service: &ServiceName, request: PromotionRequest) -> R
                 command: PromotionCommand::Reinit { node },
                 done: format!("the standby of service {service} on {name} is being copied from the primary"),
                 unchanged: format!("the standby of service {service} on {name} is already being copied"),
-                warnings: Vec::from_iter(reinit_warning(state, service, node)),
+                warnings: reinit_warning(state, service, node)
+                    .into_iter()
+                    .chain(deletion_warning(state, service))
+                    .collect(),
             }
         }
         PromotionRequest::Upgrade(act) => upgrade::prepare(state, service, *act)?,
@@ -174,14 +177,37 @@ fn loss_warnings(state: &State, service: &ServiceName, node: NodeId) -> Option<V
     Some(vec![
         format!(
             "every write after {} is given up, even if it was acknowledged; {newest}. Instances that have such writes \
-             are rewound or copied when they rejoin",
-            text(position)
+             are rewound or copied when they rejoin{}",
+            text(position),
+            if kept_directories(state, service) == Some(0) {
+                ", and keep none of them, because of keep_old_data = 0"
+            } else {
+                ""
+            }
         ),
         format!(
             "{} commits alone until standbys are in sync; until then, its writes exist on one host only",
             context.name(id)
         ),
     ])
+}
+
+/// The limit of the old data directories on each host, if there is one.
+fn kept_directories(state: &State, service: &ServiceName) -> Option<u32> {
+    let task = state.services.get(service)?.spec.replicated_task()?;
+    task.driver
+        .as_postgres()
+        .map_or_else(|| task.role.as_ref()?.keep_old_data, |postgres| postgres.keep_old_data)
+}
+
+fn deletion_warning(state: &State, service: &ServiceName) -> Option<String> {
+    kept_directories(state, service).map(|count| match count {
+        0 => "the present data of this instance is deleted after the copy, because of keep_old_data = 0"
+            .to_owned(),
+        _ => format!(
+            "only the newest {count} of its old data directories are kept, including the present data"
+        ),
+    })
 }
 
 fn reinit_warning(state: &State, service: &ServiceName, node: NodeId) -> Option<String> {

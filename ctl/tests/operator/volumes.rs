@@ -191,3 +191,12 @@ fn a_restore_names_the_loss_and_is_awaited() {
     script(&fake, |look, set| set.volumes[0].snapshot.as_mut().unwrap().restoring = look < 2);
     assert!(fake.ctl(&restore).expect(0).stdout.contains("is restored from its snapshot"));
 }
+
+#[test]
+fn the_removal_of_a_node_names_the_only_current_copy_before_it_asks() {
+    let fake = cluster();
+    fake.scene().status.volume_sets[0].copies[1].stale_since_ms = Some(1);
+    let refused = fake.ctl(&["node", "remove", "n1", "--host-is-off"]).expect(107).stderr;
+    assert!(refused.contains("n1 has the only current copy of the volumes of orders-db"), "{refused}");
+    assert!(fake.scene().writes.is_empty());
+}

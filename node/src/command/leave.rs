@@ -61,6 +61,9 @@ pub async fn run(args: &Leave) -> Result<(), CommandError> {
     cluster.drain(wish).await.map_err(|s| CommandError::from_status(&s))?;
     wait_empty(&mut cluster, &name, until).await?;
 
+    // The other copy of a volume may have failed during the drain.
+    act(&mut cluster, &name, false).await?;
+
     super::say("closing the session of this host's guard");
     let mut link = NodeLinkClient::new(channel);
     link.leave(v1::LeaveRequest {}).await.map_err(|s| CommandError::from_status(&s))?;

@@ -198,9 +198,20 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
 
 /// Asks for the removal, after the operator has confirmed it.
 async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::ActReply, Failure> {
-    let status = if host_is_off { None } else { Some(run.status().await?) };
+    let status = run.status().await?;
+    let volumes = only_current_copies(&status, node);
+    for service in volumes.iter().filter(|_| host_is_off) {
+        run.out.warn(&format!(
+            "{node} has the only current copy of the volumes of {service}; the removal gives up their latest writes"
+        ));
+    }
+    for service in waiting_databases(&status, node) {
+        run.out.warn(&format!(
+            "service {service} has no primary, and its latest writes may exist only on {node}; the removal gives up that copy"
+        ));
+    }
     // The confirmation below must not give up the only current copy of a volume, so the cluster refuses that removal.
-    let status = status.filter(|status| !has_only_current_copy(status, node));
+    let status = (!host_is_off && volumes.is_empty()).then_some(status);
     for (id, _) in status
         .iter()
         .flat_map(|it| &it.services)
@@ -234,11 +245,25 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
     run.client.act_on_node(request).await
 }
 
-fn has_only_current_copy(status: &pb::ClusterStatus, node: &str) -> bool {
-    status.volume_sets.iter().any(|set| {
+/// The services whose volumes have their only current copy on a node.
+fn only_current_copies(status: &pb::ClusterStatus, node: &str) -> Vec<String> {
+    let sets = status.volume_sets.iter().filter(|set| {
         let current = set.copies.iter().filter(|copy| copy.stale_since_ms.is_none());
         current.map(|copy| copy.node.as_str()).eq([node])
-    })
+    });
+    sets.map(|set| set.service.clone()).collect()
+}
+
+/// The promotable services that have no primary, and a copy on a node that could become one.
+fn waiting_databases<'a>(status: &'a pb::ClusterStatus, node: &'a str) -> impl Iterator<Item = &'a str> {
+    let waits = move |it: &pb::ReplicationStatus| {
+        it.primary.is_empty() && it.instances.iter().any(|copy| copy.node == node && !copy.read_only)
+    };
+    status
+        .services
+        .iter()
+        .filter(move |service| service.replication.as_ref().is_some_and(waits))
+        .map(|service| service.name.as_str())
 }
 
 /// What was left running on a node that is lost.

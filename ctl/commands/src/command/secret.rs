@@ -71,8 +71,7 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
         SecretVerb::Remove { names, force } => {
             let names = each_once(&names);
             if force {
-                let names = listed(&names);
-                run.confirm(format!("services that use the secret {names} cannot restart without it"))?;
+                confirm_removal(run, &names).await?;
             }
             let mut outcomes = Vec::new();
             for name in names {
@@ -88,6 +87,19 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
         }
     }
     Ok(Exit::Done)
+}
+
+async fn confirm_removal(run: &mut Run, names: &[String]) -> Result<(), Failure> {
+    let all = run.client.list_secrets(pb::ListSecretsRequest::default()).await?.secrets;
+    let removed = all.into_iter().filter(|secret| names.contains(&secret.name));
+    // An older agent reports only the services.
+    let users: Vec<String> = removed.flat_map(|it| it.used_by.into_iter().chain(it.dependents)).collect();
+    let users = if users.is_empty() {
+        String::new()
+    } else {
+        format!("; it is used by {}", listed(&each_once(&users)))
+    };
+    run.confirm(format!("services that use the secret {} cannot restart without it{users}", listed(names)))
 }
 
 async fn exists(run: &mut Run, name: &str) -> Result<bool, Failure> {

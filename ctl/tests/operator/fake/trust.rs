@@ -27,6 +27,7 @@ impl Service {
     pub(super) fn list_secrets(&self, _: Request<pb::ListSecretsRequest>) -> Reply<pb::ListSecretsReply> {
         let scene = self.scene()?;
         let view = |name: &String| pb::SecretView {
+            dependents: Vec::new(),
             name: name.clone(),
             revision: 7,
             created_ms: 1,

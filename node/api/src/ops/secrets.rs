@@ -30,6 +30,7 @@ fn list(state: &State) -> v1::ListSecretsReply {
         created_ms: secret.created.0,
         changed_ms: secret.changed.0,
         used_by: used_by(state, name),
+        dependents: state.dependents_of_secret(name),
     });
     let keys = state.secret_keys.iter().filter(|key| key.counts).count();
     v1::ListSecretsReply {

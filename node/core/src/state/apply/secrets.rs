@@ -101,10 +101,7 @@ impl State {
         if !self.secrets.contains_key(name) {
             return Err(Refusal::NoSuchSecret(name.clone()));
         }
-        let devices = self.fence_devices_using(name).map(|device| format!("fence device {device}"));
-        let hooks = self.hooks.values().filter(|hook| hook.config.secret() == Some(name));
-        let others = devices.chain(hooks.map(|hook| format!("hook {}", hook.config.name)));
-        let users: Vec<String> = self.users_of_secret(name).map(ToString::to_string).chain(others).collect();
+        let users = self.dependents_of_secret(name);
         if !forced && !users.is_empty() {
             return Err(Refusal::SecretInUse { secret: name.clone(), services: users.join(", ") });
         }
@@ -117,6 +114,15 @@ impl State {
         events.push(self.event(EventKind::SecretRemoved, format!("secret {name} was removed{left}")));
         self.forget_unused_secret_keys();
         Ok(Effect::CHANGED)
+    }
+
+    /// The names of the services, fence devices and hooks that need a secret.
+    #[must_use]
+    pub fn dependents_of_secret(&self, name: &SecretName) -> Vec<String> {
+        let devices = self.fence_devices_using(name).map(|device| format!("fence device {device}"));
+        let hooks = self.hooks.values().filter(|hook| hook.config.secret() == Some(name));
+        let others = devices.chain(hooks.map(|hook| format!("hook {}", hook.config.name)));
+        self.users_of_secret(name).map(ToString::to_string).chain(others).collect()
     }
 
     /// A key that another one has replaced goes when nothing is encrypted with it any more.

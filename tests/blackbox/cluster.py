@@ -253,6 +253,8 @@ class Cluster:
     def _start_dev(self, arguments: tuple[str, ...]) -> None:
         # `muster dev` resumes an existing cluster with its configuration files; a new one would get fixed ports.
         self.nodes[0].kill()
+        # It recognises the directory of an earlier run by this file.
+        (self.dir / "lock").touch()
         command = [binary("muster"), "dev", "--dir", str(self.dir), "--nodes", str(len(self.nodes)), *arguments]
         process = self._cleanup.enter_context(background(command, self.dir / "dev.log", env=environment()))
         self.dev_process = process

@@ -64,6 +64,9 @@ impl DevCluster {
             Some(dir) => dir.clone(),
             None => new_directory(&std::env::temp_dir())?,
         };
+        if let Some(path) = foreign_file(&dir) {
+            return Err(DevError::WouldDelete { path });
+        }
         let stamps = paths::stamps(&dir);
         std::fs::create_dir_all(&stamps).map_err(DevError::io(format!("{}", dir.display())))?;
         let dir = dir.canonicalize().map_err(DevError::io(format!("{}", dir.display())))?;
@@ -364,6 +367,22 @@ impl DevCluster {
     }
 }
 
+/// An existing file or directory that a run would overwrite or delete, unless an earlier run has used this directory.
+fn foreign_file(dir: &Path) -> Option<PathBuf> {
+    let files = [
+        paths::context,
+        paths::example,
+        paths::stamps,
+        paths::postgres_example,
+        paths::password_file,
+        paths::web_example,
+        paths::web_certificate,
+    ];
+    let nodes = (1..=earlier::NODES_MAX).map(|number| dir.join(format!("n{number}")));
+    let found = files.iter().map(|path| path(dir)).chain(nodes).find(|path| path.symlink_metadata().is_ok());
+    found.filter(|_| !paths::lock(dir).exists())
+}
+
 fn lock(dir: &Path) -> Result<Flock<File>, DevError> {
     let path = paths::lock(dir);
     let file = File::options().create(true).truncate(false).write(true).open(&path);
@@ -387,4 +406,22 @@ fn new_directory(parent: &Path) -> Result<PathBuf, DevError> {
         }
     }
     Err(DevError::io(format!("creating a directory in {}", parent.display()))(last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_files_of_an_earlier_run_may_be_replaced() {
+        for name in ["context.toml", "n2"] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("notes.txt"), "").unwrap();
+            assert_eq!(foreign_file(dir.path()), None);
+            std::fs::write(dir.path().join(name), "").unwrap();
+            assert_eq!(foreign_file(dir.path()), Some(dir.path().join(name)));
+            drop(lock(dir.path()).unwrap());
+            assert_eq!(foreign_file(dir.path()), None);
+        }
+    }
 }

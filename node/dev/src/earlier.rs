@@ -14,7 +14,7 @@ use muster_base::clock;
 use muster_storage::seed::Seed;
 
 /// The most nodes that a cluster has.
-const NODES_MAX: u16 = 16;
+pub(super) const NODES_MAX: u16 = 16;
 /// How long killed processes may take to be gone.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 

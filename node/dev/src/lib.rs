@@ -145,6 +145,12 @@ pub enum DevError {
         /// The directory.
         dir: PathBuf,
     },
+    /// The directory has a file of the user with the name of one of the cluster's.
+    #[error("{} exists, and 'muster dev' would overwrite or delete it: use another --dir", path.display())]
+    WouldDelete {
+        /// The file.
+        path: PathBuf,
+    },
     /// The tour measures by what it finds in the directory.
     #[error("{} contains the cluster of an earlier run: a tour or an example needs its own directory", dir.display())]
     NotEmpty {
@@ -185,6 +191,7 @@ impl DevError {
             Self::NotNamespaces { .. }
             | Self::InUse { .. }
             | Self::NotEmpty { .. }
+            | Self::WouldDelete { .. }
             | Self::Example(_)
             | Self::OtherNetwork { .. } => 107,
             Self::TimedOut { .. } => 124,

@@ -165,12 +165,22 @@ class Guest:
         """Ends a cut."""
         _ip(f"link set {self.name}-0 master br0", f"link set {self.name}-0 type bridge_slave isolated off")
 
-    def qmp(self, command: str) -> Any:
+    def take_image(self) -> None:
+        """Keeps the present content of the first disk of a running guest, as a hosting provider does."""
+        self.qmp("blockdev-snapshot-sync", {"device": "virtio0", "snapshot-file": str(self.dir / "later.qcow2")})
+
+    def restore_image(self) -> None:
+        """Cuts the power, and discards all writes since `take_image`."""
+        self.power_off()
+        (self.dir / "later.qcow2").unlink()
+
+    def qmp(self, command: str, arguments: dict[str, str] | None = None) -> Any:
         """Runs a command of QEMU's monitor, such as `query-blockstats`, and returns its result."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(TIMEOUT)
             connection.connect(str(self.dir / "qmp"))
-            connection.sendall(f'{{"execute": "qmp_capabilities"}}{{"execute": "{command}", "id": 1}}'.encode())
+            requests = [{"execute": "qmp_capabilities"}, {"execute": command, "arguments": arguments or {}, "id": 1}]
+            connection.sendall("".join(map(json.dumps, requests)).encode())
             with connection.makefile() as lines:
                 return next(message for message in map(json.loads, lines) if "id" in message)["return"]
 

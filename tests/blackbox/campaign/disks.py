@@ -1,19 +1,25 @@
 """Operations on the databases' disks, and copies of PostgreSQL's standbys."""
 
 import json
+import os
 import shutil
+import signal
 import time
 from pathlib import Path
 
 from campaign.databases import Postgres
 from campaign.machines import Machine
+from campaign.runbooks import REDUNDANCY_BOUND
 from campaign.step import Step
 from cluster import run
+from support import send_signal
 
 # Seconds. A primary whose disk hangs is replaced after about 40 s; the election and the clients need the rest.
 HUNG_DISK_BOUND = 80
 # Seconds until the WAL of a backup is archived, and until a restore begins.
 BACKUP_BOUND = 60
+# Seconds of writes between the steps of a rollback. Muster does not detect an image that is younger than 3 s.
+IMAGE_AGE = 10
 FALLBACK = "pgBackRest was not used"
 
 
@@ -62,6 +68,44 @@ def missing_wal_disk(step: Step) -> float:
     step.round.healing.callback(setattr, machine, "has_wal_disk", True)
     machine.start(wait=False)
     return 15
+
+
+def restored_disks(step: Step) -> float:
+    """The host of a standby starts from an older image of all its disks. Only the primary has its later writes."""
+    world, machine, primary = step.world, step.standby(), step.primary()
+    directories = [machine.disk, machine.wal_disk, machine.data_dir]
+    images = [machine.dir / f"image-{number}" for number in range(len(directories))]
+    step.tell(f"an image of {machine.name} is taken")
+    with world.site.power_lock:
+        send_signal(machine.namespace.pids(), signal.SIGSTOP)
+        for directory, image in zip(directories, images, strict=True):
+            run("cp", "-aT", directory, image)
+        send_signal(machine.namespace.pids(), signal.SIGCONT)
+    world.wait(lambda: not world.degraded(world.status()), REDUNDANCY_BOUND)
+    # Without the other standbys, this one confirms the commits.
+    others = [other for other in world.standbys(step.database.name) if other is not machine]
+    world.sleep(IMAGE_AGE)
+    for other in others:
+        step.tell(f"{other.name} loses its power")
+        other.kill()
+    world.sleep(IMAGE_AGE)
+
+    step.tell(f"{primary.name} loses its power, and {machine.name} is restored from its image")
+    world.site.cut_power([primary, machine])
+    for directory, image in zip(directories, images, strict=True):
+        _return_to(image, directory)
+    for survivor in (machine, *others):
+        survivor.start(wait=False)
+    return 20
+
+
+def _return_to(image: Path, directory: Path) -> None:
+    """Restores a directory in place, so that its files keep their inodes as they do in a disk image."""
+    for path in sorted(directory.rglob("*"), reverse=True):
+        if not os.path.lexists(image / path.relative_to(directory)):
+            path.rmdir() if path.is_dir() and not path.is_symlink() else path.unlink()
+    run("cp", "-aT", image, directory)
+    shutil.rmtree(image)
 
 
 def interrupted_copy(step: Step) -> float:

@@ -72,6 +72,7 @@ OPERATIONS = [
     Operation("frozen-standby-disk", disks.frozen_standby_disk, Use.FIRST, is_latent=True),
     Operation("frozen-wal-disk", disks.frozen_wal_disk, Use.ALONE, ["postgres"]),
     Operation("missing-wal-disk", disks.missing_wal_disk, Use.ALONE, ["postgres"], is_latent=True),
+    Operation("restored-disks", disks.restored_disks, Use.ALONE, ["postgres"]),
     Operation("interrupted-copy", disks.interrupted_copy, Use.ALONE, ["postgres"]),
     Operation("copy-from-backup", disks.copy_from_backup, Use.ALONE, ["postgres"]),
     Operation("major-upgrade", upgrade.major_upgrade, Use.ALONE, ["postgres"]),

@@ -5,6 +5,7 @@
 
 mod access;
 pub(super) mod control;
+pub(super) mod extremes;
 mod promotion;
 mod volumes;
 

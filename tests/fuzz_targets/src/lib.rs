@@ -29,6 +29,7 @@ mod words;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+pub use apply::extremes::extreme_entries;
 pub use mutate::mutated;
 
 /// One kind of input.

@@ -63,6 +63,17 @@ macro_rules! targets {
 targets!(apply crontab dns_query guard_frames guard_lease log_files requests service_file settings snapshot voter words);
 
 #[test]
+fn no_extreme_number_in_an_entry_breaks_validation_apply_or_planning() {
+    let (target, inputs) =
+        (Target::named("apply").expect("a target"), muster_fuzz_targets::extreme_entries());
+    assert!(inputs.len() > 1000, "only {} inputs", inputs.len());
+    let failures = inputs.iter().filter_map(|input| target.survives(input).err());
+    let causes: std::collections::BTreeSet<String> =
+        failures.map(|found| format!("{:.300}", found.what)).collect();
+    assert!(causes.is_empty(), "{causes:#?}");
+}
+
+#[test]
 fn the_seeds_are_those_of_this_version() {
     let write = std::env::var_os("MUSTER_WRITE_CORPUS").is_some();
     for target in TARGETS {

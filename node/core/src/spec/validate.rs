@@ -173,7 +173,7 @@ fn check_relations(spec: &ServiceSpec) -> Result<(), SpecError> {
     if let Some(both) = spec.placement.with.iter().find(|n| spec.placement.apart.contains(n)) {
         return Err(wrong("placement", format!("'{both}' is in both with and apart"), "remove one of them"));
     }
-    match spec.placement.prefer.iter().find(|p| p.weight.abs() > 100) {
+    match spec.placement.prefer.iter().find(|p| p.weight.unsigned_abs() > 100) {
         Some(p) => {
             Err(wrong("placement.prefer.weight", format!("{} is out of range", p.weight), "use -100 to 100"))
         }

@@ -54,6 +54,7 @@ impl<W: Write> Write for OneLine<W> {
 }
 
 /// A panic ends the process: a broken agent dies visibly and is started again, while its guard keeps the services.
+/// The handler of a request is exempt, or a client that retries would abort one agent after another.
 pub fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -62,6 +63,7 @@ pub fn end_on_panic() {
         let name = thread.name().unwrap_or_default();
         // These threads hold no state that the agent relies on, and their owners recover.
         let is_isolated = muster_storage::history::survives_panics(name)
+            || muster_base::request_panic::is_in_request()
             || muster_http::execute::is_shared_thread()
             || matches!(name, "dns" | "template" | muster_commands::console::OFFLOAD_THREAD);
         if !is_isolated {

@@ -1,6 +1,7 @@
 //! The gRPC server, on TCP and on a Unix socket. Each method is a short adapter that calls one operation.
 
 mod cluster;
+mod confined;
 mod context;
 mod in_process;
 mod joining;
@@ -145,6 +146,7 @@ impl Api {
             let (queue, connections) = mpsc::channel(1);
             let serving = server()
                 .layer(layer_fn(threads::Offload))
+                .layer(layer_fn(confined::Confined))
                 .layer(beside_http())
                 .layer(authorizer.clone())
                 .add_service(cluster_service(&adapter))
@@ -165,6 +167,7 @@ impl Api {
             let connections =
                 UnixListenerStream::new(listener).map_ok(move |stream| identifier.local_connection(stream));
             server()
+                .layer(layer_fn(confined::Confined))
                 .layer(beside_http())
                 .layer(authorizer.clone())
                 .add_service(cluster_service(&adapter))

@@ -59,6 +59,7 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use muster_auth::api_error::ApiError;
+use muster_base::request_panic;
 use muster_core::state::State;
 use muster_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -158,7 +159,9 @@ impl Operations {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}
-                () = producing => {}
+                ended = request_panic::confined(producing) => if ended.is_none() {
+                    let _gone = out.send(Err(ApiError::Internal(request_panic::MESSAGE.to_owned()).into())).await;
+                }
             }
         });
         Box::pin(ReceiverStream::new(responses))

@@ -3,7 +3,7 @@
 use tokio::runtime::RuntimeFlavor;
 use tokio::task::JoinError;
 
-use crate::raft_thread;
+use crate::{raft_thread, request_panic};
 
 /// Runs `work` away from the threads that serve the network, and waits for its outcome.
 ///
@@ -17,6 +17,10 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     if general.runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Ok(work());
     }
+    let is_request = request_panic::is_in_request();
+    let work = move || {
+        request_panic::within(is_request, work).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    };
     general.spawn_blocking(work).await
 }
 

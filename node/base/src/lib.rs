@@ -11,6 +11,7 @@ pub mod notify;
 pub mod problems;
 pub mod raft_thread;
 pub mod request_ids;
+pub mod request_panic;
 pub mod routing;
 pub mod submit;
 pub mod task;

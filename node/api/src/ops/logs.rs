@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use muster_base::request_panic;
 use muster_core::id::{Generation, NodeId, Revision, ServiceName, SlotId, TaskName};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -94,7 +95,9 @@ impl Operations {
             tokio::select! {
                 () = stop.cancelled() => stopping.send_shutdown_notice().await,
                 () = out.closed() => {}
-                () = reader.run(states) => {}
+                ended = request_panic::confined(reader.run(states)) => if ended.is_none() {
+                    let _gone = out.send(Err(ApiError::Internal(request_panic::MESSAGE.to_owned()).into())).await;
+                }
             }
         });
         Ok(Box::pin(ReceiverStream::new(lines)))

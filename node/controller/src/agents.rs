@@ -45,7 +45,8 @@ enum Agent {
 impl Controller {
     pub(super) fn look_after_agents(&self, leading: &mut Leading, state: &State, healths: &Healths) {
         // A pause stops no service, whatever happens to its agent.
-        leading.released = if state.pause.is_some() { BTreeSet::new() } else { to_release(state, healths) };
+        let due = if state.pause.is_some() { BTreeSet::new() } else { to_release(state, healths) };
+        leading.released = self.releasable(&mut leading.replaceable, state, due);
         let at = clock::monotonic();
         // One that comes back has its time to find the others.
         let is_there = |node: NodeId| {

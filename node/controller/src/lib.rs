@@ -24,6 +24,7 @@ mod members;
 mod placing;
 pub mod planner;
 mod progress;
+mod release;
 mod replica_sets;
 mod throttle;
 
@@ -98,6 +99,7 @@ enum News {
     Proposed { what: Proposed, outcome: Result<Reply, Refusal> },
     NotProposed { what: Proposed, why: String },
     Members(Result<(), String>),
+    Replaceable(Option<(tokio::time::Instant, SessionId)>),
     Thought(Thought),
 }
 
@@ -150,6 +152,7 @@ struct Leading {
     handed_over: Throttle<()>,
     sets_checked: Throttle<()>,
     released: BTreeSet<SessionId>,
+    replaceable: release::Replaceable,
     contacts: contact::Contacts,
     /// When this leader first saw that hosts are awaited.
     awaiting_since: Option<tokio::time::Instant>,
@@ -285,6 +288,7 @@ impl Controller {
     fn hear(&self, leading: &mut Leading, state: &State, news: News) {
         match news {
             News::Voter(answer) => leading.hear_voter(answer),
+            News::Replaceable(result) => leading.replaceable.result = result,
             News::Thought(thought) => self.act_on(leading, state, thought),
             News::Proposed { what, outcome } => {
                 leading.finished(&what);
@@ -361,6 +365,7 @@ impl Leading {
             progress: progress::LogProgress::default(),
             election_timeouts: BTreeMap::new(),
             released: BTreeSet::new(),
+            replaceable: release::Replaceable::default(),
             obstacle: None,
         }
     }

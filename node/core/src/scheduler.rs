@@ -66,7 +66,8 @@ pub use rebalance::rebalance;
 pub use refused::{Refused, Resource, ago, span};
 pub use simulate::preview::preview;
 pub use simulate::{
-    drain_preview, keeps_majority, keeps_quorum, plan_for_services, rebalance_items, reports, simulate,
+    can_replace, drain_preview, keeps_majority, keeps_quorum, plan_for_services, rebalance_items, reports,
+    simulate,
 };
 pub use survive::{MAX_COMBINATIONS, Survival, survive};
 

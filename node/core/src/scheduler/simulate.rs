@@ -14,7 +14,7 @@ use crate::command::{Command, DrainOptions, NodeChange, Observation, Proposal, S
 use crate::control_plane::has_quorum_after_election;
 use crate::id::{NodeId, RequestId, Revision, SlotId};
 use crate::refusal::Refusal;
-use crate::spec::{OnQuorumLoss, ServiceSpec};
+use crate::spec::{Mode, OnQuorumLoss, ServiceSpec};
 use crate::state::State;
 use crate::state::apply::Outcome;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
@@ -49,6 +49,21 @@ pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<
         verdict.reasons = vec!["is lost in this simulation".to_owned()];
     }
     items
+}
+
+/// Whether every exclusive instance and every primary on a node would run on another one after its loss. The attempt of a job
+/// is not considered, because it cannot end while its agent is down.
+#[must_use]
+pub fn can_replace(state: &State, node: NodeId, now: Timestamp, budget: &Budget<'_>) -> bool {
+    let is_stopped = |id: &SlotId| {
+        let is_exclusive = state.services.get(&id.service).is_some_and(|it| it.spec.mode == Mode::Exclusive);
+        let is_here =
+            state.slots.get(id).and_then(Slot::current).is_some_and(|placement| placement.node == node);
+        is_here && (is_exclusive || state.is_primary(id))
+    };
+    let mut items = simulate(state, &[node], now, budget).into_iter();
+    !items.any(|item| item.action == ItemAction::Unplaced && item.instance.as_ref().is_some_and(is_stopped))
+        && !budget.has_ended()
 }
 
 /// The time after which no service waits any longer for a lost host to return.

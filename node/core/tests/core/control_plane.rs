@@ -448,3 +448,27 @@ proptest! {
         prop_assert!(voters == 3 || (nodes < 3 && voters <= 2), "{voters} voters of {nodes} nodes");
     }
 }
+
+#[test]
+fn a_host_can_be_replaced_only_if_each_of_its_exclusive_services_can_run_elsewhere() {
+    use muster_core::scheduler::{Budget, can_replace};
+    use muster_core::spec::Mode;
+
+    let (mut world, node) = (World::new(3, 3), NodeId(1));
+    let mut is_replaceable_with = |name, mode, requirement: &str| {
+        let mut spec = super::world::spec(name, mode);
+        spec.placement.require = vec![requirement.parse().unwrap()];
+        spec.placement.prefer =
+            vec![muster_core::spec::Preference { label: "node == n1".parse().unwrap(), weight: 100 }];
+        world.put(spec).reply.unwrap();
+        world.come_to_rest();
+        assert!(
+            !can_replace(&world.state, node, world.now, &Budget::new(&|| false)),
+            "an unfinished simulation proves nothing"
+        );
+        can_replace(&world.state, node, world.now, &Budget::new(&|| true))
+    };
+    assert!(is_replaceable_with("anywhere", Mode::Exclusive, "node != n3"));
+    assert!(is_replaceable_with("keeps-running", Mode::Replicated { count: 1 }, "node == n1"));
+    assert!(!is_replaceable_with("only-here", Mode::Exclusive, "node == n1"));
+}

@@ -1,10 +1,13 @@
 //! Manages the control plane's membership: adds learners and changes voters one step at a time, and never while a
 //! session is overdue (LEASES.md R7). A leader that is drained, is a witness or loses its vote transfers the leadership.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::control_plane::{Facts, MembershipChange, next_change, should_hand_over, successor};
+use muster_core::control_plane::{
+    Facts, MembershipChange, Obstacle, is_commit_too_slow, next_change, should_hand_over, successor,
+};
 use muster_core::id::NodeId;
 use muster_core::state::State;
 
@@ -14,6 +17,8 @@ use muster_cluster::raft::{Peer, RaftHandle};
 
 /// How often the membership is looked at.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// The delay before commits are measured again after they were too slow for a change.
+const SLOW_COMMIT_PAUSE: Duration = Duration::from_secs(1);
 /// A hand-over that nobody took is tried again after this time.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(2);
 /// How long a hand-over may take before the drain goes on under the old leader.
@@ -41,11 +46,10 @@ impl Controller {
                 return;
             }
         }
-        tracing::info!(?change, "changing the control plane membership");
         leading.members_in_flight = true;
         let (raft, news, state) = (self.raft.clone(), self.news.clone(), Arc::clone(state));
         tokio::spawn(async move {
-            let result = carry_out(&raft, &state, change).await;
+            let result = carry_out_unless_slow(&raft, &state, change).await;
             let _told = news.send(News::Members(result)).await;
         });
     }
@@ -62,6 +66,8 @@ impl Controller {
         Facts {
             leader: Some(self.me),
             guards_adopted: leading.detector.guards_adopted_membership(),
+            // Each change is preceded by a new measurement.
+            commit_time: None,
             outdated: outdated.map(|(id, _)| NodeId(*id)).collect(),
             now: self.proposer.now(state),
             reachable: status.up(),
@@ -118,6 +124,27 @@ impl Leading {
         let is_busy = self.thinking.is_some() || self.plan_in_flight;
         !is_busy && self.planned_for.is_some_and(|(topology, _)| topology == state.topology)
     }
+}
+
+/// A joint membership is finished in any case, because it needs two majorities for as long as it lasts.
+async fn carry_out_unless_slow(
+    raft: &RaftHandle,
+    state: &State,
+    change: MembershipChange,
+) -> Result<(), String> {
+    let is_at_risk = !state.membership.is_joint() && is_commit_too_slow(state, Duration::MAX);
+    let next_voters = match &change {
+        MembershipChange::SetVoters(voters) => voters.iter().map(|id| id.0).collect(),
+        MembershipChange::AddStandby(_)
+        | MembershipChange::RemoveStandby(_)
+        | MembershipChange::UpdatePeer(_) => BTreeSet::new(),
+    };
+    if is_at_risk && is_commit_too_slow(state, raft.measure_commit(&next_voters).await) {
+        tokio::time::sleep(SLOW_COMMIT_PAUSE).await;
+        return Err(Obstacle::SlowCommits.describe().to_owned());
+    }
+    tracing::info!(?change, "changing the control plane membership");
+    carry_out(raft, state, change).await
 }
 
 async fn carry_out(raft: &RaftHandle, state: &State, change: MembershipChange) -> Result<(), String> {

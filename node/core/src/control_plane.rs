@@ -16,8 +16,11 @@ use self::choice::Choice;
 pub(crate) use self::choice::zone_of;
 pub use self::redundancy::{Redundancy, has_quorum_after_election, is_link_slow, redundancy};
 use crate::command::Role;
-use crate::id::NodeId;
+use crate::id::{NodeId, SlotId};
 use crate::lease::membership::majority_of;
+use crate::spec::OnQuorumLoss;
+use crate::state::service::Service;
+use crate::state::slot::Slot;
 use crate::state::voting::Pin;
 use crate::state::{State, features};
 use crate::time::Timestamp;
@@ -40,6 +43,8 @@ pub struct Facts {
     pub sessions_in_time: bool,
     /// Whether the guard of every open session has adopted the current membership.
     pub guards_adopted: bool,
+    /// The duration of a recent commit, if one was measured.
+    pub commit_time: Option<Duration>,
     /// The leader's wall clock.
     pub now: Timestamp,
 }
@@ -68,6 +73,8 @@ pub enum Obstacle {
     UnsettledSession,
     /// A guard still needs the previous voters to vouch for the current ones.
     GuardBehind,
+    /// Voters acknowledge no heartbeat until the step is committed (R2b), so leases could expire.
+    SlowCommits,
 }
 
 impl Obstacle {
@@ -81,6 +88,9 @@ impl Obstacle {
                 "a node has not confirmed its shorter lease; 'musterctl check' names it"
             }
             Self::GuardBehind => "a node has not adopted the current voters",
+            Self::SlowCommits => {
+                "commits take more than a quarter of the lease; check the disks and links of the voters"
+            }
         }
     }
 }
@@ -97,8 +107,24 @@ pub fn obstacle(state: &State, facts: &Facts) -> Option<Obstacle> {
         () if !facts.guards_adopted && state.has_features(features::LEVEL_9_VOTER_COUNT) => {
             Some(Obstacle::GuardBehind)
         }
+        () if facts.commit_time.is_some_and(|time| is_commit_too_slow(state, time)) => {
+            Some(Obstacle::SlowCommits)
+        }
         () => None,
     }
+}
+
+/// Whether a change of the membership could stop a service while commits take this long.
+#[must_use]
+pub fn is_commit_too_slow(state: &State, time: Duration) -> bool {
+    let stops = |service: &Service| {
+        service.spec.mode.needs_lease() || service.spec.on_quorum_loss == OnQuorumLoss::Stop
+    };
+    let is_at_risk = |(id, slot): (&SlotId, &Slot)| {
+        !slot.placements.is_empty() && state.services.get(&id.service).is_some_and(|it| stops(it))
+    };
+    state.cluster.as_ref().is_some_and(|cluster| time >= cluster.timing.ttl() / 4)
+        && state.slots.iter().any(is_at_risk)
 }
 
 /// The next step, or none when all is as it should be or has to wait.

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::command::Command;
-use muster_core::control_plane::{Facts, MembershipChange, Obstacle, obstacle, removal_step};
+use muster_core::control_plane::{
+    Facts, MembershipChange, Obstacle, is_commit_too_slow, obstacle, removal_step,
+};
 use muster_core::id::NodeId;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -43,10 +45,23 @@ impl Operations {
                 break;
             }
             if clock::monotonic() >= until {
-                return Err(ApiError::TimedOut(format!("node {name} to leave the control plane")));
+                let why = obstacle(&state, &self.facts(&state))
+                    .map(|it| format!(" ({})", it.describe()))
+                    .unwrap_or_default();
+                return Err(ApiError::TimedOut(format!("node {name} to leave the control plane{why}")));
+            }
+            let raft = &self.handles.raft;
+            if is_commit_too_slow(&state, Duration::MAX) {
+                let next_voters =
+                    match removal_step(&state, &Facts { commit_time: None, ..self.facts(&state) }, id) {
+                        Some(MembershipChange::SetVoters(voters)) => {
+                            voters.iter().map(|voter| voter.0).collect()
+                        }
+                        Some(_) | None => BTreeSet::new(),
+                    };
+                raft.measure_commit(&next_voters).await;
             }
             let facts = self.facts(&state);
-            let raft = &self.handles.raft;
             let step = removal_step(&state, &facts, id);
             if matches!(step, Some(MembershipChange::SetVoters(_) | MembershipChange::RemoveStandby(_))) {
                 context.note.set_may_be_applied(true);
@@ -86,7 +101,7 @@ impl Operations {
         state.check_no_holds(node)?;
         state.check_keeps_volumes(id)?;
         // Guards adopt the voters within a heartbeat, long before the removal.
-        let facts = Facts { guards_adopted: true, ..self.facts(&state) };
+        let facts = Facts { guards_adopted: true, commit_time: None, ..self.facts(&state) };
         let is_member = state.membership.contains(id) || state.standbys.contains(&id);
         if is_member && !state.membership.is_joint() && removal_step(&state, &facts, id).is_none() {
             return Err(unsafe_removal(&state, &facts, node, &self.suspects(&state)));
@@ -111,6 +126,7 @@ impl Operations {
             reachable: raft.up(),
             caught_up: raft.caught_up(),
             outdated: BTreeSet::new(),
+            commit_time: self.handles.raft.commit_time(),
             sessions_in_time: self.suspects(state).is_empty(),
             now: self.handles.proposer.now(state),
         }
@@ -143,7 +159,7 @@ impl Operations {
 }
 
 fn is_settling(state: &State, facts: &Facts) -> bool {
-    obstacle(state, facts) == Some(Obstacle::GuardBehind)
+    matches!(obstacle(state, facts), Some(Obstacle::GuardBehind | Obstacle::SlowCommits))
 }
 
 /// Whether a change of the members is not worth another turn in the time that is `left`.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,6 +53,8 @@ pub struct RaftHandle {
     pub(super) heartbeat: Duration,
     /// Names successors until one leads.
     pub(super) hand_over: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
+    /// The end and the duration of the latest [`Self::measure_commit`].
+    measured: Arc<Mutex<Option<(Instant, Duration)>>>,
     /// They end with the last handle: a task must not keep Raft alive.
     _tasks: Arc<[AbortOnDropHandle<()>; 5]>,
 }
@@ -92,6 +94,7 @@ impl RaftHandle {
             election_max,
             heartbeat,
             hand_over: Arc::default(),
+            measured: Arc::default(),
             _tasks: tasks,
         }
     }
@@ -127,6 +130,34 @@ impl RaftHandle {
             }
         };
         tokio::time::timeout(PROPOSE_TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::TimedOut))
+    }
+
+    /// Commits an empty entry, and waits until a majority of `next_voters` has stored it too. Returns the time that this took or
+    /// after which it was given up.
+    pub async fn measure_commit(&self, next_voters: &BTreeSet<u64>) -> Duration {
+        let begin = Instant::now();
+        let commit = async {
+            // A refusal is also met by the change that follows.
+            let written = Some(self.raft.write_blank().await.ok()?.log_id);
+            let is_stored = |metrics: &openraft::RaftMetrics<TypeConfig>| {
+                let Some(matched) = &metrics.replication else { return true };
+                let count =
+                    next_voters.iter().filter(|id| matched.get(id).is_some_and(|at| *at >= written)).count();
+                next_voters.is_empty() || 2 * count > next_voters.len()
+            };
+            self.raft.wait(None).metrics(is_stored, "the next voters have the entry").await.ok()
+        };
+        drop(tokio::time::timeout(PROPOSE_TIMEOUT, commit).await);
+        let time = begin.elapsed();
+        *self.measured.lock().unwrap_or_else(PoisonError::into_inner) = Some((begin + time, time));
+        time
+    }
+
+    /// The result of a recent [`Self::measure_commit`].
+    #[must_use]
+    pub fn commit_time(&self) -> Option<Duration> {
+        let (end, time) = (*self.measured.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (end.elapsed() < 2 * PROPOSE_TIMEOUT).then_some(time)
     }
 
     /// Returns once this node's state holds everything that was acknowledged anywhere before the call: it

@@ -29,6 +29,7 @@ fn facts(world: &World) -> Facts {
         sessions_in_time: true,
         guards_adopted: true,
         leader: None,
+        commit_time: None,
         now: world.now,
     }
 }
@@ -471,4 +472,20 @@ fn a_host_can_be_replaced_only_if_each_of_its_exclusive_services_can_run_elsewhe
     assert!(is_replaceable_with("anywhere", Mode::Exclusive, "node != n3"));
     assert!(is_replaceable_with("keeps-running", Mode::Replicated { count: 1 }, "node == n1"));
     assert!(!is_replaceable_with("only-here", Mode::Exclusive, "node == n1"));
+}
+
+#[test]
+fn slow_commits_delay_a_change_only_while_a_service_depends_on_a_lease() {
+    let mut world = World::new(3, 1);
+    let changes = |world: &World, ms| {
+        next_change(
+            &world.state,
+            &Facts { commit_time: Some(std::time::Duration::from_millis(ms)), ..facts(world) },
+        )
+        .is_some()
+    };
+    assert!(changes(&world, 2000));
+    world.put(super::world::spec("db", muster_core::spec::Mode::Exclusive)).reply.unwrap();
+    world.come_to_rest();
+    assert_eq!([249, 250].map(|ms| changes(&world, ms)), [true, false]);
 }

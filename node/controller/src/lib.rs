@@ -29,7 +29,7 @@ mod replica_sets;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -133,6 +133,8 @@ struct Controller {
     stalled: watch::Sender<BTreeSet<NodeId>>,
     planner: Arc<dyn Planner>,
     news: mpsc::Sender<News>,
+    /// The proposals whose outcome is not known yet.
+    pending: Arc<Mutex<BTreeSet<(Proposed, Bytes)>>>,
 }
 
 /// What lives as long as one leadership.
@@ -201,6 +203,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         stalled,
         planner,
         news,
+        pending: Arc::default(),
     };
     loop {
         if leadership.now().role == Role::Leader {
@@ -323,17 +326,27 @@ impl Controller {
         }
     }
 
-    /// Proposes on this leader, without waiting. The task ends when the outcome is known.
+    /// Proposes on this leader, without waiting. The task ends when the outcome is known. A proposal that is still pending is not
+    /// repeated, because each further entry would delay it on a slow disk.
     fn propose(&self, what: Proposed, command: Command) -> JoinHandle<()> {
         let proposal =
             Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "muster".into(), command };
         let encoded: Bytes = muster_wire::encode_proposal(&proposal);
-        let (proposer, news) = (self.proposer.clone(), self.news.clone());
+        // The plan of a close differs with each attempt.
+        let is_close = matches!(what, Proposed::Close(_) | Proposed::Fenced(_));
+        let key = (what.clone(), if is_close { Bytes::new() } else { encoded.clone() });
+        let is_new = self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
+        let (proposer, news, pending) = (self.proposer.clone(), self.news.clone(), Arc::clone(&self.pending));
         tokio::spawn(async move {
+            // The outcome of a plan is awaited before the next one is made.
+            if !is_new && what != Proposed::Plan {
+                return;
+            }
             let told = match proposer.propose_here(&encoded).await {
                 Ok(outcome) => News::Proposed { what, outcome },
                 Err(error) => News::NotProposed { what, why: error.to_string() },
             };
+            pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
             // The controller is gone only when the agent stops.
             let _told = news.send(told).await;
         })

@@ -14,7 +14,7 @@ use openraft::errors::{RPCError, Timeout};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::{Notify, oneshot};
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use super::{Client, pace};
 use crate::raft::read_quorum::Sent;
@@ -22,6 +22,9 @@ use crate::raft::types::TypeConfig;
 use crate::raft::wire;
 
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// The longest wait for an answer from a peer that is alive.
+const MAX_SYNC_TIME: Duration = Duration::from_secs(30);
 
 /// The requests that wait for their answers, the oldest first.
 #[derive(Default)]
@@ -124,12 +127,10 @@ impl Answers<'_> {
     async fn next(&mut self) -> Option<Answer> {
         let message = loop {
             if !self.in_flight.waiting().is_empty() {
-                // The option's limit is meant for a round trip; a busy disk takes longer to sync, and
-                // tearing the stream down at each such pause would stall replication for good.
-                break match tokio::time::timeout(self.client.append_patience, self.incoming.message()).await {
-                    Ok(message) => message,
-                    Err(_) => return Some(Err(self.timed_out(self.client.append_patience))),
-                };
+                match self.await_answer().await {
+                    Ok(message) => break message,
+                    Err(waited) => return Some(Err(self.timed_out(waited))),
+                }
             }
             // Nothing is due, so no timer runs: an idle stream costs nothing.
             tokio::select! {
@@ -153,6 +154,21 @@ impl Answers<'_> {
             Err(status) => {
                 self.client.link.failed(self.number);
                 Some(Err(RPCError::Unreachable(self.client.refused(&status))))
+            }
+        }
+    }
+
+    /// A slow disk delays the answer, but not those to heartbeats. A new stream would only wait for the same sync again, so the
+    /// wait lasts for as long as the peer answers them.
+    async fn await_answer(&mut self) -> Result<Result<Option<v1::AppendResponse>, Status>, Duration> {
+        let (patience, mut waited) = (self.client.append_patience, Duration::ZERO);
+        loop {
+            if let Ok(message) = tokio::time::timeout(patience, self.incoming.message()).await {
+                return Ok(message);
+            }
+            waited += patience;
+            if waited >= MAX_SYNC_TIME || !self.client.link.is_alive(self.number, patience) {
+                return Err(waited);
             }
         }
     }

@@ -64,6 +64,7 @@ where
     // The peer ends the stream after an answer that is not a success.
     if matches!(outcome, Ok(Ok(_))) {
         client.line = Some(line);
+        client.link.note_answer();
     }
     Ok(Box::pin(futures::stream::once(std::future::ready(outcome))))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use muster_core::id::NodeId;
 use muster_tls::Expected;
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::raft::types::Peer;
@@ -77,6 +78,8 @@ struct Lines {
     current: usize,
     /// Grows with each change of the channel in use.
     number: usize,
+    /// When the peer last answered a heartbeat.
+    answered: Option<Instant>,
 }
 
 impl Link {
@@ -126,6 +129,17 @@ impl Link {
     /// Whether the channel with that number is the one to use now.
     pub(super) fn is_current(&self, number: usize) -> bool {
         self.lock().number == number
+    }
+
+    /// Records that the peer has answered a heartbeat.
+    pub(super) fn note_answer(&self) {
+        self.lock().answered = Some(Instant::now());
+    }
+
+    /// Whether the peer has answered a heartbeat within this time, and the channel with that number is still in use.
+    pub(super) fn is_alive(&self, number: usize, within: Duration) -> bool {
+        let lines = self.lock();
+        lines.number == number && lines.answered.is_some_and(|at| at.elapsed() <= within)
     }
 
     /// The channel with that number has failed: the next address is tried from now on.

@@ -5,6 +5,7 @@ mod dns;
 mod freshness;
 mod ingress;
 mod monitor;
+mod pause;
 mod volumes;
 
 use muster_api::handles::Handles;
@@ -25,6 +26,8 @@ pub fn start(
     tasks.spawn(monitor.run(stop.clone()));
     tasks.spawn(balancer::run(config.clone(), handles.clone(), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(ingress::run(config.clone(), handles.clone())));
+    let pause = pause::run(config.node.run_dir.clone(), handles.published.structural_changes.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(pause));
     tasks.spawn(dns::run(config.clone(), handles.clone(), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(volumes::run(config, handles)));
 }

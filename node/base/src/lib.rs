@@ -8,6 +8,7 @@ pub mod clock;
 pub mod console;
 pub mod loopback;
 pub mod notify;
+pub mod pause_file;
 pub mod problems;
 pub mod raft_thread;
 pub mod request_ids;

@@ -172,7 +172,7 @@ impl UnderGuard {
                 container::work(container, order, secrets, &self.muster, self.dns.as_ref())?
             }
             spec::Driver::Claim(claim) => claim::work(claim, order, secrets, &self.muster),
-            spec::Driver::Vip(vip) => vip::work(vip, order, &self.muster),
+            spec::Driver::Vip(vip) => vip::work(vip, order, &self.muster, self.guard.run_dir()),
             spec::Driver::Postgres(postgres) => replica::postgres(postgres, order, secrets, &self.muster)?,
         };
         let work = match &order.spec.role {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use muster_base::pause_file;
 use muster_core::spec::VipSpec;
 use muster_guard::protocol as guard;
 
@@ -9,7 +10,12 @@ use super::StartOrder;
 use super::under_guard::environment;
 
 /// What the guard is told to run; `muster`: this host's program.
-pub(super) fn work(vip: &VipSpec, order: &StartOrder, muster: &Path) -> guard::TaskSpec {
+pub(super) fn work(
+    vip: &VipSpec,
+    order: &StartOrder,
+    muster: &Path,
+    run_dir: Option<&Path>,
+) -> guard::TaskSpec {
     let mut argv = vec![muster.display().to_string(), "hold-address".to_owned(), vip.address.to_string()];
     let options = [
         ("--interface", vip.interface.clone()),
@@ -19,7 +25,10 @@ pub(super) fn work(vip: &VipSpec, order: &StartOrder, muster: &Path) -> guard::T
     argv.extend(options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?])).flatten());
     argv.extend((!vip.conflict_check).then(|| "--skip-conflict-check".to_owned()));
     argv.extend((!vip.announce).then(|| "--unannounced".to_owned()));
-    guard::TaskSpec { argv, env: environment(order, std::iter::empty()), ..guard::TaskSpec::default() }
+    let pause = run_dir.map(|dir| {
+        (pause_file::VARIABLE.to_owned(), dir.join(pause_file::NAME).display().to_string().into())
+    });
+    guard::TaskSpec { argv, env: environment(order, pause.into_iter()), ..guard::TaskSpec::default() }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::HoldError;
 use super::device::{self, Device};
 use super::interfaces::Interfaces;
 use super::link::{Link, Received};
-use muster_base::clock;
+use muster_base::{clock, pause_file};
 
 /// How often the interface, the address and the route are verified.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -37,6 +37,11 @@ const TOLD_AT: [Duration; 7] = [
 const TOLD_EVERY: Duration = Duration::from_secs(30);
 /// Against another one that claims the address the neighbours are told this often at most, so that two don't shout at each other.
 const DEFENDED_EVERY: Duration = Duration::from_secs(10);
+
+/// During a pause, the network is expected to be down, and the task waits for it.
+fn is_paused() -> bool {
+    std::env::var_os(pause_file::VARIABLE).is_some_and(|path| pause_file::is_paused(path.as_ref()))
+}
 
 /// A virtual IP that this process holds.
 pub(super) struct Holder<'a> {
@@ -157,7 +162,7 @@ impl<'a> Holder<'a> {
                 self.faulty_since = Some(now);
                 Ok(())
             }
-            (Err(fault), Some(since)) if now - since >= FAULT_GRACE => Err(fault),
+            (Err(fault), Some(since)) if now - since >= FAULT_GRACE && !is_paused() => Err(fault),
             (Err(_), Some(_)) => Ok(()),
         }
     }
@@ -183,6 +188,10 @@ impl<'a> Holder<'a> {
 
     fn probe_gateway(&mut self, now: Instant) -> Result<(), HoldError> {
         let Some(gateway) = self.vip.gateway else { return Ok(()) };
+        if self.probes_lost >= PROBES_LOST_MAX && is_paused() {
+            // The switch may have forgotten the address meanwhile.
+            (self.probes_lost, self.announcements) = (0, Announcements::starting(now));
+        }
         if self.probes_lost >= PROBES_LOST_MAX {
             return Err(HoldError::NoGateway { gateway, interface: self.link.interface.name.clone() });
         }

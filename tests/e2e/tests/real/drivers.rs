@@ -76,6 +76,7 @@ pub fn trials(stage: &Stage) -> Vec<Trial> {
         }),
         stage.shared("drivers::vip", |cluster| play(cluster, &vip::Address::default())),
         stage.own("drivers::vip_follows_the_carrier", 3, vip_faults::follows_the_carrier),
+        stage.own("drivers::vip_waits_for_the_carrier_in_a_pause", 1, vip_faults::waits_in_a_pause),
         stage.own("drivers::vip_follows_the_gateway", 3, vip_faults::follows_the_gateway),
         stage.own("drivers::vip_repairs_itself", 1, vip_faults::repairs_itself),
         stage.shared("drivers::vip_moves_with_its_clients", vip::moves),

@@ -117,6 +117,33 @@ pub fn follows_the_carrier(cluster: &mut Cluster) -> Played {
     }
 }
 
+/// During a pause, the holder outlasts the loss of the carrier. After the pause, it does not.
+pub fn waits_in_a_pause(cluster: &mut Cluster) -> Played {
+    form(cluster)?;
+    apply(cluster, &[(ADDRESS, "")])?;
+    let name = reached(cluster, &[ADDRESS])?;
+    let process = || holder(&cluster.hosts()[0], SERVICE);
+    let before = process()?;
+    says(&cluster.musterctl(&["cluster", "pause", "--for", "5m"])?, 0, &["paused"])?;
+    port(cluster, &name, "down")?;
+    explains(cluster, "eth1 has no carrier")?;
+    let since = Moment::now();
+    wait::until(PATIENCE, "three times the holder's grace period", || {
+        (since.elapsed() >= RECOVERY).then_some(()).ok_or_else(|| "it has not passed".to_owned())
+    })?;
+    port(cluster, &name, "up")?;
+    reached(cluster, &[ADDRESS])?;
+    if process()? != before {
+        return Err(HarnessError::broken("the holder was restarted during the pause"));
+    }
+
+    says(&cluster.musterctl(&["cluster", "resume"])?, 0, &["ended"])?;
+    port(cluster, &name, "down")?;
+    wait::until(PATIENCE, "the holder to exit", || {
+        matches!(process(), Ok(None)).then_some(()).ok_or_else(|| "it runs".to_owned())
+    })
+}
+
 /// The service leaves a host whose port has carrier but leads nowhere, with either IP version.
 pub fn follows_the_gateway(cluster: &mut Cluster) -> Played {
     // The switch would otherwise answer ARP for its own address on the detached port.

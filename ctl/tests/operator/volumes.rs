@@ -200,3 +200,16 @@ fn the_removal_of_a_node_names_the_only_current_copy_before_it_asks() {
     assert!(refused.contains("n1 has the only current copy of the volumes of orders-db"), "{refused}");
     assert!(fake.scene().writes.is_empty());
 }
+
+#[test]
+fn the_promotion_of_a_restored_copy_names_the_image_and_the_other_copy() {
+    let fake = cluster();
+    fake.scene().status.volume_sets[0].copies[0].stale_since_ms = Some(1_767_225_600_000);
+    fake.scene().status.volume_sets[0].copies[1].rolled_back = true;
+    let refused =
+        fake.ctl(&["volume", "promote", "orders-db", "--node", "n2", "--accept-loss"]).expect(107).stderr;
+    assert!(
+        refused.contains("every write since that image") && refused.contains("until 2026-01-01T00:00:00"),
+        "{refused}"
+    );
+}

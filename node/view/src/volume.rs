@@ -101,6 +101,8 @@ pub struct VolumeCopy {
     pub suspended: bool,
     /// Whether `volume promote` has made it current, and it has not been promoted yet.
     pub forced: bool,
+    /// Whether it has to be replaced, because a disk was restored from an older image.
+    pub rolled_back: bool,
 }
 
 /// The progress of a copy or a comparison.
@@ -269,6 +271,7 @@ impl From<pb::VolumeCopyStatus> for VolumeCopy {
             error: some(&wire.error),
             suspended: wire.suspended,
             forced: wire.forced,
+            rolled_back: wire.rolled_back,
         }
     }
 }

@@ -123,12 +123,21 @@ async fn move_copy(
 async fn confirm_loss(run: &mut Run, target: &Target, node: &str, accept_loss: bool) -> Result<(), Failure> {
     let (status, service) = (run.client.get_status(false).await?, &target.service);
     find_node(&status, node)?;
-    let Some(copy) = find(&status, target)?.copies.iter().find(|copy| copy.node == node) else {
+    let copies = &find(&status, target)?.copies;
+    let Some(copy) = copies.iter().find(|copy| copy.node == node) else {
         let name = format!("of the volumes of {service} on {node}");
         return Err(Failure::NoSuch { what: "copy", name, nearest: None });
     };
     let subject = format!("the copy of the volumes of {service} on {node}");
     let loss = match copy.stale_since_ms {
+        _ if copy.rolled_back => {
+            let other = copies.iter().find(|other| other.node != node).and_then(|other| other.stale_since_ms);
+            format!(
+                "{subject} was restored from a disk image: every write since that image was taken will be lost, and the other \
+                 copy will be deleted, although it has the writes until {}",
+                other.map_or_else(|| "now".to_owned(), |time_ms| since(time_ms, crate::clock::wall_ms()))
+            )
+        }
         Some(time_ms) => format!(
             "{subject} has been stale since {}: the writes acknowledged after that will be lost",
             since(time_ms, crate::clock::wall_ms())

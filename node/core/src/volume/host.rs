@@ -23,6 +23,9 @@ pub struct Directive {
     pub is_current: bool,
     /// Whether an operator has accepted the loss of the writes that this copy lacks.
     pub is_forced: bool,
+    /// V11: whether the copy only waits for its replacement. It is detached, so that an operator can delete its files.
+    #[serde(default)]
+    pub is_rolled_back: bool,
     /// Whether this host declares the two new copies identical.
     pub initializes: bool,
     /// The other copy, unless it does not exist yet or its host is unknown.
@@ -69,6 +72,7 @@ impl VolumeSet {
             is_allocated: own.is_allocated,
             is_current: own.is_current(),
             is_forced: self.forced == Some(node),
+            is_rolled_back: own.is_rolled_back,
             initializes: !self.is_initialized && self.copies.first().is_some_and(|first| first.id == own.id),
             peer,
         })
@@ -101,7 +105,7 @@ pub enum Step {
 #[must_use]
 pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
     if seen.link == Link::Unconfigured {
-        return directive.is_allocated.then_some(Step::Attach);
+        return (directive.is_allocated && !directive.is_rolled_back).then_some(Step::Attach);
     }
     if seen.is_primary && seen.holder.is_none() {
         // DRBD makes any copy `UpToDate` that connects to a secondary without a disk.
@@ -113,9 +117,9 @@ pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
         // A primary without a disk reads and writes through its peer until the service has moved there.
         return (!seen.is_primary).then_some(Step::Down);
     }
-    if seen.is_rolled_back {
-        // V11: it stays without a connection. After an accepted loss, it is attached again with its own mark.
-        return directive.is_forced.then_some(Step::Down);
+    if (seen.is_rolled_back || directive.is_rolled_back) && !seen.is_primary {
+        // V11: it stays attached until the record has the rollback. After an accepted loss, it is attached again with its own mark.
+        return (directive.is_rolled_back || directive.is_forced).then_some(Step::Down);
     }
     let drops_peer = seen.is_primary && seen.disk == Disk::UpToDate;
     let peer = directive.peer.filter(|peer| !(peer.is_leaving && drops_peer));

@@ -178,6 +178,7 @@ impl View<'_> {
             error: error.or(copy.is_rolled_back.then_some(ROLLED_BACK)).unwrap_or_default().to_owned(),
             suspended: report.is_some_and(|report| report.seen.is_suspended),
             forced: set.forced == Some(node),
+            rolled_back: copy.is_rolled_back,
             state: state.to_string(),
         }
     }

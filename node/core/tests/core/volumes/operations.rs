@@ -348,6 +348,10 @@ fn a_copy_that_was_rolled_back_never_connects_and_is_replaced_on_its_host() {
     let old = world.volumes().copies[1].id;
     world.report(B, rolled_back());
     world.report(A, in_sync());
+    assert_eq!(
+        [rolled_back(), Observation::default()].map(|seen| step_of(&world, B, seen)),
+        [Some(Step::Down), None]
+    );
     assert_eq!((world.current(), step_of(&world, A, in_sync())), (vec![A], Some(Step::Disconnect)));
     world.host(A, HostCommand::ReplacePeer).reply.unwrap();
     assert_eq!((world.copies(), &world.volumes().retired), (vec![A, B], &vec![old]));

@@ -161,7 +161,9 @@ impl<R: Rules> Model<R> {
                 .hosts
                 .iter()
                 .all(|it| it.holder.is_none() && it.lag.is_none_or(|lag| lag.placement.is_none()));
-        if !(is_idle && set.is_initialized && seen.disk.has_data() && seen.link != Link::Connected) {
+        let has_data = seen.disk.has_data() || set.copy_on(node(host))?.is_rolled_back;
+        let has_data = has_data && cluster.drbd.0[host].stored.disk.has_data();
+        if !(is_idle && set.is_initialized && has_data && seen.link != Link::Connected) {
             return None;
         }
         let resets_mark = set.copy_on(node(host))?.is_rolled_back;

@@ -147,7 +147,7 @@ impl State {
         let Some(seen) = self.fresh_report(copy).map(|report| report.seen) else {
             return refuse(format!("{name} is not responding, or has not reported its copy yet"));
         };
-        if !set.is_initialized || !seen.disk.has_data() {
+        if !set.is_initialized || !(seen.disk.has_data() || copy.is_rolled_back) {
             return refuse(format!(
                 "the copy on {name} has failed or is incomplete, and holds no usable file system"
             ));

@@ -194,6 +194,8 @@ pub struct Kept {
     pub request: Revision,
     /// Its time.
     pub time: Timestamp,
+    /// Whether an operator has asked to replace a copy while the other one still had its own version.
+    pub is_decided: bool,
 }
 
 /// The address and the public key of a host, for replication.
@@ -569,7 +571,6 @@ impl VolumeSet {
             volume.snapshot.take_if(|snapshot| snapshot.node == from);
         }
         (self.moving, self.verifying, self.verified) = (None, None, None);
-        self.kept.take_if(|kept| self.copies.iter().all(|copy| copy.id.number > kept.request));
         self.epoch = self.epoch.saturating_add(1);
         Ok(())
     }

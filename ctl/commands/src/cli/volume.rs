@@ -115,7 +115,7 @@ Examples:
         /// The volumes.
         #[command(flatten)]
         target: AnyVolume,
-        /// Compare nothing, and delete the snapshots that an earlier comparison has kept
+        /// Compare nothing, and delete the snapshots that an earlier comparison has kept (asks for confirmation)
         #[arg(long)]
         forget: bool,
         /// Do not wait for the result

@@ -44,10 +44,7 @@ pub async fn volume(run: &mut Run, verb: VolumeVerb) -> Result<Exit, Failure> {
         }
         VolumeVerb::Snapshot { target, remove, detach } => snapshot(run, &target.name, remove, detach).await,
         VolumeVerb::Restore { target, detach } => restore(run, &target.name, detach).await,
-        VolumeVerb::Verify { target, forget: true, .. } => {
-            let reply = act(run, &target.name, Act::ForgetDifferences(true)).await?;
-            run.acted(reply, &target.name.to_string(), "")
-        }
+        VolumeVerb::Verify { target, forget: true, .. } => forget_differences(run, &target.name).await,
         VolumeVerb::Verify { target, forget: false, detach } => verify(run, &target.name, detach).await,
         VolumeVerb::Remove(target) => remove(run, &target.name).await,
         VolumeVerb::Import { target, node, from } => {
@@ -228,6 +225,24 @@ async fn verify(run: &mut Run, target: &Target, detach: bool) -> Result<(), Fail
         return run.acted(reply, &target.to_string(), "");
     }
     finish(run, target, reply, |_, set, _| volume::compared(set), comparison_result).await
+}
+
+async fn forget_differences(run: &mut Run, target: &Target) -> Result<(), Failure> {
+    let status = run.client.get_status(false).await?;
+    let set = find(&status, target)?;
+    let snapshots = set
+        .volumes
+        .iter()
+        .flat_map(|volume| volume.kept.iter().map(|it| describe_snapshot(&volume.name, it)));
+    let copies = set.retired.iter().map(|copy| format!("the old copy on {}", copy.node));
+    let deleted: Vec<String> = snapshots.chain(copies).collect();
+    if !deleted.is_empty() {
+        run.confirm(format!("{} will be deleted", listed(&deleted)))?;
+        // The time at the prompt does not count.
+        run.client.set_limit(run.client.limit());
+    }
+    let reply = act(run, target, Act::ForgetDifferences(true)).await?;
+    run.acted(reply, &target.to_string(), "")
 }
 
 fn comparison_result(set: VolumeSet) -> Result<String, Failure> {

@@ -199,12 +199,17 @@ impl<'a> Volumes<'a> {
     fn snapshot(&self, is_wanted: bool) -> Result<Prepared, ApiError> {
         let volume = self.required_volume()?;
         let id = format!("{}/{volume}", self.service);
+        let previous =
+            self.state.volumes.sets.get(&self.service).and_then(|set| set.volume(&volume)?.snapshot);
+        let warning = previous
+            .filter(|_| is_wanted)
+            .map(|it| format!("the previous snapshot on {} is deleted", self.state.name_of(it.node)));
         let (command, done) = if is_wanted {
             (OperatorCommand::Snapshot(volume), format!("a snapshot of volume {id} is being taken"))
         } else {
             (OperatorCommand::RemoveSnapshot(volume), format!("the snapshot of volume {id} is being removed"))
         };
-        Ok(Prepared::new(command, done, format!("volume {id} has no snapshot")))
+        Ok(Prepared { warning, ..Prepared::new(command, done, format!("volume {id} has no snapshot")) })
     }
 
     fn restore(&self, snapshot: Revision) -> Result<Prepared, ApiError> {

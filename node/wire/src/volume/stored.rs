@@ -84,6 +84,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         retired: set.retired.iter().copied().map(id_to_proto).collect(),
         verifying: set.verifying.map(|request| request.0),
         kept_request: set.kept.map(|kept| kept.request.0),
+        kept_decided: set.kept.is_some_and(|kept| kept.is_decided),
         kept_ms: set.kept.map_or(0, |kept| kept.time.0),
         verified_ms: set.verified.map(|verified| verified.time.0),
         differing_bytes: set.verified.map_or(0, |verified| verified.differing_bytes),
@@ -105,9 +106,11 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
         moving: set.moving.map(moving).transpose()?,
         retired: set.retired.into_iter().map(id_from_proto).collect(),
         verifying: set.verifying.map(Revision),
-        kept: set
-            .kept_request
-            .map(|request| Kept { request: Revision(request), time: Timestamp(set.kept_ms) }),
+        kept: set.kept_request.map(|request| Kept {
+            request: Revision(request),
+            time: Timestamp(set.kept_ms),
+            is_decided: set.kept_decided,
+        }),
         verified: set
             .verified_ms
             .map(|ms| Verified { time: Timestamp(ms), differing_bytes: set.differing_bytes }),

@@ -209,7 +209,11 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
     );
     let moving = (node_id(), node_id()).prop_map(|(from, to)| Move { from, to });
     let verified = (stamp(), number()).prop_map(|(time, differing_bytes)| Verified { time, differing_bytes });
-    let kept = (revision(), stamp()).prop_map(|(request, time)| Kept { request, time });
+    let kept = (revision(), stamp(), any::<bool>()).prop_map(|(request, time, is_decided)| Kept {
+        request,
+        time,
+        is_decided,
+    });
     let requests = (
         option::of(node_id()),
         option::of(moving),

@@ -40,7 +40,8 @@ pub(super) const VOLUMES: &[Route] = &[
         .operator(&["ActOnVolume"])
         .named()
         .flags(&["forget"])
-        .detaches(),
+        .detaches()
+        .confirms(),
     Route::new("importVolume", "POST /v1/volumes/{service}/import", "volume import")
         .admin(&["AdministerVolume"])
         .operands(&[Volume])

@@ -108,7 +108,7 @@ impl View<'_> {
         let usage = set.copies.iter().find_map(|copy| self.copy_report(copy)?.volume(&volume.name)?.usage);
         let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
         let kept = |copy: &VolumeCopy| {
-            let Kept { request, time } = set.kept_of(copy)?;
+            let Kept { request, time, .. } = set.kept_of(copy)?;
             Some(self.volume_snapshot(
                 set,
                 volume,

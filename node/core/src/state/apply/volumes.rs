@@ -218,7 +218,7 @@ impl State {
             }
         }
         if report.has_differences && set.verifying.is_some() {
-            set.kept.get_or_insert(Kept { request: self.revision, time: self.now });
+            set.kept.get_or_insert(Kept { request: self.revision, time: self.now, is_decided: false });
         }
         if let Some((_, differing_bytes)) =
             report.verified.filter(|(request, _)| set.verifying == Some(*request))
@@ -241,6 +241,18 @@ impl State {
         } else {
             Effect::CHANGED
         })
+    }
+
+    /// V13: an operator's replacement ends the keeping of both versions, and an automatic one does not.
+    fn replace_on_request(
+        &mut self,
+        service: &ServiceName,
+        set: &mut VolumeSet,
+        moving: Move,
+        events: &mut Vec<Event>,
+    ) -> Applied {
+        set.kept.take_if(|kept| kept.is_decided);
+        self.replace_copy(service, set, moving, events)
     }
 
     fn replace_copy(
@@ -282,9 +294,13 @@ impl State {
                     || self.volume_placement(&service).is_some_and(|placement| placement.node == moving.from);
                 let _checked = self.edit_volumes(&service, events, |state, set, events| {
                     set.moving = None;
-                    if is_void { Ok(Effect::NONE) } else { state.replace_copy(&service, set, moving, events) }
+                    if is_void {
+                        Ok(Effect::NONE)
+                    } else {
+                        state.replace_on_request(&service, set, moving, events)
+                    }
                 });
-            } else if set.current_count() == 2 && !set.retired.is_empty() {
+            } else if set.current_count() == 2 && !set.retired.is_empty() && set.kept.is_none() {
                 set.retired.iter().for_each(|copy| self.discard(&service, *copy));
                 self.volumes
                     .sets

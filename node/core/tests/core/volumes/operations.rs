@@ -409,7 +409,22 @@ fn both_versions_of_a_difference_are_kept_until_the_operator_decides() {
 
     let mut decided = world.clone();
     decided.operate(OperatorCommand::Move { from: B, to: None }).reply.unwrap();
+    assert!(decided.volumes().kept.is_some(), "the move can still be cancelled");
+    decided.exclude(A).reply.unwrap();
     assert_eq!(decided.volumes().kept, None);
+
+    // An automatic replacement decides nothing, so the old copy stays with its snapshot.
+    let mut lost = world.clone();
+    lost.lose_host(B);
+    lost.exclude(A).reply.unwrap();
+    lost.wait(DEFAULT_REPLACE_AFTER);
+    lost.host(A, HostCommand::ReplacePeer).reply.unwrap();
+    for node in [C, A] {
+        lost.report(node, in_sync());
+    }
+    assert_eq!((lost.current(), lost.volumes().retired.len()), (vec![A, C], 1));
+    lost.operate(OperatorCommand::ForgetDifferences).reply.unwrap();
+    assert_eq!(lost.state.volumes.discarded.len(), 1);
 
     // A reconnection has overwritten the secondary's version.
     world.report(A, in_sync());

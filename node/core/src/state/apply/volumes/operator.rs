@@ -12,7 +12,7 @@ use crate::volume::choice::Choice;
 use crate::volume::host::is_complete;
 use crate::volume::report::Link;
 use crate::volume::rules::Sound;
-use crate::volume::{Denied, Import, MAX_SETS, Move, OperatorCommand, VolumeCopy, VolumeSet};
+use crate::volume::{Denied, Import, Kept, MAX_SETS, Move, OperatorCommand, VolumeCopy, VolumeSet};
 
 impl State {
     pub(super) fn operate_volumes(
@@ -47,7 +47,7 @@ impl State {
                 if !set.has_differences() {
                     set.verified.take_if(|verified| verified.differing_bytes > 0);
                 }
-                Ok(if before == (None, set.verified) { Effect::NONE } else { Effect::CHANGED })
+                Ok(if before == (None, set.verified) { Effect::NONE } else { Effect::TOPOLOGY })
             }),
             OperatorCommand::Verify => self.edit_volumes(service, events, |state, set, _| {
                 let is_in_sync =
@@ -107,17 +107,15 @@ impl State {
         if let Some(why) = objection {
             return refuse(format!("{} {why}", target.name));
         }
-        // The operator has chosen the other copy's version. After a resynchronisation, that version may exist only in a snapshot.
-        if set.has_differences() {
-            set.kept = None;
-        }
+        // After a resynchronisation, the chosen version may exist only in a snapshot.
+        set.kept = set.kept.map(|kept| Kept { is_decided: set.has_differences(), ..kept });
         let moving = Move { from, to };
         match set.may_replace::<Sound>(from) {
             Ok(()) if !self.has_source(set, from) => refuse(format!(
                 "the copy on {} is not responding or may lack writes, so the new copy would have no source",
                 self.name_of(partner)
             )),
-            Ok(()) => self.replace_copy(service, set, moving, events),
+            Ok(()) => self.replace_on_request(service, set, moving, events),
             Err(Denied::Current) if placement.is_some() && set.current_count() == 2 => {
                 Ok(if set.moving.replace(moving) == Some(moving) { Effect::NONE } else { Effect::CHANGED })
             }

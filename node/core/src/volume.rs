@@ -126,6 +126,8 @@ pub enum Restore {
     Requested,
     /// The volume may be partly overwritten, and must not be mounted.
     Begun,
+    /// It was pending in the state that the cluster was recovered from, and may have got to any point. An operator decides.
+    Unknown,
 }
 
 /// Identifies a copy among those that a service has ever had (V9).
@@ -375,11 +377,9 @@ impl VolumeSet {
     }
 
     /// Forgets the restores of the snapshots that are not on this node.
-    fn cancel_restores(&mut self, except: Option<NodeId>) {
+    fn cancel_restores(&mut self, except: NodeId) {
         let snapshots = self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut());
-        snapshots
-            .filter(|snapshot| Some(snapshot.node) != except)
-            .for_each(|snapshot| snapshot.restore = None);
+        snapshots.filter(|snapshot| snapshot.node != except).for_each(|snapshot| snapshot.restore = None);
     }
 
     /// V13: the request for a snapshot of this copy, unless the copy is newer.
@@ -462,7 +462,7 @@ impl VolumeSet {
             }
         }
         self.keep_only(node, now);
-        self.cancel_restores(Some(node));
+        self.cancel_restores(node);
         (self.forced, self.moving) = (Some(node), None);
     }
 
@@ -584,7 +584,9 @@ impl VolumeSet {
             (copy.stale_since, copy.is_allocated, copy.report) = (Some(now), true, None);
         }
         self.volumes.iter_mut().for_each(|volume| volume.is_formatted = true);
-        self.cancel_restores(None);
+        for snapshot in self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut()) {
+            snapshot.restore = snapshot.restore.map(|_| Restore::Unknown);
+        }
         (self.is_initialized, self.forced, self.moving, self.verifying) = (true, None, None, None);
         self.epoch = self.epoch.saturating_add(1);
     }

@@ -8,7 +8,7 @@ use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction, WAITING_FOR_HOSTS};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::{State, features};
-use muster_core::volume::{Import, OperatorCommand, VolumeCommand};
+use muster_core::volume::{Import, OperatorCommand, Restore, VolumeCommand};
 use muster_proto::v1;
 use muster_proto::v1::act_on_volume_request::Act;
 use muster_proto::v1::administer_volume_request::Act as AdminAct;
@@ -201,6 +201,10 @@ impl<'a> Volumes<'a> {
         let id = format!("{}/{volume}", self.service);
         let previous =
             self.state.volumes.sets.get(&self.service).and_then(|set| set.volume(&volume)?.snapshot);
+        let is_damaged =
+            previous.and_then(|it| it.restore).is_some_and(|restore| restore != Restore::Requested);
+        let damage =
+            is_damaged.then(|| format!("an unfinished restore may have damaged the file system of {id}"));
         let warning = previous
             .filter(|_| is_wanted)
             .map(|it| format!("the previous snapshot on {} is deleted", self.state.name_of(it.node)));
@@ -209,7 +213,10 @@ impl<'a> Volumes<'a> {
         } else {
             (OperatorCommand::RemoveSnapshot(volume), format!("the snapshot of volume {id} is being removed"))
         };
-        Ok(Prepared { warning, ..Prepared::new(command, done, format!("volume {id} has no snapshot")) })
+        Ok(Prepared {
+            warning: warning.or(damage),
+            ..Prepared::new(command, done, format!("volume {id} has no snapshot"))
+        })
     }
 
     fn restore(&self, snapshot: Revision) -> Result<Prepared, ApiError> {

@@ -4,7 +4,7 @@ use super::choice::Choice;
 use super::host::{is_complete, why_incomplete};
 use super::report::{CopyReport, Disk, Link};
 use super::rules::Sound;
-use super::{VolumeCopy, VolumeSet};
+use super::{Restore, VolumeCopy, VolumeSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::spec::volume::VolumeId;
 use crate::spec::{ServiceSpec, WhenAlone};
@@ -96,13 +96,25 @@ impl State {
         if let Some(source) = self.import_node(&spec.name).filter(|source| *source != node.id) {
             return lasting(format!("waits for the import of the volumes on {}", self.name_of(source)));
         }
-        if let Some(source) = set.restoring_node().filter(|source| *source != node.id) {
-            return lasting(format!(
-                "waits until a volume is restored from its snapshot on {}",
-                self.name_of(source)
-            ));
-        }
-        self.copy_objection(spec, set, copy)
+        self.restore_objection(spec, set, node.id).or_else(|| self.copy_objection(spec, set, copy))
+    }
+
+    /// V12.
+    fn restore_objection(&self, spec: &ServiceSpec, set: &VolumeSet, node: NodeId) -> Option<Objection> {
+        spec.volumes.iter().find_map(|declared| {
+            let (snapshot, service, volume) = (set.volume(&declared.name)?.snapshot?, &spec.name, &declared.name);
+            match snapshot.restore? {
+                Restore::Unknown => lasting(format!(
+                    "has a volume whose restore may be unfinished after the recovery of the cluster; repeat it with 'musterctl \
+                     volume restore {service}/{volume}', or keep the present data with 'musterctl volume snapshot \
+                     {service}/{volume} --remove'"
+                )),
+                Restore::Requested | Restore::Begun if snapshot.node == node => None,
+                Restore::Requested | Restore::Begun => {
+                    lasting(format!("waits until a volume is restored from its snapshot on {}", self.name_of(snapshot.node)))
+                }
+            }
+        })
     }
 
     fn creation_objection(&self, service: &ServiceName, set: &VolumeSet, node: &Node) -> Option<Objection> {

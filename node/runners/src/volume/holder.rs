@@ -88,7 +88,11 @@ impl Order {
     pub(super) fn run(&self, said: fn(&str)) -> Result<(), VolumeError> {
         let service = &self.volume.service;
         if let Some(job) = &self.snapshot_for {
-            let (_, resource) = repeat(said, || find_copy(service))?;
+            let intact = |(_, resource): (Record, Resource)| {
+                let is_restoring = self.volume_in(&resource).is_ok_and(|volume| volume.is_restoring);
+                if is_restoring { Err("the volume is being restored".to_owned()) } else { Ok(resource) }
+            };
+            let resource = repeat(said, || Ok(find_copy(service)?.and_then(intact)))?;
             let volume = self.volume_in(&resource)?;
             let taken = snapshot::take_for_job(&resource, volume, job)?;
             let options = format!("{},{}", self.options, taken.options);

@@ -15,7 +15,7 @@ const LINKS: [Link; 4] = [Link::Unconfigured, Link::StandAlone, Link::Connecting
 const DISKS: [Disk; 6] =
     [Disk::Diskless, Disk::Inconsistent, Disk::Outdated, Disk::Unknown, Disk::Consistent, Disk::UpToDate];
 
-fn position<T: PartialEq>(all: &[T], value: &T) -> u32 {
+pub(super) fn position<T: PartialEq>(all: &[T], value: &T) -> u32 {
     (0..).zip(all).find(|(_, known)| *known == value).map_or(u32::MAX, |(position, _)| position)
 }
 

@@ -10,7 +10,11 @@ use muster_proto::v1;
 use muster_proto::v1::stored_volume_record::Kind;
 
 use super::{file_system, id_from_proto, id_to_proto, name, report, source_from_proto, source_to_proto};
-use crate::error::{DecodeError, required, service_name};
+use crate::error::{DecodeError, at_position, required, service_name};
+
+/// The stored numbers are positions in this list.
+const RESTORES: [Option<Restore>; 4] =
+    [None, Some(Restore::Requested), Some(Restore::Begun), Some(Restore::Unknown)];
 
 pub(crate) fn records(volumes: &Volumes) -> impl Iterator<Item = v1::StoredVolumeRecord> + '_ {
     let sets = volumes.sets.iter().map(|(service, set)| Kind::Set(set_to_proto(service, set)));
@@ -61,7 +65,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
             request: it.request.0,
             node: it.node.0,
             time_ms: it.time.0,
-            restore_has_begun: it.restore.map(|restore| restore == Restore::Begun),
+            restore: report::position(&RESTORES, &it.restore),
         }),
     };
     let copy = |copy: &VolumeCopy| v1::StoredVolumeCopy {
@@ -118,20 +122,22 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
 }
 
 fn volume_from_proto(volume: &v1::StoredVolume) -> Result<Volume, DecodeError> {
+    let snapshot = |it: v1::StoredVolumeSnapshot| {
+        let (request, node, time) = (Revision(it.request), NodeId(it.node), Timestamp(it.time_ms));
+        at_position(&RESTORES, it.restore, "volume.snapshot.restore").map(|restore| Snapshot {
+            request,
+            node,
+            time,
+            restore,
+        })
+    };
     Ok(Volume {
         name: name(&volume.name)?,
         file_system: file_system(volume.xfs),
         wanted_bytes: volume.wanted_bytes,
         agreed_bytes: volume.agreed_bytes,
         is_formatted: volume.formatted,
-        snapshot: volume.snapshot.map(|it| Snapshot {
-            request: Revision(it.request),
-            node: NodeId(it.node),
-            time: Timestamp(it.time_ms),
-            restore: it
-                .restore_has_begun
-                .map(|has_begun| if has_begun { Restore::Begun } else { Restore::Requested }),
-        }),
+        snapshot: volume.snapshot.map(snapshot).transpose()?,
     })
 }
 

@@ -181,9 +181,13 @@ pub fn command() -> BoxedStrategy<Command> {
 }
 
 fn volume() -> BoxedStrategy<Volume> {
-    let snapshot =
-        (revision(), node_id(), stamp(), option::of(select(vec![Restore::Requested, Restore::Begun])))
-            .prop_map(|(request, node, time, restore)| Snapshot { request, node, time, restore });
+    let snapshot = (
+        revision(),
+        node_id(),
+        stamp(),
+        option::of(select(vec![Restore::Requested, Restore::Begun, Restore::Unknown])),
+    )
+        .prop_map(|(request, node, time, restore)| Snapshot { request, node, time, restore });
     (name(), select(FileSystem::VALUES), number(), number(), any::<bool>(), option::of(snapshot))
         .prop_map(|(name, file_system, wanted_bytes, agreed_bytes, is_formatted, snapshot)| Volume {
             name,

@@ -88,3 +88,27 @@ fn a_partly_restored_volume_keeps_its_snapshot_and_waits_for_that_host() {
     world.come_to_rest();
     assert_eq!(world.primary(), Some(B));
 }
+
+#[test]
+fn an_operator_decides_about_a_restore_whose_snapshot_is_lost_or_whose_progress_is_unknown() {
+    let mut world = with_snapshot();
+    world.operate(restore(&world)).reply.unwrap();
+    world.come_to_rest();
+    world.host(A, HostCommand::BeginRestore(world.generation(), data())).reply.unwrap();
+
+    let (mut recovered, mut set) = (world.clone(), world.volumes().clone());
+    set.distrust::<muster_core::volume::rules::Sound>(world.now);
+    recovered.state.volumes.sets.insert(name("git"), set.into());
+    let (spec, node) = (&recovered.state.services[&name("git")].spec, &recovered.state.nodes[&A]);
+    assert!(
+        recovered
+            .state
+            .volume_objection(spec, node)
+            .unwrap()
+            .why
+            .contains("repeat it with 'musterctl volume restore")
+    );
+
+    report_snapshot(&mut world, Err("it was deleted".to_owned()));
+    world.operate(OperatorCommand::RemoveSnapshot(data())).reply.unwrap();
+}

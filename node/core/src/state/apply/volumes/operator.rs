@@ -1,6 +1,6 @@
 //! Applies the commands of operators about volumes.
 
-use super::{refusal, snapshots};
+use super::refusal;
 use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
@@ -35,7 +35,7 @@ impl State {
                 self.edit_volumes(service, events, |state, set, _| state.request_snapshot(&id(volume), set))
             }
             OperatorCommand::RemoveSnapshot(volume) => {
-                self.edit_volumes(service, events, |_, set, _| snapshots::remove(&id(volume), set))
+                self.edit_volumes(service, events, |state, set, _| state.remove_snapshot(&id(volume), set))
             }
             OperatorCommand::Restore(volume, request) => {
                 self.edit_volumes(service, events, |state, set, events| {

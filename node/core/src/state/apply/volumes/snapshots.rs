@@ -23,17 +23,21 @@ fn restoring(id: &VolumeId) -> Refusal {
     )
 }
 
-/// Removes the snapshot, and cancels a restore that has not changed the volume yet.
-pub(super) fn remove(id: &VolumeId, set: &mut VolumeSet) -> Applied {
-    match snapshot_of(set, id)?.take().map(|snapshot| snapshot.restore) {
-        None => Ok(Effect::NONE),
-        Some(None) => Ok(Effect::CHANGED),
-        Some(Some(Restore::Requested)) => Ok(Effect::TOPOLOGY),
-        Some(Some(Restore::Begun)) => Err(restoring(id)),
-    }
-}
-
 impl State {
+    /// Removes the snapshot, and cancels a restore unless it has begun and can still be finished.
+    pub(super) fn remove_snapshot(&self, id: &VolumeId, set: &mut VolumeSet) -> Applied {
+        let Some(snapshot) = snapshot_of(set, id)?.take() else { return Ok(Effect::NONE) };
+        let report = set
+            .copy_on(snapshot.node)
+            .and_then(|copy| self.fresh_report(copy)?.volume(&id.volume)?.snapshot.as_ref());
+        let is_lost = report.is_some_and(|it| it.request == snapshot.request && it.result.is_err());
+        match snapshot.restore {
+            None => Ok(Effect::CHANGED),
+            Some(Restore::Begun) if !is_lost => Err(restoring(id)),
+            Some(_) => Ok(Effect::TOPOLOGY),
+        }
+    }
+
     pub(super) fn request_snapshot(&self, id: &VolumeId, set: &mut VolumeSet) -> Applied {
         let mut nodes = set.copies.iter().map(|copy| copy.id.node);
         let node = nodes.find(|node| self.snapshot_objection(id, *node).is_none());
@@ -59,7 +63,7 @@ impl State {
         let Some(snapshot) = snapshot_of(set, id)?.filter(|snapshot| snapshot.request == request) else {
             return Err(refusal(service, format!("{id} has no snapshot, or it was replaced meanwhile")));
         };
-        if snapshot.restore.is_some() {
+        if snapshot.restore.is_some_and(|restore| restore != Restore::Unknown) {
             return Ok(Effect::NONE);
         }
         if let Some(why) = self.restore_obstacle(id, set, snapshot) {
@@ -89,6 +93,8 @@ impl State {
             ));
         };
         let taken = report.volume(&id.volume).and_then(|volume| volume.snapshot.as_ref());
+        let declared = self.services.get(&id.service).map(|service| &service.spec.volumes);
+        let is_unused = declared.is_some_and(|volumes| volumes.iter().all(|volume| volume.name != id.volume));
         let moves = self.volume_placement(&id.service).is_none_or(|placement| placement.node != node);
         let refused = self
             .nodes
@@ -101,6 +107,7 @@ impl State {
             Some(Ok(_)) if self.pause.is_some() || self.is_held() => {
                 Some("the cluster is paused or being recovered".to_owned())
             }
+            Some(Ok(_)) if is_unused => Some("the service does not declare it".to_owned()),
             Some(Ok(_)) if set.moving.is_some() => Some("a copy is being replaced".to_owned()),
             Some(Ok(_)) if set.restoring_node().is_some_and(|other| other != node) => {
                 Some("another volume of the service is being restored on the other host".to_owned())

@@ -26,6 +26,7 @@ use muster_host::guard_link::door::{GuardDoor, LocalGuard};
 use muster_storage::directory::DataDirectory;
 use muster_storage::history::History;
 use muster_storage::log::{EntryLog, Log};
+use muster_storage::reserve::Reserve;
 
 /// Begins to answer heartbeats; what it returns ends that when it is dropped.
 pub type ServeHeartbeats =
@@ -78,7 +79,8 @@ pub(super) async fn on_this_host(
     let rejections = Rejections::default();
     let sockets = Sockets::open(&options.config).await?;
     let path = directory.raft().join(raft::LOG_DIRECTORY);
-    let log = blocking::run(move || Log::open(&path)).await;
+    let reserve = Reserve::new(&directory.raft());
+    let log = blocking::run(move || Log::open_with_reserve(&path, reserve)).await;
     let log = log.map_err(|panic| StartError::Restore { detail: panic.to_string() })?;
     let Sockets { tcp, udp, http, unix } = sockets;
     Ok(NodeIo {

@@ -21,6 +21,7 @@ pub mod durable;
 pub mod history;
 pub mod keys;
 pub mod log;
+pub mod reserve;
 pub mod seal;
 mod sealed;
 pub mod seed;

@@ -22,6 +22,7 @@ use raft_log::api::raft_log_writer::RaftLogWriter;
 
 pub use self::codec::StoredVote;
 use self::codec::{EntryBytes, LogTypes};
+use super::reserve::Reserve;
 use super::{FileError, Position};
 
 type RaftLog = raft_log::RaftLog<LogTypes>;
@@ -177,6 +178,7 @@ pub struct Log {
     inner: RwLock<Option<RaftLog>>,
     failed: Arc<AtomicBool>,
     torn_tail_bytes: u64,
+    reserve: Option<Reserve>,
 }
 
 impl Log {
@@ -188,7 +190,22 @@ impl Log {
     /// counted on.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
         let (inner, torn_tail_bytes) = open::open(directory)?;
-        Ok(Self { inner: RwLock::new(Some(inner)), failed: Arc::default(), torn_tail_bytes })
+        Ok(Self { inner: RwLock::new(Some(inner)), failed: Arc::default(), torn_tail_bytes, reserve: None })
+    }
+
+    /// Like [`Self::open`], but takes the space for its writes from `reserve` while the disk is full.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with_reserve(directory: &Path, reserve: Reserve) -> Result<Self, OpenError> {
+        reserve.make_room(0);
+        Ok(Self { reserve: Some(reserve), ..Self::open(directory)? })
+    }
+
+    fn make_room(&self, bytes: u64) {
+        if let Some(reserve) = &self.reserve {
+            reserve.make_room(bytes);
+        }
     }
 
     /// Whether a write has failed; the log then takes no more, and the agent must end.
@@ -247,7 +264,8 @@ impl EntryLog for Log {
     ) -> io::Result<()> {
         let mut guard = self.write_guard()?;
         let inner = guard.as_mut().ok_or_else(closed)?;
-        let entries = entries.map(|(position, content)| (position, EntryBytes(content)));
+        let entries: Vec<_> = entries.map(|(position, content)| (position, EntryBytes(content))).collect();
+        self.make_room(entries.iter().map(|(_, content)| content.0.len() as u64).sum());
         self.checked(inner.append(entries))?;
         let flushed = inner.flush(true, Some(self.watched(done)));
         self.checked(flushed)
@@ -256,6 +274,7 @@ impl EntryLog for Log {
     fn save_vote(&self, vote: StoredVote, done: Completion) -> io::Result<()> {
         let mut guard = self.write_guard()?;
         let inner = guard.as_mut().ok_or_else(closed)?;
+        self.make_room(0);
         self.checked(inner.save_vote(vote))?;
         let flushed = inner.flush(true, Some(self.watched(done)));
         self.checked(flushed)
@@ -285,6 +304,7 @@ impl EntryLog for Log {
             done.finish(Ok(()));
             return Ok(());
         }
+        self.make_room(0);
         let truncated = inner.truncate(keep.map_or(0, |position| position.index + 1));
         self.checked(truncated)?;
         let flushed = inner.flush(true, Some(self.watched(done)));
@@ -294,6 +314,7 @@ impl EntryLog for Log {
     fn purge(&self, upto: Position) -> io::Result<()> {
         let mut guard = self.write_guard()?;
         let inner = guard.as_mut().ok_or_else(closed)?;
+        self.make_room(0);
         let purged = inner.purge(upto);
         self.checked(purged)?;
         // Synced: only then may the library remove the files that the purge made useless.

@@ -78,9 +78,12 @@ impl Disk {
     /// When the system refuses.
     pub fn fill(&self, host: &Host) -> Result<(), HarnessError> {
         let filler = text(&host.data_dir().join(FILLER));
-        // It ends with an error because no space is left.
-        let written =
-            host.machine().run(Path::new("dd"), &["if=/dev/zero", &format!("of={filler}"), "bs=1M"])?;
+        // Allocating is faster than writing, but leaves a remainder. dd fails when no space is left.
+        let script = format!(
+            "test -e {filler} || fallocate --length {} {filler}; dd if=/dev/zero bs=4k status=none >> {filler}",
+            BYTES / 8 * 7
+        );
+        let written = host.machine().run(Path::new("sh"), &["-c", &script])?;
         if written.status == 0 {
             return Err(HarnessError::broken("the disk can't be filled"));
         }

@@ -19,6 +19,7 @@ const DAY_S: u64 = 86_400;
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     vec![
         stage.own("health::a_hung_disk", 3, hung_disk),
+        stage.own("health::full_disks", 3, full_disks),
         stage.own("health::wrong_wall_clocks", 3, wrong_clocks),
         stage.own("health::conflicts_with_the_host", 3, conflicts_with_the_host),
         stage.own("health::one_voter_and_an_agent_of_another_cluster", 3, one_voter),
@@ -91,6 +92,43 @@ fn hung_disk(cluster: &mut Cluster) -> Played {
     outcome?;
     is_resolved(cluster)?;
     comes_to_say(REPORT_LIMIT, &["quorum 3/3, 1 may fail"], || cluster.musterctl(&["status"]))
+}
+
+/// The disks of a majority are full, and the program that has filled them takes all space that becomes free.
+fn full_disks(cluster: &mut Cluster) -> Played {
+    if let Some(obstacle) = Disk::obstacle() {
+        return muster_test_support::skip(&obstacle).map_err(HarnessError::broken);
+    }
+    cluster.form()?;
+    let mut disks = Vec::new();
+    for node in ["n2", "n3"] {
+        disks.push((node, Disk::give(cluster.host(node)?)?));
+        cluster.host(node)?.start()?;
+        cluster.whole()?;
+        let reserve = cluster.host(node)?.data_dir().join("raft/reserve");
+        let is_allocated = format!("test $(stat -c %b {}) -ge 16384", reserve.display());
+        wait::until(REPORT_LIMIT, "the reserve", || {
+            shell(cluster, node, &is_allocated).map_err(|error| error.to_string())
+        })?;
+    }
+    cluster.api().apply(&service("db", "", SLEEP))?;
+    comes_to_say(REPORT_LIMIT, &["running"], || cluster.musterctl(&["service", "list"]))?;
+    for target in ["n2", "n1", "n3"] {
+        for (node, disk) in &disks {
+            disk.fill(cluster.host(node)?)?;
+        }
+        // More than fits into the last block of the log.
+        for round in 0..32 {
+            cluster.api().annotate("db", "padding", &format!("{round:0200}"))?;
+        }
+        says(&cluster.musterctl(&["move", "db", "--to", target])?, 0, &[])?;
+    }
+    is_reported(cluster, "n3", "disk_low", "the disk of n3 is full")?;
+    for (node, _) in &disks {
+        let filler = cluster.host(node)?.data_dir().join("filler");
+        shell(cluster, node, &format!("rm {}", filler.display()))?;
+    }
+    is_resolved(cluster)
 }
 
 fn wrong_clocks(cluster: &mut Cluster) -> Played {

@@ -247,8 +247,7 @@ fn note_agent_from_proto(note: &v1::NoteAgent) -> Command {
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
-        Wire::Bootstrap(bootstrap) => Command::Bootstrap(bootstrap_from_proto(bootstrap)?),
-        Wire::Found(found) => founding_from_proto(found)?,
+        Wire::Bootstrap(found) | Wire::Found(found) => founding_from_proto(found)?,
         Wire::AddNode(add) => Command::AddNode(add_node_from_proto(add)?),
         Wire::RemoveNode(remove) => remove_node_from_proto(&remove),
         Wire::DescribeNode(describe) => describe_from_proto(describe)?,

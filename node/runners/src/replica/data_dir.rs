@@ -234,7 +234,9 @@ impl DataDir {
 
     /// Gives the data a new copy number, because its disk has returned to an earlier time.
     pub fn renumber(&mut self) -> Result<(), Error> {
-        self.store(Record { copy: random()?, ..self.record.clone() })
+        // An operator would prefer a former primary, but this one lacks its latest writes.
+        let notes = Notes { led: None, ..self.record.notes.clone() };
+        self.store(Record { copy: random()?, notes, ..self.record.clone() })
     }
 
     pub fn notes(&self) -> &Notes {

@@ -331,9 +331,7 @@ impl<B: Backend> Supervisor<B> {
         let timeline = position.timeline;
         match (self.dir.notes().led == Some(timeline), position.has_offset()) {
             (true, _) => Some(format!("it was the primary of timeline {timeline}")),
-            (false, false) => {
-                Some(format!("it was a standby on timeline {timeline}, and its offset is unknown"))
-            }
+            (false, false) => Some(format!("its data is on timeline {timeline}, and its offset is unknown")),
             (false, true) => None,
         }
     }

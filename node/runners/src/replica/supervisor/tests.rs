@@ -71,6 +71,16 @@ async fn a_disk_with_a_lower_counter_than_the_state_holds_a_new_copy() {
 }
 
 #[tokio::test]
+async fn a_restored_copy_does_not_claim_to_have_been_the_primary() {
+    let (host, mut run) = standby().await;
+    run.obey(Directive { timeline: POSITION.timeline, ..lead() }).await.unwrap();
+    let disk_mark = Some(DiskMark { copy: run.report().copy, count: 7 });
+    let mut run = host.run().await;
+    run.obey(Directive { disk_mark, ..respond() }).await.unwrap();
+    assert_eq!((run.report().activity, run.report().message), (Activity::Detached, None));
+}
+
+#[tokio::test]
 async fn a_finished_copy_is_replaced_only_after_three_failed_starts() {
     let (reinit, (host, mut run)) = (Directive { reinit: 1, ..follow() }, standby().await);
     assert_eq!(run.obey(reinit.clone()).await.unwrap(), ["copy", "follow"]);

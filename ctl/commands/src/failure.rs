@@ -312,12 +312,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_of_this_command_has_its_page() {
-        let pages = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
-        let index = std::fs::read_to_string(pages.join("README.md")).unwrap();
+    fn every_code_of_this_command_is_documented() {
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors/README.md");
+        let page = std::fs::read_to_string(path).unwrap();
         for code in 9000..=9015 {
-            assert!(pages.join(format!("MU{code}.md")).is_file(), "MU{code}.md is missing");
-            assert!(index.contains(&format!("(MU{code}.md)")), "the index does not list MU{code}");
+            assert!(page.contains(&format!("\n## MU{code}\n")), "docs/errors/README.md lacks MU{code}");
         }
         let known = |failure: Failure| (9000..=9015).any(|code| failure.code() == format!("MU{code}"));
         assert!(known(Failure::Declined) && known(Failure::Unreadable(String::new())));

@@ -226,7 +226,7 @@ pub struct Facts {
 }
 
 impl ApiError {
-    /// The stable code; `docs/errors` has a page for each.
+    /// The stable code; `docs/errors/README.md` describes each.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {

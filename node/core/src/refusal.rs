@@ -381,7 +381,7 @@ pub enum RefusalClass {
 }
 
 impl Refusal {
-    /// The stable code; `docs/errors` has a page for each.
+    /// The stable code; `docs/errors/README.md` describes each.
     #[must_use]
     pub fn code(&self) -> &str {
         self.facts().0

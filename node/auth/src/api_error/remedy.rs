@@ -1,4 +1,4 @@
-//! The hint for each error: one sentence with the remedy. `docs/errors` has a page for each code.
+//! The hint for each error: one sentence with the remedy. `docs/errors/README.md` describes each code.
 
 use muster_core::refusal::Refusal;
 
@@ -233,16 +233,15 @@ mod tests {
     }
 
     #[test]
-    fn every_code_has_a_remedy_and_a_page() {
+    fn every_code_has_a_remedy_and_is_documented() {
         let mut codes = codes_in(include_str!("../../../core/src/refusal.rs"));
         codes.extend(codes_in(include_str!("../api_error.rs")));
         let known: BTreeSet<String> = REMEDIES.iter().map(|(code, _)| (*code).to_owned()).collect();
         assert_eq!(codes, known, "the codes and their remedies differ");
-        let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
-        let index = std::fs::read_to_string(pages.join("README.md")).unwrap();
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors/README.md");
+        let page = std::fs::read_to_string(path).unwrap();
         for code in codes {
-            assert!(pages.join(format!("{code}.md")).is_file(), "docs/errors/{code}.md is missing");
-            assert!(index.contains(&format!("({code}.md)")), "docs/errors/README.md does not list {code}");
+            assert!(page.contains(&format!("\n## {code}\n")), "docs/errors/README.md lacks {code}");
         }
     }
 

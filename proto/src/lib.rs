@@ -6,7 +6,6 @@
 pub mod codec;
 pub mod outcome;
 
-#[expect(missing_docs, reason = "generated code; the .proto files carry the comments")]
 #[allow(clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("muster.v1");

@@ -43,7 +43,6 @@ pub struct Proposal {
 }
 
 /// What can be written.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// First entry of a cluster: names it and adds its first node.
@@ -400,7 +399,6 @@ impl UserRole {
 }
 
 /// See [`Command::ChangeNode`].
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeChange {
     /// Place nothing new there, or again.

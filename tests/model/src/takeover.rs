@@ -66,7 +66,6 @@ impl State {
 }
 
 /// A transition.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Time passes.

@@ -49,7 +49,6 @@ pub struct State {
 }
 
 /// A transition.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Time passes.

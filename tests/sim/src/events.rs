@@ -8,7 +8,6 @@ use super::network::Message;
 use super::terms::TermsStep;
 
 /// Something that happens at a time.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message arrives.
@@ -51,7 +50,6 @@ pub enum Event {
 }
 
 /// One step of a fault that has several.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Host and voter don't reach each other for so long.
@@ -88,7 +86,6 @@ impl Step {
 }
 
 /// What an agent tells its guard.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
     /// The session that this request asked for is open.

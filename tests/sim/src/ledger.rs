@@ -18,7 +18,6 @@ use super::world::World;
 pub type Slot = u64;
 
 /// One entry of the log.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Entry {
     /// A new leader's first.

@@ -12,7 +12,6 @@ use super::replica::LogEntry;
 use super::rng::Rng;
 
 /// What travels.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Debug)]
 pub enum Message {
     /// R1.

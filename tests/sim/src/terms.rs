@@ -14,7 +14,6 @@ pub(super) const MAX_PAUSE_TTLS: u32 = 6;
 const MAX_WALL_ERROR_TTLS: u32 = 8;
 
 /// One step of a fault that concerns lease terms.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Copy, Debug)]
 pub enum TermsStep {
     /// An operator pauses the cluster, or replaces the pause.

@@ -23,7 +23,6 @@ pub const MAX_REPLICA_SETS: usize = 256;
 const SHUTDOWN_TIME: Duration = Duration::from_secs(90);
 
 /// A write that concerns one promotable service.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PromotionCommand {
     /// An agent passes on the report of a member's placement.

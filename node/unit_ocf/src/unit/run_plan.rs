@@ -99,10 +99,6 @@ const DIRECTORIES: [(&str, &str, &str, &str); 5] = [
 
 /// A unit as it can be run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(
-    missing_docs,
-    reason = "systemd.service(5) and systemd.exec(5) say it of the settings of these names"
-)]
 pub struct RunPlan {
     pub name: String,
     pub kind: Kind,

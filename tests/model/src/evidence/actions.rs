@@ -17,7 +17,6 @@ pub enum Signal {
 }
 
 /// A transition.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The host loses power.

@@ -6,7 +6,6 @@ use super::{Entry, Grants, MAX_EPOCHS, State, Voter};
 use crate::{Violation, Weakened};
 
 /// A transition. Voters are numbered in their sorted order, which may change with each transition.
-#[allow(missing_docs, reason = "the variants describe their fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Time passes.

@@ -6,7 +6,6 @@ use super::{Lease, Network, State, Voter};
 use crate::{Violation, Weakened};
 
 /// What may happen next. A number names a voter.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<const N: usize> {
     /// Time passes on the host's clock, and on the voters'; those of `fast` count two ticks.

@@ -6,7 +6,6 @@ use super::{JOINT, LIE, Membership, NEW, OLD, Start, State, Voter};
 use crate::{Violation, Weakened};
 
 /// What may happen next. A number names a voter.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Time passes.

@@ -6,7 +6,6 @@ use super::{Guard, Host, Sessions, State};
 use crate::{Violation, Weakened};
 
 /// What may happen next. A number without a name is a host's.
-#[allow(missing_docs, reason = "the variants say it; their fields are named for what they are")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The guard dies, and what runs under it (R11).

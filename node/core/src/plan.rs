@@ -2,56 +2,52 @@
 
 use crate::id::{Generation, NodeId, Revision, SessionId, SlotId};
 
-/// What is to happen to slots, in order. It leaves the executor no choice; each action is judged again at apply.
+/// An ordered list of actions on slots. The plan is fully determined, and `apply` validates each action again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The state's topology revision from which it was computed ([`crate::state::State::topology`]). Of a plan from an
-    /// earlier one `apply` leaves out what does not hold any more; `CloseSession` and `Fenced` change it themselves.
+    /// The topology revision from which the plan was computed ([`crate::state::State::topology`]). If that is outdated, `apply`
+    /// skips the actions that are no longer valid; `CloseSession` and `Fenced` change the revision themselves.
     pub base: Revision,
-    /// The actions.
     pub actions: Vec<Action>,
 }
 
 /// One step of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// The slot it is about.
     pub slot: SlotId,
-    /// What happens.
     pub kind: ActionKind,
-    /// Why, in words; kept with the placement for `explain`.
+    /// The human-readable reason, stored with the placement for `explain`.
     pub reason: String,
 }
 
-/// What a step does.
+/// The operation of a plan step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ActionKind {
-    /// Places the slot. For an exclusive slot the session must be open and no placement may be left (R10); for
-    /// others a newer placement supersedes the older ones, which run on until they are revoked.
+    /// Places the slot. For an exclusive slot the session must be open and no placement may remain (R10). For other slots a newer
+    /// placement supersedes the older ones, which keep running until they are revoked.
     Assign(Target),
-    /// Asks the guard to end a placement. With a target, its `Stopped` places the slot there at once.
+    /// Requests that the guard stops a placement. With a target, the resulting `Stopped` places the slot there immediately.
     Revoke {
-        /// Which placement.
+        /// Identifies the placement.
         generation: Generation,
-        /// Where it goes next.
+        /// The slot's next location.
         target: Option<Target>,
     },
-    /// Forgets a placement of a non-exclusive slot on a node without a session: it was replaced, or its node left.
+    /// Removes a placement of a non-exclusive slot on a node without a session: it was replaced, or its node left.
     Abandon {
-        /// Which placement.
+        /// Identifies the placement.
         generation: Generation,
     },
-    /// Takes back a replacement that is not needed any more: an adrift instance came back (R13).
+    /// Cancels a replacement that is no longer needed, because an orphaned instance has returned (R13).
     Keep {
         /// The placement that stays.
         generation: Generation,
     },
 }
 
-/// Where a slot goes.
+/// The destination of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The node.
     pub node: NodeId,
     /// Its open session. Needed for exclusive slots; others may run without one (R13).
     pub session: Option<SessionId>,

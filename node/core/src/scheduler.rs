@@ -71,10 +71,11 @@ pub use simulate::{
 };
 pub use survive::{MAX_COMBINATIONS, Survival, survive};
 
-/// A pass acts on what earlier ones did; the longest chains follow `with` from service to service.
+/// Each pass builds on the previous ones; the longest chains follow `with` from service to service.
 const MAX_PASSES: usize = 64;
 
-/// What is to be done now. Empty when all is as it should be, or has to wait: see [`next_wakeup`].
+/// Computes the actions that are due now. The plan is empty if the cluster is in its desired state or has to wait; see
+/// [`next_wakeup`].
 #[must_use]
 pub fn plan(state: &State, now: Timestamp) -> Plan {
     let mut context = PlanContext::new(state, now);
@@ -84,21 +85,21 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     context.into_plan(state.topology)
 }
 
-/// The plan that goes with the close of a session: see [`Losses::plan`].
+/// The plan that accompanies the close of a session; see [`Losses::plan`].
 #[must_use]
 pub fn plan_after_loss(state: &State, session: SessionId, now: Timestamp) -> Plan {
     Losses::new(state, &[session].into(), now).plan(session)
 }
 
-/// When time alone will change the plan: a drain's deadline, the end of a wait for a lost host, of a pause after
-/// failures, of the brake.
+/// The next time at which the plan can change without a state change: a drain deadline, or the end of the wait for a lost host,
+/// of a backoff after failures, or of mass-failure protection.
 #[must_use]
 pub fn next_wakeup(state: &State, now: Timestamp) -> Option<Timestamp> {
     wakeup::next(state, now).filter(|_| !state.is_held())
 }
 
 fn run_passes(context: &mut PlanContext<'_>) {
-    // After how many steps nothing needful was left.
+    // The step count at which no required action was left.
     let mut settled_at = None;
     let mut needful = |context: &mut PlanContext<'_>| {
         let before = context.steps();
@@ -108,14 +109,14 @@ fn run_passes(context: &mut PlanContext<'_>) {
         }
     };
     until_settled(context, &mut needful);
-    // Improvements come last: what is needful has the first choice.
+    // Optimisations come last, so that required actions have the first choice of nodes.
     until_settled(context, |context| {
         moves::fail_back(context);
         needful(context);
     });
 }
 
-/// One pass for who knows that all was at rest but what is on the agenda: nobody else is looked at.
+/// A single pass over the work queue only, for callers that know that all other slots are settled.
 fn run_agenda(context: &mut PlanContext<'_>) {
     urgent(context);
     restarts(context);

@@ -7,21 +7,21 @@ use crate::spec::ServiceSpec;
 use crate::state::slot::{Failure, Slot};
 use crate::time::Timestamp;
 
-/// A node on which an instance failed is refused for at least so long.
+/// The minimum time for which a node is excluded after an instance has failed on it.
 const REFUSED_AT_LEAST: Duration = Duration::from_secs(10);
-/// The shortest pause before an instance that failed everywhere is tried again.
+/// The minimum backoff before an instance that failed on every node is retried.
 const PAUSE_AT_LEAST: Duration = Duration::from_secs(1);
-/// The longest pause, in multiples of the declared longest wait between restarts.
+/// The maximum backoff, as a multiple of the configured maximum delay between restarts.
 const PAUSE_FACTOR: u32 = 10;
-/// Failures that are older do not lengthen the pause.
+/// Older failures do not increase the backoff.
 pub(super) const REMEMBERED: Duration = Duration::from_secs(3600);
 
-/// Until when the node of this failure is refused.
+/// The time until which the node of this failure is excluded.
 pub(super) fn refused_until(failure: &Failure, spec: &ServiceSpec) -> Timestamp {
     failure.at.plus(spec.restart.window.max(REFUSED_AT_LEAST))
 }
 
-/// From when a slot that failed on every eligible node may be tried again; none if it never failed.
+/// The earliest retry of a slot that failed on every eligible node; `None` if it never failed.
 pub(super) fn retry_at(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Option<Timestamp> {
     let last = slot.failures.iter().map(|f| f.at).max()?;
     let recent = slot.failures.iter().filter(|f| now.since(f.at) < REMEMBERED).count();

@@ -4,14 +4,14 @@ use std::cell::Cell;
 
 use super::item::NodeVerdict;
 
-/// So much of what nodes say goes into one answer, in bytes: with the rest it has to fit a message between agents.
+/// The maximum size of the node verdicts in one response, in bytes. The whole response must fit in a message between agents.
 pub const MAX_DETAILS_BYTES: usize = 3 << 20;
 
-/// How long an answer is waited for, and how much it may tell. Long thought looks here now and then, and ends with what it has.
+/// The time and size limits of a response. Long computations poll the budget, and return a partial result when it is exhausted.
 pub struct Budget<'a> {
-    /// The core has no clock: whoever asks knows how long they wait.
+    /// Whether the caller is still waiting. The core has no clock, so the caller tracks the time.
     is_awaited: &'a dyn Fn() -> bool,
-    /// The same for the first half of the time.
+    /// Whether the first half of the time is still running.
     is_early: &'a dyn Fn() -> bool,
     has_ended: Cell<bool>,
     details: Cell<usize>,
@@ -19,7 +19,7 @@ pub struct Budget<'a> {
 }
 
 impl Budget<'static> {
-    /// One that is waited for until it is complete.
+    /// A budget without a time limit.
     #[must_use]
     pub fn patient() -> Self {
         Self::new(&|| true)
@@ -27,35 +27,35 @@ impl Budget<'static> {
 }
 
 impl<'a> Budget<'a> {
-    /// One that ends when it is no longer waited for.
+    /// A budget that ends when `is_awaited` returns false.
     pub fn new(is_awaited: &'a dyn Fn() -> bool) -> Self {
         Self::in_halves(is_awaited, is_awaited)
     }
 
-    /// The same; `is_early` ends with the first half of the time, or with whoever asked.
+    /// Like [`Self::new`]. `is_early` returns false after the first half of the time, or once the caller has disconnected.
     pub fn in_halves(is_awaited: &'a dyn Fn() -> bool, is_early: &'a dyn Fn() -> bool) -> Self {
         let (has_ended, details) = (Cell::new(false), Cell::new(MAX_DETAILS_BYTES));
         Self { is_awaited, is_early, has_ended, details, left_out: Cell::new(0) }
     }
 
-    /// The first half of the time, for a search: the other one is for telling what was found.
+    /// The first half of the time, for a search. The second half is left for describing the result.
     #[must_use]
     pub fn first_half(&self) -> Self {
         Self::new(self.is_early)
     }
 
-    /// Something was left undone, though there is time left.
+    /// Marks the result as incomplete, although time is left.
     pub(super) fn end(&self) {
         self.has_ended.set(true);
     }
 
-    /// The same time, with room of its own: for what is thought beside, and not told.
+    /// A budget with the same time limit and a separate size limit, for auxiliary results that are not returned.
     #[must_use]
     pub fn beside(&self) -> Self {
         Self::in_halves(self.is_awaited, self.is_early)
     }
 
-    /// Whether to go on. Once it has ended it stays so: an answer has no holes.
+    /// Whether to continue. An exhausted budget stays exhausted, so that a response has no gaps.
     #[must_use]
     pub fn lasts(&self) -> bool {
         if !self.has_ended.get() && !(self.is_awaited)() {
@@ -64,19 +64,19 @@ impl<'a> Budget<'a> {
         !self.has_ended.get()
     }
 
-    /// Whether something was left undone.
+    /// Whether the result is incomplete.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.has_ended.get()
     }
 
-    /// Of how many instances it is not told what the nodes say.
+    /// The number of instances whose node verdicts were omitted.
     #[must_use]
     pub fn left_out(&self) -> usize {
         self.left_out.get()
     }
 
-    /// What the nodes say of one instance, or nothing when there is no room left for it.
+    /// Returns the node verdicts for one instance, or none if the size limit is reached.
     pub(super) fn told(&self, verdicts: &[NodeVerdict]) -> Vec<NodeVerdict> {
         if verdicts.is_empty() {
             return Vec::new();
@@ -91,7 +91,7 @@ impl<'a> Budget<'a> {
         Vec::new()
     }
 
-    /// So many more of which it is not told.
+    /// Counts further instances whose node verdicts are omitted.
     pub(super) fn leave_out(&self, instances: usize) {
         self.left_out.set(self.left_out.get() + instances);
     }

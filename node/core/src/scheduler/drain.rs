@@ -12,7 +12,7 @@ use crate::state::node::Node;
 use crate::state::slot::{Phase, Placement};
 use crate::time::Timestamp;
 
-/// When the drain of a node stops waiting; none: never, or it is not being drained.
+/// The deadline of a node's drain; `None` if it has none, or the node is not being drained.
 pub(super) fn deadline(node: &Node) -> Option<Timestamp> {
     let drain = node.drain?;
     Some(drain.since.plus(drain.options.deadline?))
@@ -46,7 +46,7 @@ fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
     }
 }
 
-/// Everything on a node that is being drained is on the agenda.
+/// All slots on a draining node are in the work queue.
 fn placements_on<'a>(
     context: &'a PlanContext<'_>,
     node: NodeId,
@@ -57,7 +57,8 @@ fn placements_on<'a>(
     })
 }
 
-/// What is on the node: what others wait for first, so that they follow once it runs again; then by importance.
+/// The placements on the node. Dependencies come first, so that their dependants can follow once they run again; then by
+/// priority.
 fn placements(context: &PlanContext<'_>, node: NodeId) -> Vec<(SlotId, Generation)> {
     let mut here: Vec<_> = placements_on(context, node).map(|(id, p)| (id.clone(), p.generation)).collect();
     here.sort_by_cached_key(|(id, _)| {
@@ -67,7 +68,7 @@ fn placements(context: &PlanContext<'_>, node: NodeId) -> Vec<(SlotId, Generatio
     here
 }
 
-/// How many services have to run before this one, directly or through others.
+/// The number of services that must run before this one, directly or transitively.
 fn awaited(context: &PlanContext<'_>, service: &ServiceName) -> usize {
     let mut seen = BTreeSet::new();
     let mut open = vec![service.clone()];

@@ -23,22 +23,21 @@ use crate::state::slot::Phase;
 use crate::time::Timestamp;
 use crate::volume::VolumeCopy;
 
-/// How the reason begins when an instance has no node only until a host has pulled an image or reported what it has.
+/// The prefix of the reason for an instance that is unplaced only until a host has pulled an image or sent its report.
 /// `musterctl` keeps waiting while it sees this.
 pub const WAITING_FOR_HOSTS: &str = "waiting for a host to become ready";
 
-/// Everything about one instance's place.
+/// The explanation of one instance's placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// Which.
     pub slot: SlotId,
-    /// Where it is.
+    /// The current node.
     pub current: Option<NodeId>,
-    /// Where the scheduler would put it now, if that is elsewhere, or it is nowhere.
+    /// The node that the scheduler would choose now, if it differs from the current one or the instance is unplaced.
     pub chosen: Option<NodeId>,
-    /// Why it is there, goes there, or is nowhere.
+    /// Why the instance stays, moves or is unplaced.
     pub reason: String,
-    /// Every node that comes into question.
+    /// All candidate nodes.
     pub candidates: Vec<Candidate>,
 }
 
@@ -51,7 +50,7 @@ pub fn explain(state: &State, slot: &SlotId, now: Timestamp) -> Explanation {
 /// Explains all instances of a service, or `only` one of them, as lines.
 ///
 /// # Errors
-/// There is no such service.
+/// The service does not exist.
 pub fn explain_service(
     state: &State,
     service: &ServiceName,
@@ -67,7 +66,7 @@ pub fn explain_service(
     slots.sort();
     slots.dedup();
     slots.retain(|slot| only.is_none_or(|only| slot == only));
-    // Those that are nowhere and go nowhere differ in their numbers only.
+    // Slots that are unplaced and have no planned action differ only in their index.
     let is_idle = |slot: &SlotId| {
         is_like_others(&context, declared, slot)
             && state.wants(slot)
@@ -157,12 +156,12 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
     }
 }
 
-/// Whether something must not run twice that the kernel alone does not end in time, on whatever host.
+/// Whether the service must not run twice, but the kernel alone cannot stop it in time on any host.
 fn is_weakly_enforced(spec: &ServiceSpec) -> bool {
     spec.mode.needs_lease() && spec.best_enforcement() == Enforcement::User
 }
 
-/// Every node that comes into question for a slot, as for a vacant one, or as for one that could stay.
+/// All candidate nodes for a slot, evaluated for a new placement if it is vacant, and otherwise for staying on its node.
 pub(super) fn candidates(context: &PlanContext<'_>, slot: &SlotId) -> Vec<Candidate> {
     let placement = context.slot(slot).and_then(|s| s.current()).filter(|p| !p.is_orphaned());
     let purpose = placement.map_or(Purpose::Place, |p| Purpose::Stay(p.node));
@@ -302,7 +301,7 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
     }
 }
 
-/// What keeps a node's drain from being done, with the reasons.
+/// The instances that block a node's drain, with the reasons.
 #[must_use]
 pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId, String)> {
     let context = PlanContext::new(state, now);
@@ -358,10 +357,10 @@ fn with_replacement(state: &State, slot: &SlotId) -> Option<(State, SlotId)> {
     Some((trial, SlotId { service: slot.service.clone(), index }))
 }
 
-/// Whether an instance may go to a node: an operator's move is refused before it stops anything.
+/// Checks whether an instance may move to a node, so that an operator's move is refused before it stops anything.
 ///
 /// # Errors
-/// [`Refusal::NotEligible`] with the first thing that speaks against the node; or no such service or node.
+/// [`Refusal::NotEligible`] with the first reason for rejecting the node; or the service or node does not exist.
 pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> Result<(), Refusal> {
     let replacement = with_replacement(state, slot);
     let (state, placed) = replacement.as_ref().map_or((state, slot), |(state, slot)| (state, slot));
@@ -384,7 +383,7 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> R
     }
 }
 
-/// The best node other than the current one: where an instance goes that is to be anywhere else.
+/// The best node other than the current one: the target of a move that names no node.
 #[must_use]
 pub fn best_elsewhere(state: &State, slot: &SlotId, now: Timestamp) -> Option<NodeId> {
     let replacement = with_replacement(state, slot);

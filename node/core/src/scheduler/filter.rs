@@ -15,11 +15,11 @@ use crate::state::slot::{Phase, Slot};
 pub(super) type Filter = fn(&PlacementQuery<'_>, &Site<'_>) -> Vec<Refused>;
 type Matters = fn(&PlacementQuery<'_>) -> bool;
 
-/// What a node may have against every instance; those that are open have nothing ([`Site::is_open`]).
+/// Filters that reject a node for every instance. Open nodes pass all of them ([`Site::is_open`]).
 const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site), operator];
 
-/// What it may have against this one, and whether that is worth asking. In the order in which it is told; failures come
-/// last: they alone pass by themselves.
+/// Filters that depend on the instance, each with a test of whether it applies. They are in reporting order; failures come last,
+/// because only they expire by themselves.
 const OWN: [(Matters, Filter); 18] = [
     (
         |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
@@ -48,27 +48,27 @@ const OWN: [(Matters, Filter); 18] = [
 ];
 
 impl PlacementQuery<'_> {
-    /// Everything that speaks against a node, found one by one.
+    /// Lazily yields all reasons for rejecting a node.
     pub(super) fn refusals<'s>(&'s self, site: &Site<'s>) -> impl Iterator<Item = Refused> + 's {
         let site = *site;
         let own = OWN.iter().map(|(_, filter)| filter);
         GENERAL.iter().chain(own).flat_map(move |filter| filter(self, &site))
     }
 
-    /// Those filters that may have something against this instance.
+    /// The filters that apply to this instance.
     pub(super) fn filters(&self) -> Vec<Filter> {
         OWN.iter().filter(|(matters, _)| matters(self)).map(|(_, filter)| *filter).collect()
     }
 
-    /// Whether nothing speaks against a node: the same as without refusals, for when there are many nodes.
+    /// Whether a node is eligible. Equivalent to having no refusals, but faster for many nodes.
     pub(super) fn is_taken_by(&self, site: &Site<'_>, filters: &[Filter]) -> bool {
         let agrees = |filter: &Filter| filter(self, site).is_empty();
-        // What is required is asked first, since its refusals are long.
+        // Requirements are checked first, because their refusals are long.
         (site.is_open || GENERAL.iter().all(agrees)) && self.fit.suits(site) && filters.iter().all(agrees)
     }
 }
 
-/// Whether the slot has to do with one node more than with others.
+/// Whether the slot is already associated with a particular node.
 fn has_place(query: &PlacementQuery<'_>) -> bool {
     query.purpose != Purpose::Place
         || query.spec().pinned
@@ -84,7 +84,7 @@ fn session(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     vec![Refused::NoSession { lost }]
 }
 
-/// What is started anew where it is waits for the agent in any case.
+/// An instance that is restarted in place has to wait for the agent in any case.
 fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let session = site.session.filter(|_| query.purpose != Purpose::Stay(site.node.id));
     if session.is_some_and(|session| session.contact != Contact::Heard) {
@@ -99,7 +99,7 @@ fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 
 fn operator(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let mut refused = query.fit.operator(site);
-    // A restart in place brings nothing new to the node.
+    // A restart in place adds no instance to the node.
     refused.retain(|why| *why != Refused::Cordoned || query.purpose != Purpose::Stay(site.node.id));
     refused
 }
@@ -189,7 +189,7 @@ fn kept(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let node = site.node;
     let current = query.fit.entry.and_then(Slot::current);
     let runs_here = current.is_some_and(|p| p.node == node.id && matches!(p.phase, Phase::Active));
-    // A restart in place takes nothing that it had not before.
+    // A restart in place needs no additional resources.
     if runs_here && query.purpose == Purpose::Stay(node.id) {
         return Vec::new();
     }
@@ -203,13 +203,13 @@ fn paths(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     if !missing.is_empty() || site.session.is_none_or(|session| session.has_looked_for(service)) {
         return missing;
     }
-    // An image has to be pulled first. A path is most likely there, so only a new service waits for the report.
+    // An image has to be pulled first. A path most likely exists, so only a new service waits for the report.
     let waits = version.spec.containers().next().is_some() || query.awaits_reports();
     if waits { vec![Refused::NotChecked] } else { Vec::new() }
 }
 
-/// What a service needs of a node and its agent has not found there. It may come at any moment, and what runs may do without:
-/// so no instance leaves for it that has come up.
+/// The paths that a service requires and the node's agent has not found. A path may appear at any moment, and a running instance
+/// may not need it, so an instance that has come up is never moved for this reason.
 pub(super) fn missing_paths<'a>(
     site: &Site<'a>,
     service: &'a Service,

@@ -17,26 +17,26 @@ use crate::state::node::Node;
 use crate::state::service::Service;
 use crate::state::slot::Slot;
 
-/// One slot, and what speaks for and against nodes.
+/// One slot, with the data needed to check nodes for it.
 pub(crate) struct Fit<'a> {
     state: &'a State,
     pub(super) service: &'a Service,
     pub(super) entry: Option<&'a Slot>,
-    /// The services from which it keeps apart.
+    /// The services with which it has anti-affinity.
     pub(super) enemies: Vec<&'a ServiceName>,
     /// The other services of its group.
     pub(super) partners: BTreeSet<ServiceName>,
-    /// Those of all these whose labels need an operator's word on workers.
+    /// The services, among this one and its partners, whose requirements count only operator-set labels on workers.
     guarded: BTreeSet<ServiceName>,
-    /// Where its group is. None: it leads.
+    /// The nodes of its group. `None`: this service determines the node.
     led_to: Option<BTreeSet<NodeId>>,
 }
 
 type Filter = fn(&Fit<'_>, &Site<'_>) -> Vec<Refused>;
 
-/// What `apply` asks as well. Sessions and enforcement are judged there anyway (LEASES.md R10), and whatever depends on
-/// time or on what agents observed is the scheduler's alone. Replicas of different versions must agree on each answer, so a
-/// change to one of these, or to what it counts, needs a new feature level.
+/// The filters that `apply` also checks. It validates sessions and enforcement separately (LEASES.md R10), and only the scheduler
+/// checks conditions that depend on time or on agents' observations. Replicas of different versions must agree on each result, so
+/// a change to one of these filters, or to its inputs, needs a new feature level.
 const LASTING: [Filter; 8] = [
     |fit, site| fit.role(site),
     |fit, site| fit.operator(site),
@@ -49,7 +49,7 @@ const LASTING: [Filter; 8] = [
 ];
 
 impl<'a> Fit<'a> {
-    /// None if there is no such service. `left` is the node from which the instance moves: those that belong with it and
+    /// Returns `None` if the service does not exist. `left` is the node from which the instance moves; members of its group that
     /// are still there will follow.
     pub(crate) fn new(
         state: &'a State,
@@ -60,7 +60,7 @@ impl<'a> Fit<'a> {
         Some(Self::of(state, occupancy, state.services.get(&slot.service)?, state.slots.get(slot), left))
     }
 
-    /// The same for who has looked up the service and the slot's entry already.
+    /// Like [`Self::new`], for callers that have already looked up the service and the slot's entry.
     pub(super) fn of(
         state: &'a State,
         occupancy: &'a Occupancy,
@@ -85,7 +85,7 @@ impl<'a> Fit<'a> {
         Self { state, service, entry, enemies, partners, guarded, led_to }
     }
 
-    /// The first thing that speaks against a node.
+    /// The first reason for rejecting a node.
     pub(crate) fn objection(&self, site: &Site<'_>) -> Option<Refused> {
         LASTING.iter().find_map(|filter| filter(self, site).into_iter().next())
     }
@@ -93,7 +93,7 @@ impl<'a> Fit<'a> {
     /// The first placement constraint that the instance's current node violates, so that it should move. Instances that
     /// are leaving the node are ignored.
     pub(super) fn violated_constraint(&self, site: &Site<'_>) -> Option<Refused> {
-        // It is asked of every instance with every plan: what the declaration does not demand is not looked at.
+        // This runs for every instance in every plan, so constraints that the spec does not use are skipped.
         let spec = self.spec();
         let first = |matters: bool, filter: Filter| {
             if matters { filter(self, site).into_iter().next() } else { None }
@@ -139,14 +139,14 @@ impl<'a> Fit<'a> {
         preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
     }
 
-    /// A database that returns to its data brings nothing new to a cordoned node, and can run nowhere else.
+    /// A database that returns to its data is not a new placement on a cordoned node, and can run nowhere else.
     fn has_data_on(&self, node: NodeId) -> bool {
         let name = &self.spec().name;
         self.state.replica_sets.get(name).is_some_and(|set| set.member_on(node).is_some())
             || self.state.members(name).any(|(_, own)| own.id == node)
     }
 
-    /// Whether a node is as the declaration requires.
+    /// Whether a node meets the spec's requirements.
     pub(super) fn suits(&self, site: &Site<'_>) -> bool {
         self.spec().placement.require.iter().all(|required| self.is_met(site, required))
     }
@@ -199,7 +199,7 @@ impl<'a> Fit<'a> {
         named.iter().filter(|name| !is_here(name)).cloned().map(Refused::With).collect()
     }
 
-    /// Who leads a group does not go where the others could never follow.
+    /// Rejects nodes whose labels rule out another service of the group, which could never follow.
     pub(super) fn partners(&self, site: &Site<'_>) -> Vec<Refused> {
         let refused = |partner: &Arc<Service>| {
             let mut required = partner.spec.placement.require.iter();
@@ -211,7 +211,7 @@ impl<'a> Fit<'a> {
         declared.filter(|service| service.wanted).filter_map(refused).collect()
     }
 
-    /// Whether this very instance is among those that are counted there.
+    /// Whether this instance is itself included in the node's counts.
     fn is_counted(&self, node: NodeId, counting: Counting) -> bool {
         match counting {
             Counting::Near => self.entry.is_some_and(|slot| is_carried_by(slot, node)),
@@ -221,7 +221,7 @@ impl<'a> Fit<'a> {
         }
     }
 
-    /// `max_per_node`.
+    /// Checks `max_per_node`.
     pub(super) fn siblings(&self, site: &Site<'_>, counting: Counting) -> Vec<Refused> {
         let spec = self.spec();
         let Some(most) = spec.placement.max_per_node else { return Vec::new() };
@@ -230,7 +230,7 @@ impl<'a> Fit<'a> {
         if others < most { Vec::new() } else { vec![Refused::Siblings { most }] }
     }
 
-    /// Ports that somebody else takes there.
+    /// The ports that another instance uses on the node.
     pub(super) fn ports(&self, site: &Site<'_>, counting: Counting) -> Vec<Refused> {
         let spec = self.spec();
         let own = self.is_counted(site.node.id, counting);
@@ -246,20 +246,20 @@ impl<'a> Fit<'a> {
         self.lacks(site.node, site.host.carried, is_counted)
     }
 
-    /// Whether the node where the instance is has less than those need that are to stay there.
+    /// Checks whether the instance's node lacks the capacity for the instances that will stay on it.
     fn crowding(&self, site: &Site<'_>) -> Vec<Refused> {
         let is_counted = self.entry.and_then(Slot::current).and_then(home) == Some(site.node.id);
         self.lacks(site.node, site.host.settled, is_counted)
     }
 
-    /// What is too little when so much of it is used; the instance's own share is no burden to it.
+    /// The resources that are insufficient, given the load `used`. The instance's own share is excluded.
     fn lacks(&self, node: &Node, used: Load, is_counted: bool) -> Vec<Refused> {
         let (needs, has) = (self.spec().resources, node.capacity());
         let check = |resource, needs: u32, has: u32, used: u64| {
             let needs = u64::from(needs);
             let own = if is_counted { needs } else { 0 };
             let free = u64::from(has).saturating_sub(used.saturating_sub(own));
-            // A capacity of 0 is unknown, and limits nothing.
+            // A capacity of 0 means unknown, and imposes no limit.
             (has > 0 && needs > free).then_some((resource, needs, free))
         };
         let cpu = check(Resource::Cpu, needs.cpu_millis, has.cpu_millis, used.cpu_millis);

@@ -12,7 +12,7 @@ use crate::state::State;
 pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<ServiceName> {
     let named =
         |name: &ServiceName| state.services.get(name).map_or(&[][..], |service| &service.spec.placement.with);
-    // Mostly those that it names name nobody.
+    // Usually the services that it names have no `with` of their own.
     if named(service).iter().all(|next| named(next).is_empty()) {
         return BTreeSet::new();
     }
@@ -27,7 +27,7 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
             }
         }
     }
-    // Of those that it leads to, the ones that lead back.
+    // Of the reachable services, keep those from which this one is reachable.
     let (mut group, mut open) = (BTreeSet::new(), vec![service]);
     while let Some(name) = open.pop() {
         for before in named_by.get(name).into_iter().flatten() {
@@ -39,8 +39,8 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
     group
 }
 
-/// Whether a service needs another one, directly or through others: beside it (`with`), or running before it (`after`) if
-/// it does not run yet.
+/// Whether a service depends on another, directly or transitively: through `with`, or through `after` if that service is not
+/// running yet.
 pub(super) fn needs(context: &PlanContext<'_>, service: &ServiceName, other: &ServiceName) -> bool {
     let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
     while let Some(name) = open.pop() {
@@ -59,7 +59,7 @@ pub(super) fn needs(context: &PlanContext<'_>, service: &ServiceName, other: &Se
     false
 }
 
-/// A service with all that it goes by: what it names in `with` and `after`, directly or through others.
+/// A service and all services that it names in `with` and `after`, directly or transitively.
 pub(crate) fn named_by<'a>(state: &'a State, service: &'a ServiceName) -> BTreeSet<&'a ServiceName> {
     let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
     while let Some(name) = open.pop() {
@@ -70,8 +70,8 @@ pub(crate) fn named_by<'a>(state: &'a State, service: &'a ServiceName) -> BTreeS
     seen
 }
 
-/// Where the group is to be; none: nothing of it is anywhere yet, apart from the node that is to be left. Of a group that is
-/// scattered the first counts, so that it gathers.
+/// The nodes on which the group belongs; `None` if no member is placed, except on the node being left. If the group is scattered,
+/// the first member decides, so that the group converges.
 pub(super) fn leading_homes(
     state: &State,
     group: &BTreeSet<ServiceName>,

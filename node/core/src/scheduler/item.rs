@@ -13,26 +13,23 @@ use crate::state::node::Node;
 use crate::state::slot::{Phase, Placement};
 use crate::time::Timestamp;
 
-/// One line of an answer.
+/// One line of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The service.
     pub service: ServiceName,
-    /// The instance; none when the line is about the service as a whole.
+    /// The instance; `None` if the line concerns the whole service.
     pub instance: Option<SlotId>,
-    /// The name of the node where it is; none: nowhere.
+    /// The name of the current node; `None` if the instance is unplaced.
     pub node: Option<String>,
-    /// The name of the node where it would go; none: it stays, stops, or cannot be placed.
+    /// The name of the target node; `None` if the instance stays, stops or cannot be placed.
     pub to: Option<String>,
-    /// What would happen.
     pub action: ItemAction,
-    /// Why.
     pub reason: String,
-    /// Every node that comes into question, when that explains something.
+    /// The verdicts on all candidate nodes, where they help to explain the action.
     pub refusals: Vec<NodeVerdict>,
 }
 
-/// What would happen.
+/// The action that would be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ItemAction {
     /// It stays as it is.
@@ -45,13 +42,13 @@ pub enum ItemAction {
     Move,
     /// It is stopped and started on the same node.
     Restart,
-    /// A second one is started elsewhere, then it is stopped.
+    /// A replacement is started elsewhere, and then the instance is stopped.
     Replace,
     /// It should run and no node can take it.
     Unplaced,
     /// The service is new.
     Create,
-    /// The service's declaration changes.
+    /// The service spec changes.
     Change,
     /// The service is removed.
     Remove,
@@ -82,19 +79,18 @@ impl ItemAction {
     }
 }
 
-/// What a message needs besides each text.
+/// The encoding overhead of each string in a message.
 const FRAME_BYTES: usize = 4;
 
-/// What the scheduler thinks of a node for an instance.
+/// The scheduler's evaluation of a node for an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeVerdict {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// What speaks against it; empty: it is eligible.
+    /// The reasons for rejecting the node; empty if it is eligible.
     pub reasons: Vec<String>,
-    /// Its score.
     pub score: i64,
-    /// How the score came about, as `+500 prefers zone == a`.
+    /// The components of the score, such as `+500 prefers zone == a`.
     pub scores: Vec<String>,
 }
 
@@ -108,18 +104,18 @@ impl NodeVerdict {
         }
     }
 
-    /// About how much room it takes in a message.
+    /// The approximate encoded size.
     pub(super) fn bytes(&self) -> usize {
         let texts = self.reasons.iter().chain(&self.scores).chain([&self.node]);
         texts.map(|text| text.len() + FRAME_BYTES).sum()
     }
 }
 
-/// A plan as people read it: its steps, and the instances that cannot be placed.
+/// Describes a plan: its steps, and the instances that cannot be placed.
 #[must_use]
 pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     let mut items: Vec<Item> = plan.actions.iter().map(|action| of_action(state, action)).collect();
-    // What the plan itself takes up is taken into account.
+    // Include the resources that the plan itself uses.
     let after = state.with_plan(plan);
     let context = PlanContext::to_look_at(&after, now);
     let mut last = None;
@@ -138,7 +134,8 @@ pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget
     items
 }
 
-/// Whether the slot of an `everywhere` service is vacant because its node takes nothing now: that is no lack.
+/// Whether the slot of an `everywhere` service is vacant because its node is out of service. Such a slot does not count as
+/// unplaced.
 fn is_suspended(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     let everywhere = context.service(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
     everywhere && is_out_of_service(context.node(NodeId(slot.index)))
@@ -148,7 +145,7 @@ fn is_out_of_service(node: Option<&Node>) -> bool {
     node.is_none_or(|n| n.session.is_none() || n.drain.is_some() || n.cordoned || n.maintenance)
 }
 
-/// An instance without a place. Those that differ from the `last` one in their numbers only are not thought about again.
+/// Describes an unplaced instance. The `last` result is reused for slots that differ from it only in their index.
 fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Budget<'_>) -> Item {
     let service = context.service(&slot.service);
     let is_alike = service.is_some_and(|service| is_like_others(context, &service, &slot));
@@ -235,12 +232,12 @@ pub(super) fn lacks_replacement(
         && !is_brake_on(after, now)
 }
 
-/// What differs between two states, slot by slot: where each instance was, and where it is in the end.
+/// The differences between two states, slot by slot, with each instance's previous and final node.
 pub(super) fn difference(before: &State, after: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
-    // Both are in the order of their slots.
+    // Both are sorted by slot.
     let (mut old, mut new) = (before.slots.iter().peekable(), after.slots.iter().peekable());
     let mut items = Vec::new();
-    // Needed for those only that have no place.
+    // Needed only for unplaced instances.
     let (mut context, mut last) = (None, None);
     let is_everywhere =
         |slot: &SlotId| after.services.get(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);

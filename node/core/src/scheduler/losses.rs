@@ -11,21 +11,21 @@ use crate::plan::Plan;
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// Sessions that are given up together: none of their hosts is a target for what another one held, and what is planned for one
-/// leaves room for what is planned for the next.
+/// Sessions that are closed together. None of their hosts is a target for another's instances, and each plan accounts for the
+/// capacity that the previous ones use.
 pub struct Losses {
     before: State,
     now: Timestamp,
-    /// Without those for which there is a plan, and with what has been planned.
+    /// The state without the sessions that already have a plan, and with those plans applied.
     after: State,
     occupancy: Occupancy,
     work_queue: WorkQueue,
-    /// Whether some hosts are silent only, and may be alive.
+    /// Whether some hosts are only unresponsive, and may be alive.
     is_guess: bool,
 }
 
 impl Losses {
-    /// Looks at the state. What the plans have in common is gathered once: a whole zone may be lost.
+    /// Computes the data that the plans share only once, because a whole zone may be lost.
     #[must_use]
     pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Timestamp) -> Self {
         let PlanContext { occupancy, work_queue, .. } = PlanContext::new(state, now);
@@ -35,8 +35,8 @@ impl Losses {
         losses
     }
 
-    /// Hosts that have been silent for a while, and may be given up a moment later. They take nothing over; but nobody is stopped
-    /// because they might be dead: the next plan knows more.
+    /// Adds hosts that have been unresponsive for some time and may be declared lost shortly. They receive no instances, but
+    /// nothing is preempted on the assumption that they are down; the next plan has more information.
     #[must_use]
     pub fn beside_silent(mut self, silent: &BTreeSet<SessionId>) -> Self {
         self.is_guess = !silent.is_empty();
@@ -44,7 +44,7 @@ impl Losses {
         self
     }
 
-    /// What these hosts hold stays theirs until it is their turn: `apply` sees it so as well.
+    /// These hosts keep their instances until their own session is closed, which matches the view of `apply`.
     fn close_to_all(&mut self, sessions: &BTreeSet<SessionId>) {
         for session in sessions {
             let node = self.before.sessions.get(session).map(|session| session.node);
@@ -54,7 +54,7 @@ impl Losses {
         }
     }
 
-    /// The plan that goes with the close of one of them: the exclusive slots that it frees are placed in the same apply.
+    /// The plan that accompanies the close of one session: the exclusive slots that it frees are placed in the same apply.
     /// Everything else can wait for the next plan.
     pub fn plan(&mut self, session: SessionId) -> Plan {
         let node = self.before.sessions.get(&session).map(|s| s.node);
@@ -75,13 +75,14 @@ impl Losses {
         context.freed = node.map(|node| (self.before.name_of(node), freed));
         context.stops_nobody = self.is_guess;
         until_settled(&mut context, place::place_vacant_exclusive);
-        // Who waited before has had its turn, and another lost host makes no room. Room that is kept is claimed in each plan.
+        // Slots that were already vacant have been tried, and losing another host frees no capacity. Reserved capacity is claimed
+        // again in each plan.
         if !context.keeps_any() {
             self.work_queue.retain_vacant(|_| false);
         }
         let (plan, state, occupancy) = context.into_parts(self.before.topology);
         self.occupancy = occupancy;
-        // What is planned for the next one is as young.
+        // The next session's plan starts from the same revision.
         self.after = State { revision: self.before.revision, ..state };
         plan
     }

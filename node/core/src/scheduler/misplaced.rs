@@ -10,14 +10,13 @@ use crate::id::{NodeName, SlotId};
 use crate::state::State;
 use crate::state::slot::Phase;
 
-/// One of them.
+/// An instance that violates a placement constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misplaced {
-    /// Which instance.
     pub slot: SlotId,
-    /// Where it is.
+    /// The instance's current node.
     pub node: NodeName,
-    /// What its declaration demands and the node does not give.
+    /// The violated constraint.
     pub why: Refused,
 }
 
@@ -27,7 +26,7 @@ impl fmt::Display for Misplaced {
     }
 }
 
-/// All of them, in the order of their slots.
+/// All misplaced instances, in slot order.
 #[must_use]
 pub fn misplaced(state: &State) -> Vec<Misplaced> {
     let occupancy = Occupancy::of(state, state.nodes.values(), |_| true);

@@ -18,12 +18,12 @@ use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{Failure, Phase, Placement};
 
-/// The placement that counts, if it may be moved. An instance of a promotable or pinned service stays with its data.
+/// The current placement, if it may be moved. An instance of a promotable or pinned service stays with its data.
 pub(super) fn settled(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
     restartable(context, slot).filter(|_| !context.state.stays_with_data(&slot.service))
 }
 
-/// The placement that counts, if it is to run, its node is there, and it may be touched. The run of a job is never
+/// The current placement, if it should run and its node has a session and is not in maintenance. The run of a job is never
 /// restarted or moved.
 pub(super) fn restartable(context: &PlanContext<'_>, slot: &SlotId) -> Option<Placement> {
     let placement = context.slot(slot)?.current()?;
@@ -39,9 +39,9 @@ pub(super) fn ask(context: &PlanContext<'_>, slot: &SlotId, purpose: Purpose) ->
     PlacementQuery::new(context, slot, purpose)?.choose()
 }
 
-/// Whether it is known what a host lacks of that which the present declaration needs: nothing is stopped for it before.
+/// Whether the host has probed the requirements of the current spec. No instance is stopped for that spec before then.
 pub(super) fn has_looked(context: &PlanContext<'_>, node: NodeId, service: &Service) -> bool {
-    // Older agents don't say what they have looked for.
+    // Older agents do not report which spec they have probed.
     let is_told = context.state.has_features(features::LEVEL_5_HOST_PROBES);
     !is_told
         || context.state.session_of(node).is_some_and(|session| context.state.has_checked(session, service))
@@ -93,7 +93,7 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
                 let why = if target.is_some() { "its target node is no longer eligible; " } else { "" };
                 context.step(id, kind, format!("{why}{}", choice.why));
             }
-            // A target that has no agent just now is better than none.
+            // A target whose agent is currently down is better than none.
             None if target.is_some_and(|t| !is_open(context, id, t, last.node)) => {
                 context.revoke(id, generation, "its target node is no longer eligible");
             }
@@ -104,12 +104,12 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
 
 fn is_good(context: &PlanContext<'_>, slot: &SlotId, target: Target, from: NodeId) -> bool {
     let session = target.session.and_then(|e| context.state.sessions.get(&e));
-    // What is started anew where it is waits for its agent.
+    // An instance that is restarted in place waits for its agent.
     let is_responsive = session.is_some_and(Session::is_responsive);
     is_open(context, slot, target, from) && (is_responsive || target.node == from)
 }
 
-/// Whether the instance would be taken there.
+/// Whether the target would accept the instance.
 fn is_open(context: &PlanContext<'_>, slot: &SlotId, target: Target, from: NodeId) -> bool {
     let open = target.session.is_some_and(|e| context.state.sessions.contains_key(&e));
     let Some(site) = context.site(target.node).filter(|_| open) else { return false };
@@ -135,22 +135,22 @@ pub(super) fn move_to_requested_nodes(context: &mut PlanContext<'_>) {
     }
 }
 
-/// Instances on nodes that do not satisfy their declaration any more move, if there is a node that does. The less
-/// important service of two that must be apart, or have too little room together, goes first.
+/// Moves instances off nodes that no longer satisfy their spec, if another node does. Of two services that violate an
+/// anti-affinity or exceed a node's capacity together, the one with the lower priority moves first.
 pub(super) fn leave_violated(context: &mut PlanContext<'_>) {
     let before = context.steps();
     for (slot, is_violated) in violated(context) {
-        // Who is where he should be follows others at most.
+        // A correctly placed instance moves only to follow others.
         if !is_violated && context.steps() == before {
             continue;
         }
         let Some((service, from)) = context.service(&slot.service).zip(settled(context, &slot)) else {
             continue;
         };
-        // One that left before it may have taken the reason along.
+        // An earlier move may have resolved the violation.
         let Some(broken) = violated_constraint(context, &slot, from.node) else { continue };
         let why = format!("{} {broken}", context.name(from.node));
-        // For want of room nobody leaves those that belong with it: they would have to follow.
+        // A lack of capacity never moves an instance away from its group, which would have to follow.
         let is_full = matches!(broken, Refused::Room { .. });
         let purpose = if is_full { Purpose::Improve(from.node) } else { Purpose::Leave(from.node) };
         let is_outdated = service.is_outdated(&from);
@@ -161,11 +161,11 @@ pub(super) fn leave_violated(context: &mut PlanContext<'_>) {
     }
 }
 
-/// The instances that are not where their declaration wants them, the least important first; and if there are any, those
-/// that may have to follow them.
+/// The instances that violate their placement constraints, lowest priority first. If there are any, the result includes the
+/// instances that may have to follow them.
 fn violated(context: &PlanContext<'_>) -> Vec<(SlotId, bool)> {
     let (mut found, mut is_any) = (Vec::new(), false);
-    // The service of the last slot, with what it demands.
+    // The service of the previous slot, with its constraints.
     let mut last: Option<(&Arc<Service>, Option<Fit<'_>>)> = None;
     for (service, id, slot) in context.state.slots_with_services() {
         let Some((service, placement)) = service.zip(slot.current()) else { continue };
@@ -178,7 +178,7 @@ fn violated(context: &PlanContext<'_>) -> Vec<(SlotId, bool)> {
             }
         };
         let Some((fit, site)) = fit.as_mut().zip(context.site(placement.node)) else { continue };
-        // The rollout moves what is outdated when its turn comes, and no sooner: the new declaration may be a bad one.
+        // Outdated instances are moved only by the rollout, in their turn, because the new spec may be faulty.
         if !service.spec.mode.is_exclusive() && service.is_outdated(placement) {
             continue;
         }
@@ -196,8 +196,8 @@ fn violated(context: &PlanContext<'_>) -> Vec<(SlotId, bool)> {
     found.into_iter().map(|(_, id, is_violated)| (id.clone(), is_violated)).collect()
 }
 
-/// Instances that wait for a path of their host go where it is there. What has come up stays: whether it can do without, its
-/// own end or health check says.
+/// Moves instances that wait for a host path to a node that has it. An instance that has come up stays; its exit or health check
+/// shows whether it needs the path.
 pub(super) fn leave_missing(context: &mut PlanContext<'_>) {
     for slot in context.work_queue.by_importance(context, false) {
         let may_wait = |service: &Arc<Service>| {
@@ -216,7 +216,7 @@ pub(super) fn leave_missing(context: &mut PlanContext<'_>) {
     }
 }
 
-/// Whether any node will do: most replicated services are like that, and need no look at each instance.
+/// Whether every node is suitable. This holds for most replicated services, whose instances then need no individual check.
 fn asks_nothing(context: &PlanContext<'_>, spec: &ServiceSpec) -> bool {
     !spec.mode.is_exclusive()
         && spec.resources == Resources::default()
@@ -232,7 +232,7 @@ pub(super) fn violated_constraint(context: &PlanContext<'_>, slot: &SlotId, at: 
     Fit::new(&context.state, &context.occupancy, slot, None)?.violated_constraint(&context.site(at)?)
 }
 
-/// Instances of services with `failback = "auto"` go to a node that is preferred more.
+/// Moves instances of services with `failback = "auto"` to a more preferred node.
 pub(super) fn fail_back(context: &mut PlanContext<'_>) {
     for service in unfulfilled(context) {
         let slots = context.wanted_slots(&service);
@@ -256,7 +256,7 @@ fn moves_back(spec: &ServiceSpec) -> bool {
     spec.failback == Failback::Auto && !spec.mode.is_promotable()
 }
 
-/// The services that may fail back and have an instance where not all that they prefer holds, the most important first.
+/// The services that may fail back and have an instance on a node that misses a preference, highest priority first.
 fn unfulfilled(context: &PlanContext<'_>) -> Vec<Arc<Service>> {
     let mut found: Vec<Arc<Service>> = Vec::new();
     for (service, id, slot) in context.state.slots_with_services() {
@@ -278,7 +278,7 @@ fn unfulfilled(context: &PlanContext<'_>) -> Vec<Arc<Service>> {
     found
 }
 
-/// Whether nothing is under way with the slot.
+/// Whether no change to the slot is in progress.
 fn is_steady(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     context.slot(slot).is_none_or(|s| match s.placements.as_slice() {
         [] => true,
@@ -287,7 +287,7 @@ fn is_steady(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     })
 }
 
-/// The best other node, if it is preferred more and is better on the whole.
+/// The best other node, if it has both a higher preference weight and a higher total score.
 fn preferred(context: &PlanContext<'_>, slot: &SlotId, from: NodeId) -> Option<Choice> {
     let (service, here) = (context.service(&slot.service)?, context.site(from)?);
     let preferences = Preferences::of(context, &service.spec.placement.prefer);

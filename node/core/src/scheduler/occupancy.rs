@@ -13,50 +13,50 @@ use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{Phase, Placement, Slot};
 
-/// What some nodes carry. Of other nodes it knows nothing.
+/// The load of a set of nodes. Other nodes are not indexed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Occupancy {
-    /// In order.
+    /// Sorted.
     nodes: Vec<NodeId>,
-    /// What is on each of them.
+    /// The load of each node, in the same order.
     hosts: Vec<Host>,
     relations: Arc<Relations>,
 }
 
-/// What declarations say of who is beside whom.
+/// The affinities and anti-affinities from the service specs.
 #[derive(Debug, Default)]
 struct Relations {
-    /// `apart`, in both directions and in order.
+    /// `apart`, in both directions, sorted.
     apart: Vec<(ServiceName, ServiceName)>,
-    /// The services, in order, that are counted on each node for that.
+    /// The services whose instances are counted per node for these constraints, sorted.
     counted: Vec<ServiceName>,
 }
 
-/// A node's labels and what is on it.
+/// A node's labels and load.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
-    /// None: they are as its agent says.
+    /// `None` if the labels are those that the agent reports.
     labels: Option<Labels>,
-    /// All that is there or on its way there: it limits what else finds room.
+    /// All instances on the node or moving to it. This limits further placements.
     pub(super) carried: Load,
-    /// What will be there when all moves are done: it says how busy the node is.
+    /// The load after all moves have completed. This measures how busy the node is.
     pub(super) settled: Load,
     services: BTreeMap<ServiceName, Presence>,
-    /// Who takes which ports.
+    /// The services that use each port.
     ports: BTreeMap<u16, BTreeMap<ServiceName, Presence>>,
 }
 
-/// A node as the filters and scores look at it, with what belongs to it.
+/// A node with the associated data that filters and scores need.
 #[derive(Clone, Copy)]
 pub(crate) struct Site<'a> {
     pub(super) node: &'a Node,
     /// Its open session.
     pub(super) session: Option<&'a Session>,
-    /// What is on it.
+    /// Its load.
     pub(super) host: &'a Host,
-    /// Its place among the nodes that are known.
+    /// Its index in the occupancy.
     pub(super) at: usize,
-    /// Whether it is known to take new instances, as far as that depends on the node alone.
+    /// Whether it is known to accept new instances, considering only the node's own state.
     pub(super) is_open: bool,
 }
 
@@ -66,27 +66,27 @@ impl<'a> Site<'a> {
         self.host.labels.as_ref().unwrap_or(&self.node.description.labels)
     }
 
-    /// Whether a wish for a node holds here.
+    /// Whether the node matches a preference.
     pub(super) fn suits(&self, preference: &Preference) -> bool {
         preference.label.holds(self.node.name.as_str(), self.labels())
     }
 }
 
-/// How much of a service is on a node.
+/// The number of a service's instances on a node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Presence {
-    /// There, also on its way out, or on its way there.
+    /// Instances on the node, including those that are leaving, and those moving to it.
     near: u32,
-    /// There to stay, or on its way there.
+    /// Instances that stay on the node or are moving to it.
     at_home: u32,
 }
 
-/// What of a service counts.
+/// Selects the instances of a service that are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Counting {
-    /// Everything that is there, or on its way there: it limits what may come.
+    /// All instances on the node or moving to it. This limits new placements.
     Near,
-    /// What is to stay there: it limits what may stay.
+    /// The instances that will stay on the node. This decides whether an instance may stay.
     AtHome,
 }
 
@@ -127,22 +127,23 @@ impl Load {
 }
 
 impl Host {
-    /// Whether anything of a service is there, may be there still, or is on its way there.
+    /// Whether an instance of a service is on the node, may still be there, or is moving to it.
     pub(super) fn is_near(&self, service: &ServiceName) -> bool {
         self.services.get(service).is_some_and(|p| p.near > 0)
     }
 
-    /// Whether a service runs there and is to stay, or is on its way there.
+    /// Whether an instance of a service stays on the node or is moving to it.
     pub(super) fn is_home_of(&self, service: &ServiceName) -> bool {
         self.services.get(service).is_some_and(|p| p.at_home > 0)
     }
 
-    /// How many instances of a service there are.
+    /// The number of a service's instances on the node.
     pub(super) fn instances_of(&self, service: &ServiceName, counting: Counting) -> u32 {
         self.services.get(service).map_or(0, |p| p.count(counting))
     }
 
-    /// Who else takes this port; `own`: one of that service's instances there is the one that asks.
+    /// The service of another instance that uses this port. `own`: the instance being checked is among those counted for
+    /// `service`.
     pub(super) fn taker_of(
         &self,
         port: u16,
@@ -157,7 +158,7 @@ impl Host {
 }
 
 impl Relations {
-    /// Those of the services that are judged.
+    /// The relations of the services that `judged` selects.
     fn of(state: &State, judged: impl Fn(&ServiceName) -> bool) -> Self {
         let mut relations = Self::default();
         for (name, service) in &state.services {
@@ -191,7 +192,8 @@ impl Occupancy {
         Self { nodes: vec![node.id], hosts: vec![host], relations: Arc::default() }
     }
 
-    /// What these nodes carry, which come in the order of their ids, and from whom the services keep apart that are judged.
+    /// Indexes the load of these nodes, which must be sorted by id, and the anti-affinities of the services that `judged`
+    /// selects.
     pub(crate) fn of<'a>(
         state: &State,
         nodes: impl IntoIterator<Item = &'a Node>,
@@ -215,7 +217,7 @@ impl Occupancy {
             }
             return occupancy;
         }
-        // Both are in the order of the names.
+        // Both are sorted by name.
         let mut counted = relations.counted.iter().peekable();
         for (service, id, slot) in state.slots_with_services() {
             while counted.next_if(|name| **name < id.service).is_some() {}
@@ -225,31 +227,31 @@ impl Occupancy {
         occupancy
     }
 
-    /// The same of one node only.
+    /// A copy restricted to one node.
     pub(super) fn only(&self, node: NodeId) -> Self {
         let host = self.position(node).and_then(|at| self.hosts.get(at)).cloned();
         let nodes = host.iter().map(|_| node).collect();
         Self { nodes, hosts: host.into_iter().collect(), relations: Arc::clone(&self.relations) }
     }
 
-    /// Of how many nodes it knows.
+    /// The number of indexed nodes.
     pub(super) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Where a node stands among those that are known.
+    /// The index of a node.
     pub(super) fn position(&self, node: NodeId) -> Option<usize> {
         self.nodes.binary_search(&node).ok()
     }
 
-    /// A node with what is known of it.
+    /// A node with its indexed data.
     pub(crate) fn site<'a>(&'a self, state: &'a State, node: &'a Node) -> Option<Site<'a>> {
         let at = self.position(node.id)?;
         let host = self.hosts.get(at)?;
         Some(Site { node, session: state.session_of(node.id), host, at, is_open: false })
     }
 
-    /// What is on the nodes at these places.
+    /// The hosts at these indices.
     pub(super) fn hosts(&self, at: Range<usize>) -> &[Host] {
         self.hosts.get(at).unwrap_or_default()
     }
@@ -262,7 +264,7 @@ impl Occupancy {
         pairs.map(|(_, other)| other)
     }
 
-    /// Counts what a slot of this service takes up, or counts it no longer.
+    /// Adds or subtracts the load of a slot of this service.
     pub(crate) fn charge(&mut self, service: Option<&Arc<Service>>, id: &SlotId, slot: &Slot, add: bool) {
         let is_counted = self.relations.counted.binary_search(&id.service).is_ok();
         self.change(service, id, slot, is_counted, add);
@@ -307,14 +309,14 @@ pub(super) fn home(placement: &Placement) -> Option<NodeId> {
     }
 }
 
-/// The nodes that carry something of this slot, or will; each once.
+/// The distinct nodes that have or will have a placement of this slot.
 pub(crate) fn carriers(slot: &Slot) -> impl Iterator<Item = NodeId> {
     let all = || slot.placements.iter().flat_map(|p| [Some(p.node), home(p)]).flatten();
     let is_first = move |(at, node): &(usize, NodeId)| all().take(*at).all(|before| before != *node);
     all().enumerate().filter(is_first).map(|(_, node)| node)
 }
 
-/// Whether something of this slot is on a node, or on its way there.
+/// Whether a placement of this slot is on a node or moving to it.
 pub(super) fn is_carried_by(slot: &Slot, node: NodeId) -> bool {
     slot.placements.iter().any(|p| p.node == node || home(p) == Some(node))
 }

@@ -1,5 +1,6 @@
-//! Nodes that will be eligible shortly: they are pulling an image, or have not yet reported whether they have what a service needs.
-//! The first placement of a slot waits for them, so that it does not simply go to the fastest host. A failover never waits.
+//! Nodes that will be eligible shortly: they are pulling an image, or have not yet reported whether they meet a service's
+//! requirements. The first placement of a slot waits for them, so that it does not simply go to the fastest host. A failover
+//! never waits.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::state::service::Service;
 use crate::state::{State, features};
 use crate::time::Timestamp;
 
-/// How long a new service waits for the reports of all hosts. A host needs this long to give up on a hung file system.
+/// How long a new service waits for the reports of all hosts. A host needs this long to time out on a hung file system.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 
 /// The pending node with the fewest instances of the service.

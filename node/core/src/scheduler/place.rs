@@ -12,22 +12,22 @@ use crate::spec::{Enforcement, Mode, ServiceSpec};
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Placement, Slot};
 
-/// So many kinds of services are remembered that found no place: in a full cluster thousands wait, and most are alike.
+/// The number of unplaceable kinds of service that are remembered. In a full cluster thousands of slots wait, and most are alike.
 const REFUSED_KEPT: usize = 16;
 
-/// Places all vacant slots, those of the most important services first.
+/// Places all vacant slots, highest priority first.
 pub(super) fn place_vacant(context: &mut PlanContext<'_>) {
     place_each(context, |_| true);
 }
 
-/// Places the vacant slots of exclusive services only: what a failover needs.
+/// Places only the vacant slots of exclusive services, as a failover requires.
 pub(super) fn place_vacant_exclusive(context: &mut PlanContext<'_>) {
     place_each(context, |service| service.spec.mode.is_exclusive());
 }
 
 fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) {
     context.forget_kept();
-    // The services for which there was no place since the last step, the newest first.
+    // The services that could not be placed since the last step, newest first.
     let (mut victims, mut refused) = (None, Vec::<Arc<Service>>::new());
     for slot in context.work_queue.by_importance(context, true) {
         let Some(service) = context.service(&slot.service).filter(|service| counts(service)) else {
@@ -55,9 +55,9 @@ fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) 
     }
 }
 
-/// Whether there is no place for an instance of a service because there was none for one of the `refused`, which came before it.
+/// Whether an instance of `spec` cannot be placed, given that an earlier instance of `refused` could not.
 fn asks_the_same(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> bool {
-    // Nothing was held against it for being the very service that it is.
+    // No refusal depended on the identity of the service.
     let was_anybody = || {
         let placement = &refused.placement;
         placement.with.is_empty()
@@ -76,7 +76,7 @@ fn asks_the_same(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &Servic
             && was_anybody())
 }
 
-/// Whether a vacant slot differs in nothing but its number from the others of its service that do so too.
+/// Whether a vacant slot is interchangeable with the other such slots of its service, apart from its index.
 pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
     let is_blank = |entry: &Slot| {
         entry.placements.is_empty() && entry.failures.is_empty() && entry.requested_node.is_none()
@@ -87,12 +87,12 @@ pub(super) fn is_like_others(context: &PlanContext<'_>, service: &Service, slot:
         && context.slot(slot).is_none_or(is_blank)
 }
 
-/// Why the slot needs a placement now; none if it has one, or may still get one back.
+/// Why the slot needs a placement now; `None` if it has one, or a lost one may still return.
 fn occasion(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
     let placements = context.slot(slot).map_or(&[][..], |s| &s.placements);
     let Some(last) = placements.last() else { return Some(context.loss_of(slot)) };
     if context.state.is_pinned(&slot.service) {
-        // Only an operator's move gives up an instance on a lost node. After the move, that instance no longer counts.
+        // Only an operator's move abandons an instance on a lost node. After the move, that instance no longer counts.
         let is_moved = context.slot(slot).is_some_and(|entry| entry.requested_node.is_some());
         let own = context.state.node_with_data(slot);
         let is_over = |p: &Placement| p.session.is_none() && (is_moved || Some(p.node) != own);
@@ -106,11 +106,11 @@ fn occasion(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
     Some(format!("replaces the instance lost with {}; ", context.name(last.node)))
 }
 
-/// Whether this placement is lost and has had its time to come back.
+/// Whether this placement is lost and the wait for its return is over.
 fn may_be_replaced(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> bool {
     match placement.phase {
         Phase::Active => false,
-        // It is on its way out; without a session nothing of it will be heard before its node comes back.
+        // It is being stopped. Without a session, no report on it arrives until its node returns.
         Phase::Revoking { .. } => placement.session.is_none() && !context.brake_is_on,
         Phase::Orphaned { since } => {
             let patience = context.service(&slot.service).map(|s| s.spec.replace_after).unwrap_or_default();

@@ -15,31 +15,31 @@ use crate::spec::{Mode, ServiceSpec};
 use crate::state::image::Version;
 use crate::state::node::Node;
 
-/// What is to happen to the slot.
+/// The reason why a node is chosen for the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// It is vacant.
     Place,
-    /// It has to leave this node, and leads those that belong with it.
+    /// It must leave this node, and its group follows.
     Leave(NodeId),
-    /// It may leave this node for a better one, but not those that belong with it.
+    /// It may leave this node for a better one, but must stay with its group.
     Improve(NodeId),
-    /// It is started anew, on this node if it can.
+    /// It is restarted, on this node if possible.
     Stay(NodeId),
 }
 
-/// One slot, and everything that the filters and scores compare nodes with, gathered once.
+/// One slot, with the precomputed data that filters and scores use to compare nodes.
 pub(super) struct PlacementQuery<'a> {
     pub(super) context: &'a PlanContext<'a>,
     pub(super) slot: &'a SlotId,
     pub(super) purpose: Purpose,
-    /// What a node must be like, whatever the hour.
+    /// The time-independent conditions for a node.
     pub(super) fit: Fit<'a>,
-    /// Services that should run by now and do not.
+    /// The services in `after` that are not running.
     pub(super) missing: Vec<ServiceName>,
-    /// How many other instances of a replicated service are on each node, by its place.
+    /// The number of other instances of a replicated service on each node, by node index.
     pub(super) siblings: Vec<u32>,
-    /// Over the values of which label they are spread.
+    /// Their distribution over the values of the `spread` label.
     pub(super) spread: Option<Spread>,
     pub(super) preferences: Preferences,
     /// The version that the instance would run.
@@ -50,17 +50,17 @@ pub(super) struct PlacementQuery<'a> {
 
 /// How many other instances have each value of a label.
 pub(super) struct Spread {
-    /// The number of each node's value, by its place.
+    /// The number assigned to each node's label value, by node index.
     values: Rc<[usize]>,
-    /// By the number of the value.
+    /// The instance counts, indexed by the value's number.
     counts: Vec<u32>,
 }
 
-/// An answer: the best node.
+/// The result of a query: the best node.
 #[derive(Clone, Debug)]
 pub(super) struct Choice {
     pub(super) target: Target,
-    /// Why this one.
+    /// The reason for the choice.
     pub(super) why: String,
 }
 
@@ -102,7 +102,7 @@ impl<'a> PlacementQuery<'a> {
         self.fit.spec()
     }
 
-    /// The nodes that come into question at all.
+    /// The candidate nodes.
     pub(super) fn sites(&self) -> impl Iterator<Item = Site<'_>> {
         let own = (self.spec().mode == Mode::Everywhere)
             .then_some(NodeId(self.slot.index))
@@ -124,7 +124,7 @@ impl<'a> PlacementQuery<'a> {
 
     /// The best of the eligible nodes that `is_considered` accepts.
     pub(super) fn choose_among(&self, is_considered: impl Fn(NodeId) -> bool) -> Option<Choice> {
-        // What waits for another service waits on every node.
+        // An instance that waits for another service is not eligible on any node.
         if !self.missing.is_empty() {
             return None;
         }
@@ -134,7 +134,7 @@ impl<'a> PlacementQuery<'a> {
             self.sites().filter(|site| is_considered(site.node.id) && self.is_taken_by(site, &filters))
         {
             eligible += 1;
-            // Nodes are in the order of their ids, and the first of equals wins.
+            // Nodes are sorted by id, and the first one wins a tie.
             let most = best.map_or(i64::MIN, |(_, most)| most);
             best = self.score_above(&site, most).map(|score| (site, score)).or(best);
         }
@@ -154,7 +154,7 @@ impl<'a> PlacementQuery<'a> {
         Some(Choice { target: target(node), why })
     }
 
-    /// An instance that should not be where it is, but can go nowhere else: started anew there it is no worse.
+    /// Restarts an instance in place if it violates a constraint but no other node can take it. This makes nothing worse.
     fn stay_anyway(&self) -> Option<Choice> {
         let Purpose::Stay(here) = self.purpose else { return None };
         let site = self.context.site(here)?;
@@ -178,7 +178,7 @@ impl<'a> PlacementQuery<'a> {
         })
     }
 
-    /// When it failed on every node that could take it: after a pause, the one where that was longest ago.
+    /// If the instance failed on every eligible node, chooses the node with the oldest failure, after a backoff.
     fn choose_again(&self) -> Option<Choice> {
         let entry = self.fit.entry.filter(|_| self.purpose == Purpose::Place)?;
         if self.context.now < backoff::retry_at(entry, self.spec(), self.context.now)? {
@@ -192,7 +192,7 @@ impl<'a> PlacementQuery<'a> {
         Some(Choice { target: target(node), why })
     }
 
-    /// What speaks most for a node, for people.
+    /// Describes the largest positive component of a node's score.
     fn advantage(&self, site: &Site<'_>) -> String {
         let parts = self.parts(site);
         let told = |p: &&(Part, i64)| p.1 > 0;
@@ -206,7 +206,7 @@ impl<'a> PlacementQuery<'a> {
             let parts = self.parts(&site);
             let mut refusals: Vec<Refused> = self.refusals(&site).collect();
             if refusals.len() > 1 {
-                // Waiting for another node is worth a mention only where nothing else is in the way.
+                // Waiting for another node is reported only if there is no other refusal.
                 refusals.retain(|refusal| !matches!(refusal, Refused::Awaits(_)));
             }
             Candidate {
@@ -220,16 +220,15 @@ impl<'a> PlacementQuery<'a> {
     }
 }
 
-/// One node as the scheduler sees it for one slot.
+/// The scheduler's evaluation of one node for one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Which.
     pub node: NodeId,
-    /// Everything that speaks against it; empty: it is eligible.
+    /// All reasons for rejecting the node; empty if it is eligible.
     pub refusals: Vec<Refused>,
     /// Its score; the highest of the eligible nodes wins, then the lowest id.
     pub score: i64,
-    /// How the score came about.
+    /// The components of the score.
     pub parts: Vec<(String, i64)>,
 }
 
@@ -260,7 +259,7 @@ impl Spread {
         Self { values, counts }
     }
 
-    /// How many there are on nodes with the same value as this one.
+    /// The number of instances on nodes with the same label value as this one.
     pub(super) fn beside(&self, at: usize) -> u32 {
         self.values.get(at).and_then(|value| self.counts.get(*value)).copied().unwrap_or_default()
     }

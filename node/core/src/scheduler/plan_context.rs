@@ -28,33 +28,33 @@ use crate::state::slot::{Placement, Slot};
 use crate::state::{State, min_ready};
 use crate::time::Timestamp;
 
-/// Losses that are younger than this count together for the brake; after that, time has spoken.
+/// Node losses within this period count together for mass-failure protection; older ones no longer count.
 pub const BRAKE_HOLDS: Duration = Duration::from_secs(600);
 
-/// A working copy with what the filters and scores look up often.
+/// A working copy of the state, with caches for filters and scores.
 pub(super) struct PlanContext<'a> {
-    /// What is planned on. Steps change no nodes and no sessions: they are as given here.
+    /// The input state. Steps change neither nodes nor sessions, so those are read from here.
     given: &'a State,
     pub(super) state: State,
     pub(super) now: Timestamp,
     pub(super) occupancy: Occupancy,
-    /// All nodes, as the occupancy has them: with their open sessions, and whether they take new instances.
+    /// All nodes in the occupancy's order, each with its open session and whether it accepts new instances.
     nodes: Vec<(&'a Node, Option<&'a Session>, bool)>,
-    /// Which nodes have the same value of a label that is asked for: the same number each.
+    /// Caches [`Self::alike`] by label.
     alike: RefCell<BTreeMap<String, Rc<[usize]>>>,
-    /// Which nodes satisfy what is asked for, by its words.
+    /// Caches [`Self::suiting`] by the text of the preference.
     suiting: RefCell<BTreeMap<String, Rc<[bool]>>>,
     residents: Residents,
-    /// Whether so many nodes look lost at once that the fault is more likely a network's: then instances that may
-    /// still run are left alone.
+    /// Whether so many nodes appear lost at once that a network fault is more likely. Instances that may still run are then not
+    /// replaced.
     pub(super) brake_is_on: bool,
     pub(super) work_queue: WorkQueue,
     steps: Vec<Action>,
-    /// The nodes on which room is made for a vacant slot, and how important that one is.
+    /// The nodes that are reserved for a vacant slot, with that slot's priority.
     kept: BTreeMap<NodeId, (u32, SlotId)>,
-    /// The exclusive slots that the loss of a node freed just now, and the node's name.
+    /// The name of the node that was just lost, and the exclusive slots that its loss freed.
     pub(super) freed: Option<(String, BTreeSet<SlotId>)>,
-    /// Whether room is kept for who needs it, but nobody is stopped for that.
+    /// If set, capacity is reserved but no instance is preempted.
     pub(super) stops_nobody: bool,
     /// If present, collects the steps that `min_ready` forbids, with the reasons.
     pub(super) blocked: Option<Vec<(Action, String)>>,
@@ -68,14 +68,14 @@ impl<'a> PlanContext<'a> {
         context
     }
 
-    /// One for which this has been gathered.
+    /// Creates a context from a precomputed occupancy and work queue.
     pub(super) fn with(
         given: &'a State,
         now: Timestamp,
         occupancy: Occupancy,
         work_queue: WorkQueue,
     ) -> Self {
-        // Placements of the desk are younger than everything in the state, as those of the plan's apply will be.
+        // Planned placements are newer than everything in the state, as they will be when the plan is applied.
         let state =
             State { revision: Revision(given.revision.0 + 1), now: given.now.max(now), ..given.clone() };
         let node = |node: &'a Node| {
@@ -101,20 +101,20 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// One on which nothing is planned: it tells what speaks for and against nodes.
+    /// A context for evaluating nodes, without planning any step.
     pub(super) fn to_look_at(state: &'a State, now: Timestamp) -> Self {
         let mut context = Self::new(state, now);
         preempt::reserve_capacity(&mut context);
         context
     }
 
-    /// What made a vacant slot vacant, if that is what is dealt with just now.
+    /// The prefix of the reason for a slot that was freed by the node loss being handled; otherwise empty.
     pub(super) fn loss_of(&self, slot: &SlotId) -> String {
         let freed = self.freed.as_ref().filter(|(_, slots)| slots.contains(slot));
         freed.map(|(node, _)| format!("{node} was lost; ")).unwrap_or_default()
     }
 
-    /// Keeps a node for a slot, unless it is kept for one before it.
+    /// Reserves a node for a slot, unless it is already reserved.
     pub(super) fn keep(&mut self, node: NodeId, priority: u32, slot: &SlotId) {
         self.kept.entry(node).or_insert_with(|| (priority, slot.clone()));
     }
@@ -127,8 +127,8 @@ impl<'a> PlanContext<'a> {
         !self.kept.is_empty()
     }
 
-    /// The more important slot for which a node is kept from this service. What that slot needs may always come: without it
-    /// the room would be of no use.
+    /// The higher-priority slot whose reservation excludes this service from a node. That slot's dependencies are always
+    /// admitted, because the reservation would be useless without them.
     pub(super) fn kept_from(&self, node: NodeId, spec: &ServiceSpec) -> Option<&SlotId> {
         let (priority, slot) = self.kept.get(&node)?;
         let is_kept = *priority > spec.priority && !group::needs(self, &slot.service, &spec.name);
@@ -151,7 +151,8 @@ impl<'a> PlanContext<'a> {
     /// Tries a step and plans it if it changes something.
     pub(super) fn step(&mut self, slot: &SlotId, kind: ActionKind, reason: String) -> bool {
         let before = self.state.slots.get(slot).cloned().unwrap_or_default();
-        // What this plan places has no generation yet that a further step could name: it waits for the next plan.
+        // A placement made by this plan has no generation yet that a further step could name, so that step waits for the next
+        // plan.
         let planned = Generation(self.state.revision.0);
         let touches = match kind {
             ActionKind::Assign(_) => before.placement(planned).is_some(),
@@ -176,7 +177,7 @@ impl<'a> PlanContext<'a> {
         }
         self.residents.changed(&self.occupancy, slot, &before, &after);
         if !declared.ptr_eq(&self.state.services) {
-            // A rollout that can't go on may have gone back.
+            // A rollout that cannot continue may have been reverted.
             let held = std::mem::take(&mut self.work_queue.held);
             self.work_queue = WorkQueue::of(self);
             self.work_queue.held.extend(held);
@@ -206,7 +207,7 @@ impl<'a> PlanContext<'a> {
         self.given.nodes.get(&node)
     }
 
-    /// The nodes at these places, with what the filters and scores ask of them.
+    /// The nodes at these indices, with the data that filters and scores need.
     pub(super) fn sites(&self, places: Range<usize>) -> impl Iterator<Item = Site<'_>> {
         let nodes = self.nodes.get(places.clone()).unwrap_or_default();
         let hosts = self.occupancy.hosts(places.clone());
@@ -219,12 +220,12 @@ impl<'a> PlanContext<'a> {
         })
     }
 
-    /// The places of all nodes.
+    /// The indices of all nodes.
     pub(super) fn everywhere(&self) -> Range<usize> {
         0..self.nodes.len()
     }
 
-    /// The place of one, if it is there.
+    /// The index of one node as a range, which is empty if the node is unknown.
     pub(super) fn place_of(&self, node: NodeId) -> Range<usize> {
         self.occupancy.position(node).map_or(0..0, |at| at..at + 1)
     }
@@ -233,7 +234,7 @@ impl<'a> PlanContext<'a> {
         self.sites(self.place_of(node)).next()
     }
 
-    /// Which nodes have the same value of a label: the same number each, in the order of their places.
+    /// One number per node index. Nodes with the same value of the label have the same number.
     pub(super) fn alike(&self, label: &str) -> Rc<[usize]> {
         if let Some(known) = self.alike.borrow().get(label) {
             return Rc::clone(known);
@@ -249,7 +250,7 @@ impl<'a> PlanContext<'a> {
         alike
     }
 
-    /// Which nodes are as is wished, in the order of their places.
+    /// Whether each node matches a preference, by node index.
     pub(super) fn suiting(&self, preference: &Preference) -> Rc<[bool]> {
         let words = preference.label.to_string();
         if let Some(known) = self.suiting.borrow().get(&words) {
@@ -260,13 +261,13 @@ impl<'a> PlanContext<'a> {
         suiting
     }
 
-    /// Whether any node that takes new instances is as required.
+    /// Whether any node that accepts new instances meets the requirements.
     pub(super) fn has_open_node(&self, required: &[Requirement]) -> bool {
         let mut open = self.sites(self.everywhere()).filter(|site| site.is_open);
         open.any(|site| required.iter().all(|one| one.holds(site.node.name.as_str(), site.labels())))
     }
 
-    /// Whether what runs there may be touched.
+    /// Whether the node's instances may be changed, which maintenance forbids.
     pub(super) fn is_touchable(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|n| !n.maintenance)
     }
@@ -275,12 +276,12 @@ impl<'a> PlanContext<'a> {
         self.node(node).is_some_and(|n| n.drain.is_some())
     }
 
-    /// How many other instances of a slot's service are on each node, in the order of their places.
+    /// The number of other instances of a slot's service on each node, by node index.
     pub(super) fn siblings(&self, slot: &SlotId) -> Vec<u32> {
         self.residents.besides(&self.state, &self.occupancy, slot)
     }
 
-    /// All services, the most important first.
+    /// All services, highest priority first.
     pub(super) fn services_in_order(&self) -> Vec<Arc<Service>> {
         let mut services: Vec<_> = self.state.services.values().cloned().collect();
         services.sort_by_key(|s| Reverse(s.spec.priority));
@@ -293,7 +294,7 @@ impl<'a> PlanContext<'a> {
         self.wanted(service).map(slot).collect()
     }
 
-    /// Their numbers.
+    /// The indices of the slots that a service should have.
     pub(super) fn wanted(&self, service: &Service) -> impl Iterator<Item = u64> + use<> {
         let (count, nodes) = match service.spec.mode {
             _ if !service.wanted => (0, Vec::new()),
@@ -313,12 +314,12 @@ impl<'a> PlanContext<'a> {
         (0..count).chain(nodes)
     }
 
-    /// Whether something has to run before the service that does not.
+    /// Whether a service in `after` is not running.
     pub(super) fn waits(&self, service: &Service) -> bool {
         service.spec.placement.after.iter().any(|name| !self.is_running(name))
     }
 
-    /// Whether something of the service runs and is healthy. A job counts from its first success on, so that a later failure
+    /// Whether an instance of the service is running and healthy. A job counts from its first success on, so that a later failure
     /// cannot hold up the failover of another service.
     pub(super) fn is_running(&self, service: &ServiceName) -> bool {
         if let Some(job) = self.state.job(service) {
@@ -334,13 +335,13 @@ impl<'a> PlanContext<'a> {
     }
 }
 
-/// Whether nothing speaks against a node but what an instance has to do with it.
+/// Whether a node accepts new instances, regardless of any instance's constraints.
 fn is_open(node: &Node, session: Option<&Session>) -> bool {
     let is_left_alone = node.maintenance || node.cordoned || node.drain.is_some();
     session.is_some_and(Session::is_responsive) && node.role != Role::Witness && !is_left_alone
 }
 
-/// Also asked by `apply`: a change to it needs a new feature level.
+/// Whether mass-failure protection is active. `apply` also calls this, so a change needs a new feature level.
 #[must_use]
 pub fn is_brake_on(state: &State, now: Timestamp) -> bool {
     let known = state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
@@ -348,7 +349,7 @@ pub fn is_brake_on(state: &State, now: Timestamp) -> bool {
     lost >= 2 && 2 * lost > known.count()
 }
 
-/// When each of the losses that count for the brake happened.
+/// The times of the node losses that count for mass-failure protection.
 pub(super) fn brake_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
     let losses = state.nodes.values().filter_map(|n| n.lost);
     let counts = move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < BRAKE_HOLDS;

@@ -23,7 +23,7 @@ pub(super) struct Victims {
     /// Without those that others name in `with` or `after`, and without instances of promotable or pinned services.
     by_node: BTreeMap<NodeId, Vec<Victim>>,
     least_priority: Option<u32>,
-    /// Where something is on its way out: its room is free soon, however important it is.
+    /// The nodes that an instance is leaving. Its capacity will be free soon, regardless of its priority.
     leaving: BTreeSet<NodeId>,
     /// Set only to find out whether `min_ready` prevents a preemption.
     ignores_min_ready: bool,
@@ -33,7 +33,7 @@ pub(super) struct Victims {
 struct Victim {
     priority: u32,
     slot: SlotId,
-    /// What has to be stopped here; none if it leaves, or only wants to come.
+    /// The placement to stop on this node; `None` if the instance is leaving or has not arrived yet.
     runs: Option<Generation>,
 }
 
@@ -43,8 +43,8 @@ impl Victims {
         let declared = context.state.services.values().filter(|service| service.wanted);
         let relations = declared.map(|service| &service.spec.placement);
         let named: BTreeSet<&ServiceName> = relations.flat_map(|p| p.with.iter().chain(&p.after)).collect();
-        // What needs the room may be one of those that need these, or belong with them.
-        // An instance of a promotable or pinned service could run nowhere else, and commits or elections may depend on it.
+        // The preempting instance may depend on a named service or belong to its group. An instance of a promotable or pinned
+        // service could run nowhere else, and commits or elections may depend on it.
         let may_stop =
             |id: &SlotId| !named.contains(&id.service) && !context.state.stays_with_data(&id.service);
         for (id, slot) in context.state.slots.iter().filter(|(id, _)| may_stop(id)) {
@@ -69,7 +69,7 @@ impl Victims {
     }
 }
 
-/// A node that can take the instance once these are gone.
+/// A node that can take the instance once these victims have stopped.
 struct Offer {
     node: NodeId,
     leaves: Vec<Victim>,
@@ -94,7 +94,7 @@ pub(super) fn reserve_capacity(context: &mut PlanContext<'_>) {
     }
 }
 
-/// Reserves a node for the vacant slot and stops the victims on it. `victims`: gathered once they are needed.
+/// Reserves a node for the vacant slot and stops the victims on it. `victims` is computed on first use.
 pub(super) fn preempt_for(context: &mut PlanContext<'_>, victims: &mut Option<Victims>, slot: &SlotId) {
     let Some(offer) = best_offer(context, victims, slot) else { return };
     let Some(priority) = context.service(&slot.service).map(|s| s.spec.priority) else { return };
@@ -147,7 +147,7 @@ fn min_ready_obstacle(
 }
 
 fn best_offer(context: &PlanContext<'_>, victims: &mut Option<Victims>, slot: &SlotId) -> Option<Offer> {
-    // What waits for another service needs no room yet, nor does a slot that waits for a pending node.
+    // A slot that waits for another service or for a pending node needs no capacity yet.
     let query = PlacementQuery::new(context, slot, Purpose::Place)
         .filter(|q| q.missing.is_empty() && q.pending.is_none())?;
     let priority = query.spec().priority;
@@ -163,7 +163,7 @@ fn best_offer(context: &PlanContext<'_>, victims: &mut Option<Victims>, slot: &S
         }
         let is_in_the_way =
             |why: Refused| matches!(why, Refused::Room { .. } | Refused::Port { .. } | Refused::Apart(_));
-        // Where it failed lately it would fail again, each time at the cost of what runs there.
+        // On a node where it failed recently it would fail again, each time preempting other instances.
         let failures = query.fit.entry.iter().flat_map(|entry| &entry.failures);
         let mut here = failures.filter(|failure| failure.node == node.id);
         if here.any(|failure| context.now.since(failure.at) < REMEMBERED) {
@@ -180,7 +180,7 @@ fn best_offer(context: &PlanContext<'_>, victims: &mut Option<Victims>, slot: &S
     })
 }
 
-/// The fewest of the least important tenants without which the instance fits.
+/// The smallest set of lowest-priority victims whose removal lets the instance fit.
 fn offer(
     context: &PlanContext<'_>,
     slot: &SlotId,
@@ -200,7 +200,7 @@ fn offer(
             occupancy.charge(context.state.services.get(&victim.slot.service), &victim.slot, entry, add);
         }
     };
-    // What leaves anyway is gone soon, however important it is.
+    // Instances that are already leaving will be gone soon, regardless of their priority.
     let (leaving, staying): (Vec<&Victim>, Vec<&Victim>) =
         here.iter().partition(|t| t.runs.is_none() && is_leaving(context, &t.slot, node));
     leaving.iter().for_each(|victim| charge(&mut occupancy, victim, false));
@@ -218,7 +218,7 @@ fn offer(
     if !fits(&occupancy) {
         return None;
     }
-    // Not each that was less important was in the way.
+    // Spare the lower-priority instances whose removal turns out to be unnecessary.
     gone.sort_by_key(|victim| Reverse(victim.priority));
     let mut leaves = Vec::new();
     for victim in gone {

@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::state::slot::Placement;
 use crate::time::Timestamp;
 
-/// The moves that make the cluster clearly more even: more points than one instance on a node counts.
+/// Plans the moves that clearly improve the balance: each must gain at least the score of one instance on a node.
 #[must_use]
 pub fn rebalance(state: &State, now: Timestamp, budget: &Budget<'_>) -> Plan {
     let mut context = PlanContext::new(state, now);

@@ -8,24 +8,24 @@ use crate::spec::{Fence, HostPath};
 use crate::state::image::is_pulling;
 use crate::state::node::LostCause;
 
-/// One reason against one node.
+/// One reason for rejecting a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
     /// It has no session.
     NoSession {
-        /// Why, and for how long.
+        /// The cause of the loss, and the time since.
         lost: Option<(LostCause, Duration)>,
     },
     /// Its heartbeats have stopped, and its session has not expired yet.
     Overdue,
-    /// Its guard goes on, but its agent, which would start the instance, is gone.
+    /// Its guard is running, but its agent, which would start the instance, is down.
     NoAgent {
-        /// For how long.
+        /// The time since the agent went down.
         gone: Duration,
     },
-    /// Its agent is there, but can't follow the log: it would not hear of the instance.
+    /// Its agent is running but cannot replicate the log, so it would not learn of the instance.
     NotReplicating {
-        /// For how long.
+        /// The time since replication stopped.
         time: Duration,
     },
     /// It only votes.
@@ -34,9 +34,9 @@ pub enum Refused {
     Maintenance,
     /// It is being drained.
     Draining,
-    /// Nothing new is placed there.
+    /// It accepts no new placements.
     Cordoned,
-    /// The instance is to leave it.
+    /// The instance must leave it.
     ToBeLeft,
     /// The slot has an instance there already.
     Occupied,
@@ -46,19 +46,19 @@ pub enum Refused {
     OtherMember(SlotId),
     /// The data of the pinned instance was on a host that has left the cluster.
     NoData,
-    /// Its labels do not satisfy the declaration.
+    /// Its labels do not satisfy the spec.
     Requirement {
-        /// What is required.
+        /// The requirement.
         required: String,
-        /// The label's value there.
+        /// The label's value on the node.
         value: Option<String>,
     },
-    /// It satisfies the declaration by what it says of itself, which does not count for a worker and a service with secrets.
+    /// It satisfies the spec only through self-assigned labels, which are ignored on a worker for a service with secrets.
     OwnWord {
-        /// What is required.
+        /// The requirement.
         required: String,
     },
-    /// Its guard cannot end tasks by the kernel in time, or a task's driver cannot.
+    /// Its guard or a task's driver cannot provide the required kernel enforcement.
     Enforcement,
     /// It has no device or watchdog for the fence that the service requires.
     NoFence(Fence),
@@ -66,62 +66,59 @@ pub enum Refused {
     FenceHold(String),
     /// A disaster recovery is not finished.
     RestoreHold,
-    /// A service that must not be on the same node is there.
+    /// It has a service with which this one has anti-affinity.
     Apart(ServiceName),
-    /// A service that must be on the same node is not there.
+    /// It lacks a service with which this one has affinity.
     With(ServiceName),
-    /// A service of the same group could never follow there.
+    /// The node does not meet a requirement of another service in the group.
     Partner {
-        /// Which.
         service: ServiceName,
-        /// What it requires of a node.
+        /// The requirement that is not met.
         required: String,
     },
-    /// A service that must run first does not.
+    /// A service that must run first is not running.
     After(ServiceName),
-    /// So many instances of the service are there already, and no more may be.
+    /// It already has the maximum number of the service's instances.
     Siblings {
         /// `max_per_node`.
         most: u32,
     },
     /// The service names the node for a read-only standby.
     ReadOnly,
-    /// Another instance takes a port there.
+    /// Another instance uses a required port.
     Port {
-        /// Which.
         port: u16,
-        /// Whose instance.
+        /// The service of that instance.
         by: ServiceName,
     },
-    /// Too little of a resource is left.
+    /// It has too little free CPU or memory.
     Room {
-        /// CPU or memory.
         resource: Resource,
-        /// What the instance needs.
+        /// The amount that the instance needs.
         needs: u64,
-        /// What is left.
+        /// The amount that is free.
         free: u64,
     },
-    /// Room is being made there for a more important instance.
+    /// It is reserved for a higher-priority instance.
     Kept(SlotId),
-    /// A task needs what its host does not have now.
+    /// Its host currently lacks something that a task requires.
     Missing(HostPath),
-    /// Its agent has not yet reported whether the host has what the service needs.
+    /// Its agent has not yet reported whether the host meets the service's requirements.
     NotChecked,
     /// The instance waits for this other node, which is pulling an image or has not reported yet.
     Awaits(NodeName),
     /// It has no usable copy of the volumes.
     Volume(crate::volume::Objection),
-    /// The instance failed there lately.
+    /// The instance failed on it recently.
     Failed {
-        /// How long ago.
+        /// The time since the failure.
         ago: Duration,
-        /// How.
+        /// Describes the failure.
         message: String,
     },
 }
 
-/// What a node has a limited amount of.
+/// A limited resource of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// In thousandths of a core.
@@ -138,7 +135,7 @@ impl Refused {
             || matches!(self, Self::Volume(objection) if objection.is_pending)
     }
 
-    /// A word that stays the same, for scripts and metrics.
+    /// A stable identifier for scripts and metrics.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -265,7 +262,7 @@ impl fmt::Display for Refused {
     }
 }
 
-/// A time span as people say it: 350 ms, 12 s, 2 min, 3 h.
+/// Formats a duration for display: 350 ms, 12 s, 2 min, 3 h.
 #[must_use]
 pub fn span(time: Duration) -> String {
     match time.as_secs() {
@@ -277,7 +274,7 @@ pub fn span(time: Duration) -> String {
     }
 }
 
-/// How long ago something was, as people say it.
+/// Formats an age for display.
 #[must_use]
 pub fn ago(time: Duration) -> String {
     if time < Duration::from_secs(1) { "just now".to_owned() } else { format!("{} ago", span(time)) }

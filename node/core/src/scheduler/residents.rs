@@ -13,12 +13,12 @@ pub(super) struct Residents(RefCell<Option<Counted>>);
 
 struct Counted {
     service: ServiceName,
-    /// By the place of the node.
+    /// The counts, by node index.
     on: Vec<u32>,
 }
 
 impl Residents {
-    /// How many other instances of a slot's service are on each node, in the order of the nodes' places.
+    /// The number of other instances of a slot's service on each node, by node index.
     pub(super) fn besides(&self, state: &State, occupancy: &Occupancy, slot: &SlotId) -> Vec<u32> {
         let mut counted = self.0.borrow_mut();
         let known = counted.take().filter(|known| known.service == slot.service);
@@ -31,7 +31,7 @@ impl Residents {
         besides
     }
 
-    /// Something was done with a slot.
+    /// Updates the counts after a change to a slot.
     pub(super) fn changed(&self, occupancy: &Occupancy, slot: &SlotId, before: &Slot, after: &Slot) {
         if let Some(known) = self.0.borrow_mut().as_mut().filter(|known| known.service == slot.service) {
             known.count(place(occupancy, before), false);
@@ -54,7 +54,7 @@ impl Counted {
     }
 }
 
-/// The place of the node where an instance is at home.
+/// The index of the node on which an instance runs or is going to run.
 fn place(occupancy: &Occupancy, slot: &Slot) -> Option<usize> {
     occupancy.position(slot.current().and_then(home)?)
 }

@@ -21,7 +21,7 @@ pub(super) fn roll_out(context: &mut PlanContext<'_>) {
     }
 }
 
-/// `slots`: those that are on the agenda, as everything is that is outdated.
+/// `slots` are the service's slots in the work queue, which include all outdated ones.
 fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[SlotId]) {
     let mut old: Vec<(SlotId, Placement)> = slots
         .iter()
@@ -31,11 +31,11 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
     if old.is_empty() || !may_go_on(context, service, &context.wanted_slots(service)) {
         return;
     }
-    // The primary of a promotable service comes last, so that its role changes hands only once.
+    // The primary of a promotable service comes last, so that its role moves only once.
     if old.len() > 1 {
         old.retain(|(slot, _)| !context.state.is_primary(slot));
     }
-    // What does not run anyway goes first: the change may be its remedy.
+    // Instances that are not running go first, because the change may fix them.
     old.sort_by_key(|(_, p)| p.is_running());
     for (slot, from) in &old {
         // It would come back with the previous version.
@@ -112,12 +112,12 @@ fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> 
     under_way < most && !service.is_paused() && !service.waits_after(slots.iter().filter(is_new).count())
 }
 
-/// Whether an instance is being stopped, or has not been up for long enough since: it counts against those that may be
-/// started anew at once.
+/// Whether an instance is being stopped, or has not yet been healthy for long enough. Such instances count against
+/// `max_parallel`.
 fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
     let Some(entry) = context.slot(slot) else { return false };
     let Some((last, older)) = entry.placements.split_last() else {
-        // One that is bound to a host which can't take it now waits for that, and nobody for it.
+        // An instance that is bound to a host which cannot take it now waits for that host, and does not block the rollout.
         let is_bound = service.spec.mode == Mode::Everywhere || service.spec.pinned;
         return !entry.failures.is_empty() && (!is_bound || has_place(context, slot));
     };
@@ -140,17 +140,17 @@ fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     site.zip(fit).is_some_and(|(site, fit)| fit.objection(&site).is_none())
 }
 
-/// From when on an instance counts as started.
+/// The time from which an instance counts as started.
 fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
-    // What ran before this rollout has shown long ago that it can.
+    // An instance that ran before this rollout needs no observation period.
     let patience =
         if placement.on_trial { service.spec.update.min_healthy } else { std::time::Duration::ZERO };
-    // One whose tasks have all ended in order has done its work.
+    // An instance whose tasks have all exited normally has completed.
     let is_over = placement.observed.state == InstanceState::Stopped;
     (placement.is_running() || is_over).then(|| placement.observed.since.plus(patience))
 }
 
-/// When instances that were started anew have been healthy for long enough, for each service that has more to start.
+/// The times at which restarted instances will have been healthy for long enough, for each service with more to restart.
 pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Timestamp> {
     let trials = state.slots.iter().filter(|(_, slot)| slot.current().is_some_and(|p| p.on_trial));
     let mut tried: Vec<_> = trials.map(|(id, _)| &id.service).collect();

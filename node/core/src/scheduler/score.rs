@@ -16,10 +16,10 @@ const SIBLING: i64 = 100_000_000;
 const SPREAD: i64 = 1_000_000;
 /// A preference's weight is −100 to 100.
 const PREFER: i64 = 1_000;
-/// What an instance on the node counts; a thousandth of its capacity in use counts 1.
+/// The cost of each instance on the node. A thousandth of its capacity in use costs 1.
 pub(super) const INSTANCE: i64 = 100;
 
-/// Where points come from.
+/// A component of a score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part<'a> {
     Requested,
@@ -59,21 +59,21 @@ impl Preferences {
         )
     }
 
-    /// The sum of those that hold at a place.
+    /// The total weight of the preferences that the node at this index matches.
     pub(super) fn weight(&self, at: usize) -> i64 {
         self.0.iter().filter(|(_, suiting)| suiting.get(at) == Some(&true)).map(|(weight, _)| weight).sum()
     }
 }
 
 impl PlacementQuery<'_> {
-    /// A node's points.
+    /// A node's total score.
     pub(super) fn score(&self, site: &Site<'_>) -> i64 {
         self.score_without_use(site) + self.in_use(site)
     }
 
-    /// The same, if it is more than so much.
+    /// The score, if it exceeds `least`.
     pub(super) fn score_above(&self, site: &Site<'_>, least: i64) -> Option<i64> {
-        // What is in use only costs points, and is reckoned for the best nodes alone.
+        // Utilisation only lowers the score, so it is computed only for the best nodes.
         let most = Some(self.score_without_use(site)).filter(|most| *most > least)?;
         Some(most + self.in_use(site)).filter(|score| *score > least)
     }
@@ -83,7 +83,7 @@ impl PlacementQuery<'_> {
         own + PREFER * self.preferences.weight(site.at) + self.instances(site)
     }
 
-    /// How a node's points come about; parts without points are left out.
+    /// The non-zero components of a node's score.
     pub(super) fn parts(&self, site: &Site<'_>) -> Vec<(Part<'_>, i64)> {
         let placement = &self.spec().placement;
         let label = placement.spread.as_deref().unwrap_or_default();
@@ -98,7 +98,7 @@ impl PlacementQuery<'_> {
         own.chain(preferences).chain(load).filter(|(_, points)| *points != 0).collect()
     }
 
-    /// What the slot itself has to do with the node: a wish, staying, other instances, and those in the same place.
+    /// The slot-specific components: an operator's request, staying, other instances on the node, and the spread.
     fn own(&self, site: &Site<'_>) -> [i64; 4] {
         let is_requested = self.fit.entry.is_some_and(|e| e.requested_node == Some(site.node.id));
         let stays = self.purpose == Purpose::Stay(site.node.id);
@@ -112,18 +112,18 @@ impl PlacementQuery<'_> {
         ]
     }
 
-    /// Whether the node has this instance to come, 1 or 0.
+    /// 1 if this instance would be new on the node, otherwise 0.
     fn new_there(&self, site: &Site<'_>) -> u64 {
         u64::from(self.fit.entry.and_then(|e| e.current()).and_then(home) != Some(site.node.id))
     }
 
-    /// The node's instances, with this one.
+    /// The cost of the node's instances, including this one.
     fn instances(&self, site: &Site<'_>) -> i64 {
         let instances = site.host.settled.instances + self.new_there(site);
         -INSTANCE * i64::try_from(instances).unwrap_or(i64::MAX).min(5_000)
     }
 
-    /// What is in use of the node's capacity, with this instance on it.
+    /// The cost of the node's utilisation, including this instance.
     fn in_use(&self, site: &Site<'_>) -> i64 {
         let (needs, has) = (self.spec().resources, site.node.capacity());
         let (busy, new) = (site.host.settled, self.new_there(site));

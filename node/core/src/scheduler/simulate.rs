@@ -20,10 +20,10 @@ use crate::state::apply::Outcome;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::time::Timestamp;
 
-/// How often plans are made and carried out before a simulation is cut short.
+/// The maximum number of rounds of planning and execution in a simulation.
 pub(super) const MAX_ROUNDS: usize = 200;
 
-/// What would have changed when these nodes are lost, all waits are over and everything is running again.
+/// The changes after these nodes are lost, all waits have expired and the cluster has settled.
 #[must_use]
 pub fn simulate(state: &State, lost: &[NodeId], now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     if !keeps_quorum(state, lost) {
@@ -72,7 +72,7 @@ pub(super) fn longest_replace_after(state: &State) -> Duration {
     longest + Duration::from_secs(1)
 }
 
-/// Whether the voters that are left without these nodes are a majority that does not depend on a slow link.
+/// Whether the voters that remain without these nodes are a majority that does not depend on a slow link.
 #[must_use]
 pub fn keeps_quorum(state: &State, lost: &[NodeId]) -> bool {
     if lost.iter().any(|node| state.membership.contains(*node)) {
@@ -81,10 +81,10 @@ pub fn keeps_quorum(state: &State, lost: &[NodeId]) -> bool {
     keeps_majority(state, lost)
 }
 
-/// Whether the voters that are left without these nodes are a majority, regardless of their links.
+/// Whether the voters that remain without these nodes are a majority, regardless of their links.
 #[must_use]
 pub fn keeps_majority(state: &State, lost: &[NodeId]) -> bool {
-    // A state without voters is that of a scenario, which asks for places alone.
+    // A state without voters belongs to a scenario, which concerns only placement.
     state.membership.configs.is_empty() || state.membership.is_majority(|node| is_left(state, lost, node))
 }
 
@@ -92,7 +92,7 @@ fn is_left(state: &State, lost: &[NodeId], node: NodeId) -> bool {
     !lost.contains(&node) && state.nodes.get(&node).is_some_and(|node| node.session.is_some())
 }
 
-/// Nothing is placed anew, and what may only run once, or is to stop then, stops everywhere.
+/// Without a quorum nothing is rescheduled, and primaries and services with `on_quorum_loss = "stop"` stop on every node.
 pub(super) fn without_quorum(state: &State, lost: &[NodeId]) -> Vec<Item> {
     let ends = |id: &SlotId, node: NodeId| {
         let stops =
@@ -118,10 +118,10 @@ pub(super) fn without_quorum(state: &State, lost: &[NodeId]) -> Vec<Item> {
     items.collect()
 }
 
-/// What `service apply` would do: the declarations that change, and the plan that follows.
+/// Previews `service apply`: the specs that change, and the resulting plan.
 ///
 /// # Errors
-/// The refusal that `apply` would give.
+/// The refusal that `apply` would return.
 pub fn plan_for_services(
     state: &State,
     specs: &[ServiceSpec],
@@ -131,7 +131,7 @@ pub fn plan_for_services(
     let mut after = state.clone();
     let put = Command::PutServices { services: specs.to_vec(), if_revision: None };
     run(&mut after, put, now).reply?;
-    // What a host lacks that nobody needed before is not known yet.
+    // Hosts have not probed the new requirements yet, so assume that they are met.
     let (sessions, looked) = (after.sessions.keys().copied().collect::<Vec<_>>(), after.revision);
     for session in sessions {
         if let Some(session) = after.sessions.get_mut(&session) {
@@ -218,10 +218,10 @@ fn later_restarts(before: &State, after: &State, specs: &[ServiceSpec], planned:
     items
 }
 
-/// What a drain would do in the end, without its deadline: what stays on the node has nowhere to go.
+/// Previews the final result of a drain without a deadline. Instances that stay on the node have no eligible target.
 ///
 /// # Errors
-/// The refusal that `apply` would give.
+/// The refusal that `apply` would return.
 pub fn drain_preview(
     state: &State,
     node: NodeId,
@@ -235,14 +235,14 @@ pub fn drain_preview(
     let settled = settle(after.clone(), now, budget);
     let mut items = difference(state, &settled, now, budget);
     for item in &mut items {
-        // An instance of an `everywhere` service has no other place: its end here is no lack.
+        // An instance of an `everywhere` service has no other node, so it stops rather than being unplaced.
         if item.action == ItemAction::Unplaced && item.node.is_some() {
             item.action = ItemAction::Stop;
             item.reason = format!("{} is being drained", state.name_of(node));
         }
     }
     if budget.has_ended() {
-        // What has not moved yet may still have a place.
+        // Instances that have not moved yet may still have an eligible target.
         return Ok(items);
     }
     for (slot, reason) in super::drain_blocked(&settled, node, now) {
@@ -259,13 +259,13 @@ pub fn drain_preview(
     Ok(items)
 }
 
-/// What `rebalance` would do, as lines.
+/// Previews `rebalance`.
 #[must_use]
 pub fn rebalance_items(state: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     items_of_plan(state, &rebalance(state, now, budget), now, budget)
 }
 
-/// Plans and carries out until nothing is left to do.
+/// Plans and executes until no action is left.
 pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> State {
     for _ in 0..MAX_ROUNDS {
         if !budget.lasts() {
@@ -286,7 +286,7 @@ pub(super) fn settle(mut state: State, now: Timestamp, budget: &Budget<'_>) -> S
     state
 }
 
-/// Every host stops what it is told to stop and runs what it is told to run.
+/// Simulates that every host stops and starts its instances as requested.
 fn obey(state: &mut State, now: Timestamp) {
     for report in reports(state) {
         if !hides_min_ready(state, &report) {
@@ -303,13 +303,13 @@ fn hides_min_ready(state: &State, report: &Command) -> bool {
         && state.services.get(&seen.slot.service).is_some_and(|service| service.spec.min_ready.is_some())
 }
 
-/// What hosts that have just obeyed would tell.
+/// The reports that hosts would send after executing all pending requests.
 #[must_use]
 pub fn reports(state: &State) -> Vec<Command> {
     state.slots.iter().flat_map(|(slot, entry)| reports_of(state, slot, entry)).collect()
 }
 
-/// The same of one slot.
+/// [`reports`] for one slot.
 pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Command> {
     let report = |p: &Placement| {
         let (slot, node, session, generation) = (slot.clone(), p.node, p.session, p.generation);

@@ -19,28 +19,28 @@ use crate::state::State;
 use crate::state::slot::Phase;
 use crate::time::Timestamp;
 
-/// How many combinations of lost nodes are tried at most; of single nodes each is.
+/// The maximum number of combinations of lost nodes that are tried. Single nodes are always all tried.
 pub const MAX_COMBINATIONS: usize = 500;
 
-/// The worst that can happen when so many nodes are lost.
+/// The worst outcome of losing a given number of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survival {
     /// The names of the nodes whose loss is the worst.
     pub lost: Vec<String>,
-    /// What would happen then.
+    /// The consequences of that loss.
     pub items: Vec<Item>,
     /// How many combinations were tried.
     pub tried: usize,
-    /// Whether these were all; otherwise the fullest nodes were tried first.
+    /// Whether all combinations were tried. Otherwise the nodes with the most instances were tried first.
     pub complete: bool,
-    /// Whether the voters that are left are a majority.
+    /// Whether the remaining voters are a majority.
     pub keeps_quorum: bool,
 }
 
-/// Unplaced instances, weighted by priority; then how much has to move.
+/// The unplaced instances, weighted by priority, and then the number of instances that change.
 type Damage = (u64, usize);
 
-/// The loss of `count` nodes that leaves the most important work without a place.
+/// Finds the loss of `count` nodes that leaves the most important instances unplaced.
 #[must_use]
 pub fn survive(state: &State, count: usize, now: Timestamp, budget: &Budget<'_>) -> Survival {
     let mut alive: Vec<NodeId> = state.nodes.values().filter(|n| n.session.is_some()).map(|n| n.id).collect();
@@ -96,15 +96,16 @@ fn weight(state: &State, service: &ServiceName) -> u64 {
     }
 }
 
-/// A cluster in which nothing is left to do, from which hosts are taken away.
+/// A cluster in steady state, from which hosts are removed.
 struct Rest {
     state: State,
-    /// When the wait for each lost host is over.
+    /// The time at which the wait for every lost host has expired.
     then: Timestamp,
     occupancy: Occupancy,
-    /// Of what waits in vain only what goes by other services, which may move: fewer hosts have no more room.
+    /// Of the unplaceable slots, only those with an affinity or anti-affinity to services that may move. Losing hosts frees no
+    /// capacity for the others.
     work_queue: WorkQueue,
-    /// What is on each node.
+    /// The slots on each node.
     held: BTreeMap<NodeId, Vec<SlotId>>,
 }
 
@@ -128,7 +129,7 @@ impl Rest {
         Self { state, then, occupancy, work_queue, held }
     }
 
-    /// What the loss of these nodes does.
+    /// The damage caused by the loss of these nodes.
     fn damage(&self, lost: &[NodeId]) -> Damage {
         let mut after = self.state.clone();
         for session in lost.iter().filter_map(|node| after.nodes.get(node)?.session).collect::<Vec<_>>() {
@@ -141,7 +142,7 @@ impl Rest {
             charge(&mut occupancy, &after, slot, true);
             work_queue.held.insert(slot.clone());
         }
-        // What a lost host held exclusively is placed at once, all else in its turn.
+        // The exclusive slots of a lost host are placed immediately, and the others by later plans.
         let at_once = place::place_vacant_exclusive;
         (after, occupancy, work_queue, _) = self.plan(&after, occupancy, work_queue, at_once);
         for _ in 0..MAX_ROUNDS {
@@ -162,7 +163,7 @@ impl Rest {
         (unplaced + outages, changed + members + primaries.count())
     }
 
-    /// Plans what is on the agenda, and carries it out.
+    /// Plans the slots in the work queue, and applies the steps.
     fn plan(
         &self,
         state: &State,
@@ -176,7 +177,7 @@ impl Rest {
         (context.state, context.occupancy, context.work_queue, steps)
     }
 
-    /// The hosts do as they are told with these slots; whether there was anything to do.
+    /// Simulates that the hosts execute the pending requests for these slots. Returns whether there were any.
     fn obey(&self, state: &mut State, occupancy: &mut Occupancy, slots: &BTreeSet<SlotId>) -> bool {
         let mut has_acted = false;
         for slot in slots {
@@ -195,7 +196,8 @@ impl Rest {
         has_acted
     }
 
-    /// The same as [`damage`] of what differs, without saying it in words. Promotable and pinned services are assessed separately.
+    /// Equivalent to [`damage`] of the difference between the states, without building its descriptions. Promotable and pinned
+    /// services are assessed separately.
     fn compare(&self, after: &State, touched: &BTreeSet<SlotId>) -> Damage {
         let (mut unplaced, mut changed) = (0, 0);
         for slot in touched.iter().filter(|slot| !self.state.stays_with_data(&slot.service)) {

@@ -21,7 +21,7 @@ pub(super) fn tidy(context: &mut PlanContext<'_>) {
     }
 }
 
-/// Nothing of the slot is wanted: everything is revoked, and moves under way lose their targets.
+/// Revokes all placements of an unwanted slot, and removes the targets of moves in progress.
 fn end_all(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let why = why_unwanted(context, id);
     for placement in &slot.placements {
@@ -50,7 +50,7 @@ fn why_unwanted(context: &PlanContext<'_>, id: &SlotId) -> String {
     }
 }
 
-/// A wanted slot with several placements: the newest counts.
+/// Resolves a wanted slot with several placements. The newest one is current.
 fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let Some((last, older)) = slot.placements.split_last() else { return };
     let Some(service) = context.service(&id.service).filter(|s| !s.spec.mode.is_exclusive()) else { return };
@@ -63,7 +63,7 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
                 let generation = placement.generation;
                 context.step(id, ActionKind::Abandon { generation }, "its node left the cluster".to_owned());
             }
-            // It is recorded until its node comes back, so that it is stopped then.
+            // It stays recorded until its node returns, so that it can be stopped then.
             Phase::Orphaned { .. } | Phase::Revoking { target: None, .. } => {}
             Phase::Revoking { target: Some(_), .. } => {
                 context.revoke(id, placement.generation, "another instance has replaced it");
@@ -90,8 +90,8 @@ fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     }
 }
 
-/// Whether an instance came back after its replacement was placed, and is as good as before (LEASES.md R13); or that was lost
-/// before it took over.
+/// Whether an old instance may stay: it returned after its replacement was placed and is still suitable (LEASES.md R13), or the
+/// replacement was lost before it took over.
 fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, replacement: &Placement) -> bool {
     let failed = matches!(old.observed.state, InstanceState::Failed | InstanceState::Stopped);
     if failed || !context.is_touchable(replacement.node) {
@@ -104,7 +104,7 @@ fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, repla
     if is_usable && old.is_running() && is_obsolete(service, replacement) {
         return true;
     }
-    // If it has to go all the same, it gets another replacement.
+    // If the old instance has to move anyway, it gets another replacement.
     replacement.session.is_none() || (came_back && as_good)
 }
 

@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::state::slot::{Phase, Slot};
 use crate::time::Timestamp;
 
-/// The earliest of the times that lie ahead.
+/// The earliest deadline after `now`.
 pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
     let drains = state.nodes.values().filter_map(deadline);
     let brake = brake_losses(state, now).map(|since| since.plus(BRAKE_HOLDS));
@@ -25,7 +25,7 @@ pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
 fn of_slot(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Option<Timestamp> {
     let failures = slot.failures.iter().map(|f| refused_until(f, spec));
     let retry = retry_at(slot, spec, now);
-    // From then on others make room there again.
+    // Once a failure is this old, the slot may preempt instances on that node again.
     let is_lost = slot.placements.iter().all(|p| p.session.is_none());
     let forgotten = slot.failures.iter().map(|f| f.at.plus(REMEMBERED)).filter(|_| is_lost);
     let orphaned = slot.placements.iter().filter_map(|p| match p.phase {

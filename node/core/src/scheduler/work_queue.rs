@@ -12,9 +12,9 @@ use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 
 #[derive(Clone, Default)]
 pub(super) struct WorkQueue {
-    /// Those that hold nothing and should, the most important first.
+    /// The slots that are wanted but have no placement, highest priority first.
     vacant: Vec<(Reverse<u32>, SlotId)>,
-    /// Those that hold something, and all of which a plan has made something.
+    /// The occupied slots that need attention, and all slots that a plan has changed.
     pub(super) held: BTreeSet<SlotId>,
 }
 
@@ -23,9 +23,9 @@ impl WorkQueue {
         let mut work_queue = Self::default();
         let draining = context.state.nodes.values().filter(|node| node.drain.is_some());
         let draining: BTreeSet<NodeId> = draining.map(|node| node.id).collect();
-        // Many require the same.
+        // Many services have the same requirements.
         let mut suited = BTreeMap::new();
-        // Services and slots are both in the order of the services' names.
+        // Services and slots are both sorted by service name.
         let mut slots = context.state.slots.iter().peekable();
         for (name, service) in &context.state.services {
             while let Some((orphan, _)) = slots.next_if(|(id, _)| id.service < *name) {
@@ -66,12 +66,12 @@ impl WorkQueue {
         self.vacant.retain(|(_, slot)| stays(slot));
     }
 
-    /// Those that hold nothing, the most important first.
+    /// The vacant slots, highest priority first.
     pub(super) fn vacant(&self) -> impl Iterator<Item = &SlotId> {
         self.vacant.iter().map(|(_, slot)| slot)
     }
 
-    /// All of them, or those that hold something only, the most important first.
+    /// The held slots, and with `with_vacant` also the vacant ones, highest priority first.
     pub(super) fn by_importance(&self, context: &PlanContext<'_>, with_vacant: bool) -> Vec<SlotId> {
         let priority =
             |slot: &SlotId| context.state.services.get(&slot.service).map_or(0, |s| s.spec.priority);
@@ -84,7 +84,7 @@ impl WorkQueue {
     }
 }
 
-/// Whether nothing is to be done with a wanted slot as long as no other node is better.
+/// Whether a wanted slot needs no action, unless another node is better.
 pub(super) fn is_at_rest(service: &Service, slot: &Slot, draining: &BTreeSet<NodeId>) -> bool {
     let [only] = slot.placements.as_slice() else { return false };
     matches!(only.phase, Phase::Active)
@@ -95,7 +95,7 @@ pub(super) fn is_at_rest(service: &Service, slot: &Slot, draining: &BTreeSet<Nod
         && (is_up(only) || !service.spec.depends_on_host())
 }
 
-/// Whether an instance found what it needs of its host.
+/// Whether an instance has passed its start, and so has found its host requirements.
 pub(super) fn is_up(placement: &Placement) -> bool {
     !matches!(placement.observed.state, InstanceState::Placed | InstanceState::Starting)
 }

@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 /// without the command are omitted.
 ///
 /// # Errors
-/// The refusal that `apply` would give.
+/// The refusal that `apply` would return.
 pub fn preview(
     state: &State,
     command: Command,

@@ -59,42 +59,42 @@ pub use task_file::{FileSpec, OnFileChange};
 pub use update::{OnUpdateFailure, UpdatePolicy};
 pub use volume::VolumeSpec;
 
-/// A service as declared.
+/// A service spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceSpec {
     /// Its name, unique in the cluster.
     pub name: ServiceName,
     /// Labels for selectors, such as the owner. They affect neither tasks nor placement.
     pub labels: Labels,
-    /// How many instances, and whether two may ever overlap.
+    /// The number of instances, and whether two may ever overlap.
     pub mode: Mode,
     /// Whether each instance of a replicated service keeps its index and its node.
     pub pinned: bool,
     /// The number of ready instances that every planned stop must leave.
     pub min_ready: Option<u32>,
-    /// Higher is placed first when room is short; 0 to 100.
+    /// 0 to 100. Higher priorities are placed first when capacity is short.
     pub priority: u32,
-    /// How long an orderly stop may take before the instance is killed.
+    /// How long a graceful stop may take before the instance is killed.
     pub stop_timeout: Duration,
-    /// What happens to instances on hosts that lose the quorum. Exclusive services always stop.
+    /// The behaviour of instances on hosts that lose the quorum. Exclusive services always stop.
     pub on_quorum_loss: OnQuorumLoss,
-    /// What must stand behind a placement of an exclusive slot.
+    /// The enforcement that a placement of an exclusive slot requires.
     pub enforcement: Enforcement,
-    /// Whether its operator ends what its tasks have others do, by means that Muster does not know ([`delegate`]).
+    /// Whether the operator fences the work that the tasks delegate, by means unknown to Muster ([`delegate`]).
     pub fenced_by_operator: bool,
     /// The evidence needed, in addition to the expired lease, before the instance of a lost host is placed again.
     pub fence: Option<Fence>,
     /// How long an instance or a copy of the volumes on a lost host may still come back before it is replaced.
     pub replace_after: Duration,
-    /// Whether an instance returns by itself to a better node that came back.
+    /// Whether an instance moves back automatically when a better node returns.
     pub failback: Failback,
     /// The recovery time objective, with which each failover is compared.
     pub rto: Option<Duration>,
-    /// Where it may and should run.
+    /// Placement constraints and preferences.
     pub placement: PlacementSpec,
-    /// What it needs of a node.
+    /// The resources that each instance reserves.
     pub resources: Resources,
-    /// The ports of the host that each instance takes: two that want the same one are never on one node.
+    /// The host ports that each instance uses. Two instances with a common port never share a node.
     pub ports: BTreeSet<u16>,
     /// The ports at which clients reach it.
     pub named_ports: Vec<PortSpec>,
@@ -102,9 +102,9 @@ pub struct ServiceSpec {
     pub scale: Option<ScaleSpec>,
     /// The settings of a job; present exactly in [`Mode::Job`].
     pub job: Option<JobSpec>,
-    /// What happens when a task ends by itself.
+    /// The policy for tasks that exit unexpectedly.
     pub restart: RestartPolicy,
-    /// How its instances go over to another declaration.
+    /// The policy for rolling updates.
     pub update: UpdatePolicy,
     /// The replicated volumes of an exclusive service.
     pub volumes: Vec<VolumeSpec>,
@@ -119,9 +119,8 @@ pub struct ServiceSpec {
 pub enum Mode {
     /// One instance, never two.
     Exclusive,
-    /// That many instances.
+    /// A given number of instances.
     Replicated {
-        /// How many.
         count: u32,
     },
     /// One on each eligible node.
@@ -164,12 +163,12 @@ impl Mode {
     }
 }
 
-/// What an instance does when its host loses the quorum.
+/// The behaviour of an instance when its host loses the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnQuorumLoss {
-    /// It is killed at the lease's end.
+    /// It is killed when the lease expires.
     Stop,
-    /// It runs on.
+    /// It keeps running.
     Continue,
 }
 
@@ -196,13 +195,13 @@ impl Fence {
     }
 }
 
-/// What stands behind a placement (LEASES.md, Enforcement).
+/// The mechanism that stops a task when its lease expires (LEASES.md, Enforcement).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Enforcement {
-    /// A process of Muster ends the task in time, if it is not itself stopped.
+    /// A Muster process kills the task in time, unless that process is itself stopped.
     User,
-    /// The kernel ends the task in time, whatever happens to Muster's processes.
+    /// The kernel kills the task in time, regardless of the state of Muster's processes.
     Kernel,
 }
 
@@ -217,29 +216,29 @@ impl Enforcement {
     }
 }
 
-/// Whether instances return by themselves.
+/// Whether instances move back to a better node automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failback {
-    /// Only by an operator's wish.
+    /// Only on an operator's request.
     Manual,
-    /// As soon as a better node is there.
+    /// As soon as a better node is available.
     Auto,
 }
 
-/// Where a service may and should run.
+/// The placement constraints and preferences of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacementSpec {
-    /// All must hold.
+    /// A node must meet all of these.
     pub require: Vec<Requirement>,
-    /// Each adds its weight where it holds.
+    /// Each adds its weight to the nodes that match it.
     pub prefer: Vec<Preference>,
     /// The label over whose values instances are spread.
     pub spread: Option<String>,
-    /// At most so many instances of the service on one node.
+    /// The maximum number of the service's instances on one node.
     pub max_per_node: Option<u32>,
-    /// On the same node as these.
+    /// Affinity: on the same node as these services.
     pub with: Vec<ServiceName>,
-    /// Never on the same node as these.
+    /// Anti-affinity: never on the same node as these services.
     pub apart: Vec<ServiceName>,
     /// Placed only once these are running.
     pub after: Vec<ServiceName>,
@@ -247,16 +246,16 @@ pub struct PlacementSpec {
     pub portable_data: Vec<String>,
 }
 
-/// A wish with a weight.
+/// A weighted placement preference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preference {
-    /// What should hold.
+    /// The condition on a node's labels.
     pub label: Requirement,
-    /// How much it counts, −100 to 100.
+    /// From −100 to 100.
     pub weight: i32,
 }
 
-/// What an instance needs of a node. 0: nothing reserved.
+/// The resources that an instance reserves on a node; 0 reserves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// Thousandths of a core.
@@ -265,16 +264,16 @@ pub struct Resources {
     pub memory_mib: u32,
 }
 
-/// What happens when a task ends by itself. The first restart is immediate.
+/// The policy for tasks that exit unexpectedly. The first restart is immediate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    /// So many restarts on the same node within `window`; then the instance goes elsewhere.
+    /// The maximum number of restarts on one node within `window`. After that, the instance is rescheduled.
     pub attempts: u32,
-    /// Over which failures are counted.
+    /// The period over which failures are counted.
     pub window: Duration,
-    /// The wait before the second restart; doubled each time.
+    /// The delay before the second restart; doubled for each further one.
     pub backoff_min: Duration,
-    /// The longest wait.
+    /// The maximum delay.
     pub backoff_max: Duration,
 }
 
@@ -336,21 +335,21 @@ impl ServiceSpec {
         self.tasks.iter().flat_map(TaskSpec::secrets)
     }
 
-    /// Whether a host that can enforce so much has behind a placement what the service asks for. Only exclusive and promotable ones ask. `apply`
-    /// and the scheduler both judge by this.
+    /// Whether a host with this enforcement satisfies the service's requirement. Only exclusive and promotable services have one.
+    /// Both `apply` and the scheduler use this check.
     #[must_use]
     pub fn is_enforced_by(&self, host: Enforcement) -> bool {
         !self.mode.needs_lease() || host.min(self.best_enforcement()) >= self.enforcement
     }
 
-    /// The best that stands behind a placement on any host.
+    /// The strongest enforcement that the tasks allow on any host.
     #[must_use]
     pub fn best_enforcement(&self) -> Enforcement {
         self.tasks.iter().map(TaskSpec::enforcement).min().unwrap_or(Enforcement::Kernel)
     }
 
-    /// What a host must have to be chosen: what the tasks without dependencies need, the drivers of all, and all images. What the
-    /// others name themselves may be made by the tasks that they wait for.
+    /// The requirements that a host must meet to be chosen: those of the tasks without dependencies, those of all drivers, and
+    /// all images. The paths that other tasks require may be created by the tasks that they wait for.
     pub fn needs(&self) -> impl Iterator<Item = Cow<'_, HostPath>> {
         let independent = |task: &&TaskSpec| task.after.as_ref().is_some_and(BTreeSet::is_empty);
         let first = self.tasks.iter().take(1).chain(self.tasks.iter().skip(1).filter(independent));
@@ -373,7 +372,7 @@ impl ServiceSpec {
             .filter_map(|task| if let Driver::Vip(vip) = &task.driver { Some(vip) } else { None })
     }
 
-    /// Whether a host can report something that rules it out: a need, or a virtual IP.
+    /// Whether a host's report can rule the service out, because it has a host requirement or a virtual IP.
     #[must_use]
     pub fn depends_on_host(&self) -> bool {
         self.needs().next().is_some() || self.vips().next().is_some()
@@ -384,7 +383,7 @@ impl ServiceSpec {
         self.tasks.iter().filter_map(|task| task.driver.as_container())
     }
 
-    /// The feature level that agents need to know all of it.
+    /// The feature level that agents need to support this spec.
     #[must_use]
     pub fn features(&self) -> u32 {
         let has_new_keys = self.update != UpdatePolicy::default()
@@ -416,8 +415,7 @@ impl ServiceSpec {
         self.tasks.iter().map(TaskSpec::features).fold(own, u32::max)
     }
 
-    /// Whether going from `self` to `new` needs its instances to be started anew. Placement wishes, counts and
-    /// timeouts do not.
+    /// Whether a change from `self` to `new` requires restarting the instances. Changes to placement, counts and timeouts do not.
     #[must_use]
     pub fn needs_rollout(&self, new: &Self) -> bool {
         // The guard learns at the start of an instance that the watchdog covers it.

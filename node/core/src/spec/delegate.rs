@@ -11,17 +11,17 @@ mod sockets;
 use super::validate::SpecError;
 use super::{ServiceSpec, TaskSpec};
 
-/// How many shells and wrappers within each other are looked into.
+/// The maximum nesting depth of shells and wrappers that is examined.
 const MAX_DEPTH: usize = 8;
-/// Within how many words a program that starts another one names it: `sudo -u root env A=b …`.
+/// The maximum number of a wrapper's arguments that are searched for the wrapped program: `sudo -u root env A=b …`.
 const MAX_OPTIONS: usize = 32;
-/// Within how many words, options left out, a program is told what to do.
+/// The maximum number of arguments, excluding options, that are searched for a subcommand.
 const MAX_VERB: usize = 3;
 
-/// A program that hands work over, the words that do it, and who does the work then.
+/// A program that delegates its work, the subcommands that do so, and the receiver of the work.
 struct Delegate {
     program: &'static str,
-    /// Any of these among the arguments; empty: the program itself does nothing else.
+    /// Any of these arguments matches. If empty, the program always delegates.
     verbs: &'static [&'static str],
     to: &'static str,
 }
@@ -82,21 +82,21 @@ const KERNEL_SERVERS: &[Delegate] = &[
     of("ldirectord", &[], KERNEL),
 ];
 
-/// Where those programs are. One of that name elsewhere is another one.
+/// The directories of those programs. A program of the same name elsewhere is treated as a different one.
 const SYSTEM_DIRECTORIES: &[&str] =
     &["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", "/usr/local/bin/", "/usr/local/sbin/", "/snap/bin/"];
 
-/// Programs that only execute the command behind them.
+/// Programs that only execute the command that follows them.
 const WRAPPERS: &[&str] = &[
     "sudo", "doas", "env", "nice", "ionice", "chrt", "taskset", "nohup", "setsid", "stdbuf", "timeout",
     "exec", "command", "time", "runuser", "setpriv", "numactl", "then", "do", "else", "!", "{",
 ];
 pub(super) const SHELLS: &[&str] = &["sh", "bash", "dash", "ash", "ksh", "zsh", "busybox"];
 
-/// Checks that an exclusive service does its work itself.
+/// Checks that an exclusive service does not delegate its work.
 ///
 /// # Errors
-/// Names the task whose command doesn't.
+/// Names the task whose command delegates.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     if !applies_to(spec) {
         return Ok(());
@@ -126,13 +126,13 @@ fn table_of(task: &TaskSpec) -> String {
     format!("task.{}.{}", task.name, task.driver.name())
 }
 
-/// The call in a command that has somebody else do the work, and who that is.
+/// The call in a command that delegates the work, and the receiver.
 #[must_use]
 pub fn handed_work(command: &[String]) -> Option<(String, &'static str)> {
     find(DELEGATES, command)
 }
 
-/// The call in a command that has the kernel do the work. Unlike other delegated work, a clean-up command can undo it.
+/// The call in a command that delegates the work to the kernel. Unlike other delegated work, a clean-up command can undo it.
 #[must_use]
 pub fn kernel_work(command: &[String]) -> Option<String> {
     find(KERNEL_SERVERS, command).map(|(call, _)| call)
@@ -161,7 +161,7 @@ pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) ->
     ))
 }
 
-/// The error for work that outlives its task. `cause` reads like "'docker run' has the daemon".
+/// The error for work that outlives its task. `cause` has the form "'ssh' delegates its work to another host".
 #[must_use]
 pub fn refusal(path: String, cause: &str, remedy: &'static str) -> SpecError {
     let problem = format!(
@@ -170,14 +170,14 @@ pub fn refusal(path: String, cause: &str, remedy: &'static str) -> SpecError {
     SpecError { path, problem, remedy }
 }
 
-/// The call that hands work over, and to whom. `depth`: how many shells and wrappers may still be looked into.
+/// The call that delegates work, and the receiver. `depth` is the number of nested shells and wrappers still to examine.
 fn delegated(known: &[Delegate], words: &[&str], depth: usize) -> Option<(String, &'static str)> {
     let (program, arguments) = words.split_first()?;
     if !WRAPPERS.contains(&base_name(program)) {
         return handed_over(known, words, depth);
     }
     let depth = depth.checked_sub(1)?;
-    // Options and settings come first. What stands behind an option may be its value or the program.
+    // Options and assignments come first. The word after an option may be its value or the program.
     let mut may_be_value = false;
     for (at, word) in arguments.iter().enumerate().take(MAX_OPTIONS) {
         if word.starts_with('-') {
@@ -199,7 +199,7 @@ fn handed_over(known: &[Delegate], words: &[&str], depth: usize) -> Option<(Stri
     let (program, arguments) = words.split_first()?;
     let name = base_name(program);
     let told = || arguments.iter().filter(|word| !word.starts_with('-') || **word == NOW).take(MAX_VERB);
-    // An init script is `service NAME` by another path.
+    // An init script is equivalent to `service NAME`.
     if program.starts_with("/etc/init.d/") && told().any(|word| START.contains(word)) {
         let service = known.iter().find(|delegate| delegate.program == "service")?;
         return Some(((*program).to_owned(), service.to));
@@ -225,7 +225,7 @@ pub(super) fn base_name(program: &str) -> &str {
     program.rsplit('/').next().unwrap_or(program)
 }
 
-/// The same for each simple command of a shell script.
+/// Applies [`delegated`] to each simple command of a shell script.
 fn in_script(known: &[Delegate], script: &str, depth: usize) -> Option<(String, &'static str)> {
     let commands = script.split([';', '&', '|', '\n', '(', ')', '`']);
     commands.into_iter().find_map(|command| {

@@ -28,12 +28,12 @@ use postgres::PostgresSpec;
 use unit::UnitSpec;
 use vip::VipSpec;
 
-/// With this status a task ends whose unit or agent can't be used as it is declared.
+/// Exit status: the task's unit or resource agent cannot be used as configured.
 pub const UNFIT: i32 = 240;
-/// With this one when it did not come up.
+/// Exit status: the task did not start.
 pub const NOT_UP: i32 = 241;
 
-/// The health of tasks that say themselves when what comes after them may begin.
+/// The health check of tasks that signal their own readiness, after which later tasks may start.
 static IS_READY: HealthSpec = HealthSpec {
     check: Check::Notify,
     interval: DEFAULT_HEALTH_INTERVAL,
@@ -53,13 +53,13 @@ pub enum Driver {
     Exec(ExecSpec),
     /// A file system that is held for other tasks; never declared.
     Mount(HeldMount),
-    /// What a resource agent starts.
+    /// An OCF resource agent.
     Ocf(OcfSpec),
-    /// A unit of systemd's.
+    /// A systemd unit.
     Unit(UnitSpec),
     /// A container.
     Container(Box<ContainerSpec>),
-    /// An address.
+    /// A virtual IP.
     Vip(VipSpec),
     /// A PostgreSQL server.
     Postgres(Box<PostgresSpec>),
@@ -67,51 +67,51 @@ pub enum Driver {
     Claim(Box<ClaimSpec>),
 }
 
-/// What can be asked of any driver. What only some have, the others answer by the defaults.
+/// The interface of all drivers. Optional capabilities have default implementations.
 pub trait DriverTable {
     /// The driver's name in files.
     fn name(&self) -> &'static str;
 
-    /// The best enforcement that this driver can give.
+    /// The strongest enforcement that this driver supports.
     fn enforcement(&self) -> Enforcement;
 
-    /// The feature level that agents need to know all of it.
+    /// The feature level that agents need to support these settings.
     fn features(&self) -> u32;
 
-    /// Puts it into the task's table of a file, without what is the default.
+    /// Writes the driver's table into a task's entry in a service file, omitting defaults.
     fn print(&self, task: &mut TaskEntry);
 
-    /// What the types can't say. `at`: where the table stands.
+    /// Validates the constraints that the types cannot express. `at` is the key path of the table.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first invalid setting.
     fn check(&self, at: &str) -> Result<(), SpecError>;
 
-    /// Whether a service of this mode can have it in such a task.
+    /// Checks that the driver can be used in this task of a service with this mode.
     ///
     /// # Errors
-    /// What stands against it.
+    /// The reason why it cannot.
     fn check_use(&self, _at: &str, _task: &TaskSpec, _mode: Mode) -> Result<(), SpecError> {
         Ok(())
     }
 
-    /// Whether it is well formed and can never work ([`lint`](super::lint)).
+    /// Rejects settings that are well-formed but can never work ([`lint`](super::lint)).
     ///
     /// # Errors
-    /// The first thing that never can.
+    /// The first such setting.
     fn lint_errors(&self, _at: &str) -> Result<(), SpecError> {
         Ok(())
     }
 
-    /// What is probably a mistake.
+    /// A warning about a probable mistake.
     fn warning(&self, _at: &str) -> Option<String> {
         None
     }
 
-    /// Whether it has somebody else do the work, who goes on when the lease ends ([`delegate`](super::delegate)).
+    /// Checks that the task does not delegate work that would continue after the lease expires ([`delegate`](super::delegate)).
     ///
     /// # Errors
-    /// Names who does.
+    /// Names the receiver of the work.
     fn check_own_work(&self, _at: &str) -> Result<(), SpecError> {
         Ok(())
     }
@@ -121,27 +121,27 @@ pub trait DriverTable {
         None
     }
 
-    /// The program that the task begins with, where its operator names one.
+    /// The program that the task executes, if the operator specifies one.
     fn program(&self) -> Option<&str> {
         None
     }
 
-    /// Why a task could not begin that ended with this exit status, where the program is Muster's own.
+    /// Explains an exit status that reports a failed start, if the task's program is Muster's own.
     fn meaning(&self, _status: i32) -> Option<String> {
         None
     }
 
-    /// What it needs of each host, whatever else its task says.
+    /// The driver's own requirements on each host, in addition to the task's.
     fn needs(&self) -> &[HostPath] {
         &[]
     }
 
-    /// How the health of its tasks is judged where nothing is declared.
+    /// The default health check of its tasks.
     fn own_check(&self) -> Option<&'static HealthSpec> {
         None
     }
 
-    /// How often a command checks it, and how long that may take, where nothing is declared.
+    /// The default interval and timeout of a command health check.
     fn command_check_time(&self) -> Duration {
         DEFAULT_HEALTH_INTERVAL
     }
@@ -151,12 +151,12 @@ pub trait DriverTable {
         Vec::new()
     }
 
-    /// What undoes what the task sets in the kernel.
+    /// The command that undoes the task's changes to the kernel.
     fn clean_up(&self) -> Option<&CleanUp> {
         None
     }
 
-    /// How it is told to read its configuration anew.
+    /// How the task is made to reload its configuration.
     fn reload(&self) -> Option<&Reload> {
         None
     }
@@ -184,7 +184,7 @@ impl Driver {
     pub const NAMES: &'static [&'static str] =
         &["exec", "container", "ocf", "postgres", "unit", "vip", "claim"];
 
-    /// Takes the driver's table out of a task's; `at`: where that stands.
+    /// Takes the driver's table out of a task's entry. `at` is the key path of that entry.
     pub(super) fn read(at: &str, task: &mut TaskEntry) -> Result<Self, SpecError> {
         let tables = [
             task.exec.take().map(|exec| exec.read(&format!("{at}.exec")).map(Self::Exec)),
@@ -253,7 +253,7 @@ impl Driver {
         if let Self::Claim(claim) = self { Some(claim) } else { None }
     }
 
-    /// The settings of a process, to be changed.
+    /// The mutable settings, if it is a process of the host.
     pub fn as_exec_mut(&mut self) -> Option<&mut ExecSpec> {
         match self {
             Self::Exec(exec) => Some(exec),

@@ -6,36 +6,36 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A time with a unit; whole milliseconds.
+/// A duration in whole milliseconds, written with units.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub Duration);
 
-/// A range of times, written `1s..30s`.
+/// A range of durations, written `1s..30s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TimeRange {
-    /// Its begin.
+    /// The lower bound.
     pub min: Time,
-    /// Its end, not below the begin.
+    /// The upper bound, at least `min`.
     pub max: Time,
 }
 
-/// Why a text is no time.
+/// The reason why a text is not a valid duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
-    /// It does not have the form.
+    /// The syntax is invalid.
     #[error(
         "'{0}' is not a duration: write integers with units, such as \"30s\", \"5m\", \"1h30m\" or \"250ms\""
     )]
     Form(String),
-    /// It does not fit.
+    /// The value is too large.
     #[error("the duration '{0}' is too long")]
     TooLong(String),
-    /// A range does not have the form.
+    /// The syntax of a range is invalid.
     #[error("'{0}' is not a duration range: write it as \"1s..30s\", the shorter duration first")]
     Range(String),
 }
 
-/// The units, longest first, in milliseconds. A time names each at most once, in this order.
+/// The units, longest first, in milliseconds. A duration uses each at most once, in this order.
 const UNITS: [(&str, u64); 5] =
     [("d", 24 * 3_600_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
@@ -100,7 +100,7 @@ impl fmt::Display for TimeRange {
     }
 }
 
-/// Serde for types that are written as one text: the error then points at the very value.
+/// Implements serde for types that are written as one string, so that an error points at the value itself.
 macro_rules! serde_as_text {
     ($name:ident, $expecting:literal) => {
         impl Serialize for $name {

@@ -4,33 +4,34 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One of them. Its text describes a host that lacks it. `apply` stores that text as the reason of a paused rollout, so
-/// it must not change without a feature level.
+/// One requirement. Its text describes a host that lacks it. `apply` stores that text as the reason of a paused rollout, so it
+/// must not change without a feature level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HostPath {
-    /// Something must exist there. A name without a slash is a program in the default `PATH` of tasks.
+    /// The path must exist. A name without a slash is a program in the default `PATH` of tasks.
     Exists(String),
-    /// Something must be mounted there.
+    /// The path must be a mount point.
     Mounted(String),
-    /// There must be a unit of systemd's of this name, or a file with one.
+    /// A systemd unit with this name, or a unit file at this path, must exist.
     Unit(String),
-    /// systemd must neither run that unit nor start it by itself.
+    /// systemd must neither run this unit nor start it automatically.
     FreeUnit(String),
-    /// The container engine must have this image. A host that lacks it says behind its name how much of it is fetched, such as
-    /// `40%`, or why it can't be.
+    /// The container engine must have this image. A host that lacks it appends the progress of the pull, such as `40%`, or the
+    /// reason why the pull failed.
     Image(String),
     /// The host's network must be able to serve this virtual IP. A host that cannot appends a space and the reason. In a
     /// request to the guard the text describes a gateway probe instead.
     Vip(String),
-    /// This directory must be empty or absent. Agents ask their guard; no service requires it, so it is never stored.
+    /// This directory must be empty or absent. Agents request this check from their guard; no service requires it, so it is never
+    /// stored.
     Empty(String),
     /// The checks of this path or unit do not complete. Only hosts report it, from feature level 14; no service requires it.
     TimedOut(String),
 }
 
 impl HostPath {
-    /// Where it is, or its name.
+    /// The path or name.
     #[must_use]
     pub fn path(&self) -> &str {
         match self {
@@ -50,7 +51,7 @@ impl HostPath {
         Self::TimedOut(self.path().to_owned())
     }
 
-    /// Whether a host that lacks this lacks what is needed.
+    /// Whether this reported missing item matches the requirement `need`.
     #[must_use]
     pub fn concerns(&self, need: &Self) -> bool {
         match (self, need) {

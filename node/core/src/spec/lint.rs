@@ -9,7 +9,7 @@ use super::{Check, Mode, ServiceSpec, TaskSpec, delegate};
 /// Checks that all tasks of a service can work.
 ///
 /// # Errors
-/// The first thing that never can.
+/// The first setting that can never work.
 pub fn errors(spec: &ServiceSpec) -> Result<(), SpecError> {
     spec.tasks.iter().try_for_each(check_task)?;
     super::mount::check_volumes(spec)
@@ -81,7 +81,8 @@ fn check_task(task: &TaskSpec) -> Result<(), SpecError> {
     }
 }
 
-/// A whole command line as the program's name. Files and folders may have spaces, arguments look otherwise.
+/// Rejects a whole command line in place of the program's name. Paths may contain spaces, so they are distinguished from
+/// arguments by their form.
 pub(super) fn check_program(command: &[String], at: String) -> Result<(), SpecError> {
     let program = command.first().map_or("", String::as_str);
     if program != program.trim() {
@@ -130,7 +131,7 @@ fn check_http(url: &str, at: String) -> Result<(), SpecError> {
     Err(wrong(at, format!("'{url}' is not a reachable URL"), "write it as \"http://127.0.0.1:80/\""))
 }
 
-/// Whether `HOST:PORT` names a place, be it there or not.
+/// Whether `HOST:PORT` is a valid address, regardless of whether it exists.
 fn can_be_reached(address: &str) -> bool {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return address.port() > 0;

@@ -12,41 +12,40 @@ use super::{Driver, Enforcement, HostPath, ServiceSpec, TaskSpec};
 use crate::id::{TaskName, VolumeName};
 pub(super) use check::{check, check_volumes};
 
-/// The type of a mount that shows a directory of the host elsewhere.
+/// The type of a bind mount of a host directory.
 const BIND: &str = "bind";
-/// The type of one that is in memory.
+/// The type of an in-memory file system.
 const TMPFS: &str = "tmpfs";
-/// The type that can tell whether another host has it mounted.
+/// The file system type that detects whether another host has it mounted.
 const GUARDED_TYPE: &str = "ext4";
-/// Options that are looked at, each with its opposite: the last one counts.
+/// The options that Muster evaluates, each with its opposite. The last occurrence applies.
 const READ_ONLY: (&str, &str) = ("ro", "rw");
 const SYNC: (&str, &str) = ("sync", "async");
-/// What a task is called that holds a file system, but for its number.
+/// The name prefix of a task that holds a file system; a number follows.
 const HOLDER: &str = "mount-";
 /// Volumes and snapshots that only containers use are mounted below this directory.
 const CONTAINER_VOLUMES: &str = "/run/muster-volumes";
 
-/// A file system that a task works on.
+/// A file system that a task uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// What is mounted.
     pub device: Device,
     /// The directory at which its tasks see it.
     pub path: String,
     /// Its type, as the kernel names it, or `bind`. Empty for a volume or a snapshot.
     pub kind: String,
-    /// As of mount(8), with commas in between.
+    /// Comma-separated options, as for mount(8).
     pub options: String,
     /// Whether no other host can reach the device.
     pub is_local: bool,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Device {
-    /// A block device or a directory of the host, which must be there.
+    /// A block device or a directory of the host, which must exist.
     OfHost(HostPath),
-    /// What only its type understands, such as an export of a file server.
+    /// A source that only the file system type interprets, such as an export of a file server.
     Other(String),
     /// A replicated volume of the service.
     Volume(VolumeName),
@@ -55,15 +54,15 @@ pub enum Device {
 }
 
 impl Device {
-    /// What a text means.
+    /// Classifies the text of a `device`.
     #[must_use]
     pub fn new(text: String) -> Self {
-        // Shares of Windows servers begin with two.
+        // Windows shares begin with two slashes.
         let is_path = text.starts_with('/') && !text.starts_with("//");
         if is_path { Self::OfHost(HostPath::Exists(text)) } else { Self::Other(text) }
     }
 
-    /// As it is written.
+    /// The source as written in the service file.
     #[must_use]
     pub fn as_str(&self) -> &str {
         match self {
@@ -73,7 +72,7 @@ impl Device {
         }
     }
 
-    /// What has to be on the host for it.
+    /// The resulting requirement on the host.
     #[must_use]
     pub fn need(&self) -> Option<&HostPath> {
         match self {
@@ -90,19 +89,19 @@ impl Device {
 }
 
 impl Mount {
-    /// Whether it lies on a block device.
+    /// Whether the file system is on a block device.
     #[must_use]
     pub fn has_block_device(&self) -> bool {
         matches!(self.device, Device::OfHost(_)) && self.kind != BIND && self.kind != TMPFS
     }
 
-    /// Whether it lies on a block device that several hosts may reach: two that mount it destroy what is on it.
+    /// Whether it is on a block device that several hosts may reach. Mounting it on two hosts corrupts it.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.has_block_device() && !self.is_local
     }
 
-    /// Whether it lies on another machine, which may get late what the kernel has not sent yet.
+    /// Whether it is on a remote server, which may receive the kernel's cached writes late.
     fn is_served(&self) -> bool {
         matches!(self.device, Device::Other(_)) && self.kind != TMPFS && !self.is_local
     }
@@ -146,8 +145,8 @@ impl Mount {
         path.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// What ends its use in time. The kernel still writes for a while what ended tasks have written: where another host could see
-    /// that, a process has to forbid it.
+    /// The enforcement for this mount. The kernel keeps flushing the writes of stopped tasks for a while; if another host could
+    /// see them, a Muster process has to prevent that.
     #[must_use]
     pub fn enforcement(&self) -> Enforcement {
         // The old primary of a volume writes only to its own copy.
@@ -157,7 +156,7 @@ impl Mount {
     }
 }
 
-/// What agents run for a service: a task that holds it before the first task that names a file system.
+/// The spec that agents run: a holder task is inserted before the first task that uses each file system.
 #[must_use]
 pub fn with_holders(spec: &Arc<ServiceSpec>) -> Arc<ServiceSpec> {
     if spec.tasks.iter().all(|task| task.mounts.is_empty()) {

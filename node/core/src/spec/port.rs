@@ -15,7 +15,7 @@ use super::{Mode, ServiceSpec, selector};
 pub const MAX_NAMED_PORTS: usize = 16;
 /// The longest wait for open connections of replicated and `everywhere` services, unless `drain` is set.
 pub const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
-/// The same for a route of an exclusive or promotable service. New requests wait meanwhile, for at least 15 s.
+/// The default drain time for a route of an exclusive or promotable service. New requests wait meanwhile, for at least 15 s.
 pub const DEFAULT_EXCLUSIVE_ROUTE_DRAIN: Duration = Duration::from_secs(5);
 /// The maximum value of `drain`.
 pub const MAX_DRAIN: Duration = Duration::from_secs(3600);

@@ -9,20 +9,20 @@ use serde::{Serialize, Serializer};
 use super::driver::exec::MAX_EXEC_BYTES;
 use super::validate::SpecError;
 
-/// What `reload` may name, with or without `SIG`: the signals by which programs are asked for it.
+/// The signals that `reload` accepts, with or without `SIG`.
 pub const RELOAD_SIGNALS: [&str; 4] = ["HUP", "USR1", "USR2", "WINCH"];
 
-/// What `service reload` does to a task that runs.
+/// The action of `service reload` on a running task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reload {
     /// A signal to its main process.
     Signal(String),
-    /// A command beside it, as its user: the program and its arguments. Never empty.
+    /// A command that runs alongside the task, as its user: the program and its arguments. Never empty.
     Command(Vec<String>),
 }
 
 impl Reload {
-    /// What the types can't say.
+    /// Validates the constraints that the types cannot express.
     pub(super) fn check(&self, path: String) -> Result<(), SpecError> {
         let (problem, remedy) = match self {
             Self::Signal(name) if RELOAD_SIGNALS.contains(&name.strip_prefix("SIG").unwrap_or(name)) => {

@@ -63,7 +63,7 @@ impl Named for WhenAlone {
 /// The values of a task's `only`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Only {
-    /// The task runs beside the primary only.
+    /// The task runs only with the primary.
     Primary,
 }
 

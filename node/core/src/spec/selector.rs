@@ -13,15 +13,15 @@ pub const GRAMMAR: &str = "LABEL == VALUE | LABEL != VALUE | LABEL in (VALUE, ..
     LABEL | not has LABEL; the label 'node' is the node's name; quote a LABEL or VALUE that contains characters other \
     than a-z, A-Z, 0-9 and -_./:@+";
 
-/// The words of the grammar: as a label or value they are quoted.
+/// The keywords of the grammar. They must be quoted when used as a label or value.
 const KEYWORDS: [&str; 3] = ["in", "not", "has"];
 
-/// Whether a label or value may stand without quotes.
+/// Whether a character may appear in an unquoted label or value.
 pub(super) fn is_bare(c: char) -> bool {
     c.is_ascii_alphanumeric() || "-_./:@+".contains(c)
 }
 
-/// As a label it stands for the node's name.
+/// The pseudo-label for the node's name.
 pub const NODE_LABEL: &str = "node";
 
 /// One condition on a node's labels.
@@ -29,11 +29,10 @@ pub const NODE_LABEL: &str = "node";
 pub struct Requirement {
     /// The label; `node` stands for the node's name.
     pub label: String,
-    /// What must hold for its value.
     pub test: Test,
 }
 
-/// What must hold for a label's value.
+/// A condition on a label's value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Test {
     /// It is one of these (`==`, `in`).
@@ -47,7 +46,7 @@ pub enum Test {
 }
 
 impl Requirement {
-    /// What it looks at of a node of that name and labels.
+    /// The value that is tested for a node with this name and these labels.
     #[must_use]
     pub fn value<'a>(&self, node: &'a str, labels: &'a Labels) -> Option<&'a str> {
         if self.label == NODE_LABEL { Some(node) } else { labels.get(&self.label).map(String::as_str) }

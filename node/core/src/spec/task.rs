@@ -12,19 +12,19 @@ use crate::state::features;
 pub struct TaskSpec {
     /// Unique in its service.
     pub name: TaskName,
-    /// Who runs it, and what.
+    /// The driver and its settings.
     pub driver: Driver,
-    /// How its health is judged, where that is declared: [`Self::check`].
+    /// The configured health check, if any; see [`Self::check`].
     pub health: Option<HealthSpec>,
-    /// What must be on the host before it is started.
+    /// The requirements that the host must meet before the task is started.
     pub needs: BTreeSet<HostPath>,
     /// File systems that are mounted before it is started.
     pub mounts: Vec<Mount>,
-    /// What its end means.
+    /// How an exit is treated.
     pub restart: Restart,
-    /// What its failure leads to.
+    /// The action taken when it fails.
     pub on_failure: OnTaskFailure,
-    /// Whether it runs only beside the primary of a promotable service.
+    /// Whether it runs only with the primary of a promotable service.
     pub only_primary: bool,
     /// The commands that make it replicate.
     pub role: Option<Box<RoleSpec>>,
@@ -61,46 +61,45 @@ impl TaskSpec {
         secrets
     }
 
-    /// What its mounts need on the host, but for what lies on one before them.
+    /// The host paths that its mounts require, except those located on an earlier mount.
     pub(super) fn devices(&self) -> impl Iterator<Item = &HostPath> {
         let needs = self.mounts.iter().enumerate().filter_map(|(at, mount)| Some((at, mount.device.need()?)));
         let is_mounted = |at, need: &HostPath| self.mounts.iter().take(at).any(|m| m.covers(need.path()));
         needs.filter(move |(at, need)| !is_mounted(*at, need)).map(|(_, need)| need)
     }
 
-    /// The best that can end it, and what it does to what it has mounted.
+    /// The strongest enforcement that both its driver and its mounts allow.
     #[must_use]
     pub fn enforcement(&self) -> Enforcement {
         self.mounts.iter().map(Mount::enforcement).fold(self.driver.enforcement(), Ord::min)
     }
 
-    /// Whether it has mounts that an engine has to get.
+    /// Whether it has mounts that must be passed to a container engine.
     #[must_use]
     pub fn lends_mounts(&self) -> bool {
         !self.mounts.is_empty() && self.driver.as_container().is_some()
     }
 
-    /// What its volumes need on the host, but for what lies on its mounts.
+    /// The host paths that its container volumes require, except those located on its mounts.
     pub(super) fn folders(&self) -> impl Iterator<Item = HostPath> {
         let folders = self.driver.as_container().into_iter().flat_map(|container| container.folders());
         let of_host = folders.filter(|folder| !self.mounts.iter().any(|mount| mount.covers(folder)));
         of_host.map(|folder| HostPath::Exists(folder.to_owned()))
     }
 
-    /// How its health is judged: as declared, or else as its driver does it. Without a check, running is
-    /// healthy.
+    /// The effective health check: the configured one, or else the driver's default. Without a check, a running task is healthy.
     #[must_use]
     pub fn check(&self) -> Option<&HealthSpec> {
         self.health.as_ref().or_else(|| self.driver.own_check())
     }
 
-    /// All that must be on the host before it is started.
+    /// All requirements that the host must meet before the task is started.
     #[must_use]
     pub fn all_needs(&self) -> BTreeSet<HostPath> {
         self.needs.iter().chain(self.driver.needs()).cloned().chain(self.folders()).collect()
     }
 
-    /// The feature level that agents need to know all of it.
+    /// The feature level that agents need to support this task.
     #[must_use]
     pub fn features(&self) -> u32 {
         if self.after.is_some() {
@@ -122,61 +121,58 @@ impl TaskSpec {
     }
 }
 
-/// What the end of a task means.
+/// How the exit of a task is treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Restart {
-    /// It failed, whatever its exit status, and is started again.
+    /// Every exit is a failure, and the task is restarted.
     #[default]
     Always,
-    /// With exit status 0 it is over; otherwise it failed and is started again.
+    /// Exit status 0 is final. Any other exit is a failure, and the task is restarted.
     OnFailure,
-    /// It is over, and nobody starts it again.
+    /// Every exit is final.
     Never,
-    /// It runs once, to its end, before those after it are started. With another exit status than 0 it failed and is
-    /// tried again.
+    /// The task runs to completion before later tasks are started. A non-zero exit status is a failure, and the task is retried.
     Once,
 }
 
-/// What the failure of a task leads to, as long as the instance is not given up on its node.
+/// The action taken when a task fails, until the instance is abandoned on its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnTaskFailure {
-    /// It is started anew, and those after it.
+    /// The task and those after it are restarted.
     #[default]
     Restart,
-    /// All tasks of the instance are started anew.
+    /// All tasks of the instance are restarted.
     RestartAll,
-    /// The instance goes to another node.
+    /// The instance moves to another node.
     Move,
 }
 
-/// How a task's health is judged.
+/// A task's health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthSpec {
-    /// What is tried.
     pub check: Check,
-    /// Time between two tries.
+    /// The time between two attempts.
     pub interval: Duration,
-    /// A try that takes longer has failed.
+    /// An attempt that takes longer fails.
     pub timeout: Duration,
-    /// So many failures in a row make it unhealthy.
+    /// The number of consecutive failures that make the task unhealthy.
     pub failures: u32,
-    /// So long after its start failures don't count, until the first success. None: [`DEFAULT_START_TIMEOUT`].
+    /// Failures are ignored for this long after the start, until the first success. `None` means [`DEFAULT_START_TIMEOUT`].
     pub start_timeout: Option<Duration>,
 }
 
-/// How long a task with a health check may take to start, where nothing is declared: longer than a database needs after
-/// a crash.
+/// The default start timeout of a task with a health check. It is longer than a database's crash recovery.
 pub const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What is tried.
+/// The kind of a health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Check {
     /// Connecting to HOST:PORT succeeds.
     Tcp(String),
-    /// GET of the URL answers with 200 to 399.
+    /// A GET request for the URL returns a status from 200 to 399.
     Http(String),
-    /// The command, run beside the task, exits with 0.
+    /// The command, run alongside the task, exits with status 0.
     Exec(Vec<String>),
-    /// The task itself says that it is ready, as `sd_notify` does.
+    /// The task signals its own readiness, as with `sd_notify`.
     Notify,
 }

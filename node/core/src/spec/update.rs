@@ -5,13 +5,13 @@ use std::time::Duration;
 /// `[service.update]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpdatePolicy {
-    /// So many instances at once are stopped or not healthy yet.
+    /// The maximum number of instances that are stopped or not yet healthy at the same time.
     pub max_parallel: u32,
-    /// A new instance must have run for so long, healthy, before the next one is touched.
+    /// How long a new instance must be healthy before the next one is updated.
     pub min_healthy: Duration,
-    /// What a new instance that fails leads to.
+    /// The action taken when a new instance fails.
     pub on_failure: OnUpdateFailure,
-    /// After so many new instances the update waits for an operator. 0: it goes on by itself.
+    /// The number of new instances after which the update waits for an operator; 0 means that it does not wait.
     pub canary: u32,
 }
 
@@ -26,11 +26,11 @@ impl Default for UpdatePolicy {
     }
 }
 
-/// What happens when a new instance fails.
+/// The action taken when a new instance fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnUpdateFailure {
     /// The other instances stay as they are until an operator decides.
     Pause,
-    /// The service goes back to the declaration before.
+    /// The service is rolled back to the previous spec.
     Revert,
 }

@@ -9,22 +9,20 @@ pub use super::driver::exec::STOP_SIGNALS;
 use super::{Check, Mode, Restart, ServiceSpec, TaskSpec, mount};
 pub(super) use start::MAX_PATH_BYTES;
 
-/// How many tasks a service may have.
+/// The maximum number of tasks in a service.
 pub const MAX_TASKS: usize = 16;
-/// How many ports an instance may take.
+/// The maximum number of ports that an instance uses.
 pub const MAX_PORTS: usize = 64;
-/// The longest time that may be declared anywhere.
+/// The upper limit of every duration in a spec.
 pub const MAX_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// What is wrong with a declaration, and where.
+/// An error in a service spec, with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {problem}; {remedy}")]
 pub struct SpecError {
     /// The key, as a dotted path inside the service.
     pub path: String,
-    /// What is wrong.
     pub problem: String,
-    /// What to do.
     pub remedy: &'static str,
 }
 
@@ -35,7 +33,7 @@ pub(super) fn wrong(path: impl Into<String>, problem: impl Into<String>, remedy:
 /// Checks a whole service.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first invalid setting.
 pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     super::labels::check(&spec.labels)?;
     super::job::check(spec)?;
@@ -141,7 +139,7 @@ fn check_update(spec: &ServiceSpec) -> Result<(), SpecError> {
     Ok(())
 }
 
-/// What instances can't share on one node.
+/// Validates the settings that restrict which instances share a node.
 fn check_sharing(spec: &ServiceSpec) -> Result<(), SpecError> {
     if spec.ports.contains(&0) || spec.ports.len() > MAX_PORTS {
         return Err(wrong(

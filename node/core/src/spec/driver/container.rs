@@ -21,23 +21,23 @@ pub use networks::{Attachment, Subnet};
 pub use options::{ContainerOptions, PidNamespace, Ulimit};
 pub use port::{Protocol, PublishedPort};
 
-/// With these statuses its task ends when there is no container engine on the host,
+/// Exit status: the host has no container engine.
 pub const NO_ENGINE: i32 = 240;
-/// when podman does not answer,
+/// Exit status: Podman does not respond.
 pub const PODMAN_SILENT: i32 = 241;
-/// when Docker does not,
+/// Exit status: Docker does not respond.
 pub const DOCKER_SILENT: i32 = 242;
-/// when the engine refuses to run the container,
+/// Exit status: the engine refuses to run the container.
 pub const REFUSED: i32 = 243;
-/// when the host has not got the image,
+/// Exit status: the host does not have the image.
 pub const NO_IMAGE: i32 = 244;
-/// when Docker has not been told how to start containers for Muster,
+/// Exit status: Docker is not configured with Muster's runtime.
 pub const NO_RUNTIME: i32 = 245;
-/// and when a step on the host failed, such as writing the container's secrets.
+/// Exit status: a step on the host failed, such as writing the container's secrets.
 pub const NOT_PREPARED: i32 = 246;
 
 const COMMAND_CHECK_TIME: Duration = Duration::from_secs(5);
-/// Its task says when the container runs: those after it may reach it then.
+/// The task signals when the container is running, so that later tasks can reach it.
 static IS_STARTED: HealthSpec = HealthSpec {
     check: Check::Notify,
     interval: DEFAULT_HEALTH_INTERVAL,
@@ -49,35 +49,34 @@ static IS_STARTED: HealthSpec = HealthSpec {
 /// A container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerSpec {
-    /// The image, as its engine knows it.
+    /// The image reference.
     pub image: String,
-    /// What the entry point gets; empty: as the image says.
+    /// The arguments of the entry point; empty means the image's default.
     pub command: Vec<String>,
-    /// The program; empty: as the image says.
+    /// The program; empty means the image's default.
     pub entrypoint: Vec<String>,
     /// Added to the image's own environment.
     pub env: BTreeMap<String, String>,
-    /// Files below `/run/secrets`, and the secrets whose values they have.
+    /// Maps the files in `/run/secrets` to the secrets that they contain.
     pub secrets: BTreeMap<String, SecretName>,
-    /// Ports of the host that lead into it.
+    /// The host ports that are forwarded to the container.
     pub ports: Vec<PublishedPort>,
-    /// `SOURCE:TARGET`, with options behind another colon.
+    /// `SOURCE:TARGET`, optionally followed by a colon and options.
     pub volumes: Vec<String>,
-    /// The engine's name of a network; none: one that the containers of an instance share.
+    /// The engine's name of a network; `None` selects one that the containers of an instance share.
     pub network: Option<String>,
-    /// Name or number in the image, with a group behind a colon; none: as the image says.
+    /// A user name or ID in the image, optionally followed by a colon and a group; `None` means the image's default.
     pub user: Option<String>,
     /// Default: the image's.
     pub directory: Option<String>,
     /// Default: the image's, or else TERM.
     pub stop_signal: Option<String>,
-    /// Memory of all its processes together, in bytes.
+    /// The memory limit of all its processes together, in bytes.
     pub memory_max_bytes: Option<u64>,
-    /// Processor time of all of them, in percent of one core.
+    /// The CPU limit of all its processes together, in percent of one core.
     pub cpu_max_percent: Option<u32>,
-    /// Who runs it.
     pub engine: Engine,
-    /// When its hosts fetch the image.
+    /// When hosts pull the image.
     pub pull: Pull,
     /// Privileges, kernel parameters, limits and names.
     pub options: ContainerOptions,
@@ -112,27 +111,25 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
     networks::check_service(spec)
 }
 
-/// Who runs containers on a host.
+/// The container engine of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
-    /// Podman where it is, or else Docker.
+    /// Podman if it is available, otherwise Docker.
     #[default]
     Auto,
-    /// Podman.
     Podman,
-    /// Docker.
     Docker,
 }
 
-/// When the hosts where it may run fetch its image. None does when something fails over.
+/// When the eligible hosts pull the image. An image is never pulled during a failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pull {
-    /// When they have not got it.
+    /// When a host does not have it.
     #[default]
     Missing,
-    /// With each declaration of the service.
+    /// For each new spec of the service.
     Always,
-    /// Somebody else brings it.
+    /// The image is provided by other means.
     Never,
 }
 
@@ -213,7 +210,7 @@ impl DriverTable for ContainerSpec {
         }
     }
 
-    /// An engine takes up to half a second of a processor to run one.
+    /// An engine needs up to half a second of CPU time to run one check.
     fn command_check_time(&self) -> Duration {
         COMMAND_CHECK_TIME
     }

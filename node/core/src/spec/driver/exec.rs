@@ -29,29 +29,29 @@ pub struct ExecSpec {
     pub group: Option<String>,
     /// Default: `/`.
     pub directory: Option<String>,
-    /// A directory below `/run` that is its user's own.
+    /// A directory below `/run` that is owned by the task's user.
     pub runtime_directory: Option<String>,
-    /// The same below `/var/lib`.
+    /// A directory below `/var/lib` that is owned by the task's user.
     pub state_directory: Option<String>,
     /// Added to a small base environment (PATH, LANG, HOME, USER and Muster's variables).
     pub env: BTreeMap<String, String>,
-    /// Files of its host with more variables, which win over `env`; with `-` before it a file may be missing.
+    /// Files on the host with further variables, which override `env`. A file with the prefix `-` may be missing.
     pub env_files: Vec<String>,
-    /// Variables whose values are secrets. None of them stands in `env` too.
+    /// Variables whose values are secrets. None of them is also in `env`.
     pub secrets: BTreeMap<String, SecretName>,
     /// Whether it may open ports below 1024 without being root.
     pub low_ports: bool,
-    /// Which permissions its new files don't get; none: as the guard's.
+    /// The file mode creation mask; `None` means the guard's.
     pub umask: Option<u32>,
     /// Resource limits.
     pub limits: Limits,
-    /// What asks it to stop: a signal's name such as TERM (default), INT, QUIT.
+    /// The signal for a graceful stop, such as TERM (default), INT or QUIT.
     pub stop_signal: Option<String>,
-    /// Whom that signal reaches.
+    /// The processes that receive the stop signal.
     pub kill_mode: KillMode,
-    /// What undoes what the task sets in the kernel: addresses, mounts of the host, a DRBD primary.
+    /// The command that undoes the task's changes to the kernel, such as addresses, host mounts or a DRBD primary.
     pub clean_up: Option<CleanUp>,
-    /// How it is told to read its configuration anew.
+    /// How the task is made to reload its configuration.
     pub reload: Option<Reload>,
     /// Its restrictions, if it has any.
     pub sandbox: Option<Box<SandboxSpec>>,
@@ -129,29 +129,28 @@ impl DriverTable for ExecSpec {
     }
 }
 
-/// Whom the signal of an orderly stop reaches. All processes have until the end of its time either way. Serialised as the guard
-/// hears it.
+/// The processes that receive the signal for a graceful stop. In both modes, all processes have until the stop timeout. The
+/// serialised form is part of the guard protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KillMode {
     /// All processes of the task.
     #[default]
     All,
-    /// The one that was started: it stops the others.
+    /// Only the main process, which stops the others.
     Main,
 }
 
-/// A command that runs after a task's last process has ended, however it ended. Until it succeeds the instance counts as
-/// running.
+/// A command that runs after a task's last process has exited, for any reason. The instance counts as running until it succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleanUp {
     /// The program and its arguments. Never empty.
     pub command: Vec<String>,
-    /// It is killed after that, and tried again.
+    /// After this time it is killed and retried.
     pub timeout: Duration,
 }
 
-/// Resource limits; none: the system's.
+/// Resource limits; `None` means the system's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Open files.
@@ -164,8 +163,8 @@ pub struct Limits {
     pub address_space_bytes: Option<u64>,
     /// Locked memory in bytes.
     pub locked_memory_bytes: Option<u64>,
-    /// Memory of all its processes together, in bytes. This and the next hold where the host has cgroups for it.
+    /// The memory limit of all its processes together, in bytes. This and the CPU limit apply only if the host has the cgroups.
     pub memory_max_bytes: Option<u64>,
-    /// Processor time of all its processes together, in percent of one core.
+    /// The CPU limit of all its processes together, in percent of one core.
     pub cpu_max_percent: Option<u32>,
 }

@@ -9,25 +9,25 @@ use crate::spec::validate::{MAX_DURATION, SpecError};
 use crate::spec::{Check, Enforcement, HealthSpec};
 use crate::state::features;
 
-/// A file system, held.
+/// A file system that a holder task keeps mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldMount {
-    /// What is mounted, and where.
+    /// The device and the mount point.
     pub mount: Mount,
-    /// Whether the storage shuts out hosts that lost it.
+    /// Whether the storage fences hosts that have lost their lease.
     pub is_fenced: bool,
-    /// Whether others of its instance are held before it: it may lie in one of them.
+    /// Whether other mounts of the instance precede this one, which may then be located inside one of them.
     pub is_further: bool,
 }
 
-/// Why a file system is not mounted, as far as Muster can tell. The task ends with the [`Self::status`].
+/// The detected reason why a file system is not mounted. The task exits with the corresponding [`Self::status`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// There is no such device.
     NoDevice,
-    /// There is no directory to mount it at.
+    /// The mount point does not exist.
     NoPath,
-    /// The device holds something else.
+    /// The device does not contain a file system of this type.
     OtherType,
     /// This host uses the device already.
     InUseHere,
@@ -35,11 +35,11 @@ pub enum Obstacle {
     InUseElsewhere,
     /// Several hosts could mount it at once.
     Unprotected,
-    /// It has to be repaired first.
+    /// The file system must be repaired first.
     Damaged,
     /// The guard may not mount anything.
     NotAllowed,
-    /// The kernel refuses, and its reason is in the log.
+    /// The kernel rejects the mount; the reason is in the log.
     Refused,
 }
 
@@ -52,7 +52,7 @@ static VOLUME_IS_READY: HealthSpec = HealthSpec {
     start_timeout: Some(MAX_DURATION),
 };
 
-/// The statuses of the obstacles begin here.
+/// The exit status of the first obstacle.
 const FIRST_STATUS: i32 = 101;
 
 impl Obstacle {
@@ -69,13 +69,13 @@ impl Obstacle {
         Self::Refused,
     ];
 
-    /// The exit status that tells it.
+    /// The exit status that reports this obstacle.
     #[must_use]
     pub fn status(self) -> i32 {
         (FIRST_STATUS..).zip(Self::ALL).find(|(_, known)| *known == self).map_or(1, |(status, _)| status)
     }
 
-    /// What it means for this file system, and what to do.
+    /// Describes the obstacle for this file system, with a remedy.
     #[must_use]
     pub fn describe(self, device: &str, path: &str, kind: &str) -> String {
         match self {

@@ -19,14 +19,14 @@ use crate::spec::validate::{MAX_DURATION, SpecError, wrong};
 use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Mode, Reload, Restart, TaskSpec, delegate};
 use crate::state::features;
 
-/// Below it are the agents, in a folder for each provider.
+/// The directory of the resource agents, with a subdirectory for each provider.
 const AGENTS: &str = "/usr/lib/ocf/resource.d";
-/// The provider of those in the package resource-agents.
+/// The provider of the agents in the package resource-agents.
 const USUAL_PROVIDER: &str = "heartbeat";
 const MAX_NAME_BYTES: usize = 64;
-/// How many bytes all parameters may have.
+/// The maximum total size of the parameters.
 const MAX_PARAMETER_BYTES: usize = 64 * 1024;
-/// Its task says when the agent has started it.
+/// The task signals when the resource agent has started the resource.
 static IS_STARTED: HealthSpec = HealthSpec {
     check: Check::Notify,
     interval: DEFAULT_HEALTH_INTERVAL,
@@ -34,16 +34,16 @@ static IS_STARTED: HealthSpec = HealthSpec {
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: None,
 };
-/// Its task has the agent do it then.
+/// On this signal, the task has the resource agent reload the resource.
 static RELOAD: LazyLock<Reload> = LazyLock::new(|| Reload::Signal("HUP".to_owned()));
 
-/// An agent that is on each host where it may run.
+/// A resource agent that is installed on every eligible host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OcfSpec {
     agent: String,
-    /// What the agent gets.
+    /// The parameters passed to the agent.
     pub parameters: BTreeMap<String, String>,
-    /// How often the agent looks whether it is well; none: as the agent advises.
+    /// The time between `monitor` actions; `None` means the agent's recommendation.
     pub interval: Option<Duration>,
     /// The time limit of a `monitor` action. Default: the one in the agent's meta-data.
     pub monitor_timeout: Option<Duration>,
@@ -65,13 +65,13 @@ table!(
 );
 
 impl OcfEntry {
-    /// What it declares; `path`: where it stands.
+    /// Converts the entry to a spec. `path` is its key path, for errors.
     pub(in crate::spec) fn read(self, path: &str) -> Result<OcfSpec, SpecError> {
         let missing = || {
             missing(format!("{path}.agent"), "add the name of a resource agent: agent = \"heartbeat:redis\"")
         };
         let agent = self.agent.ok_or_else(missing)?;
-        // As Pacemaker's tools write it, too.
+        // Also accept the notation of Pacemaker's tools.
         let agent = agent.replace("::", ":");
         let agent = agent.strip_prefix("ocf:").unwrap_or(&agent).to_owned();
         let agent = if agent.contains(':') { agent } else { format!("{USUAL_PROVIDER}:{agent}") };

@@ -13,9 +13,9 @@ use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Reload, delegate};
 use crate::state::features;
 
 const ENDING: &str = ".service";
-/// systemd takes no longer names.
+/// systemd's limit on the length of a unit name.
 const MAX_NAME_BYTES: usize = 255;
-/// Its task says when the unit is up, and gives it the time that the unit asks for.
+/// The task signals when the unit has started, and applies the unit's own start timeout.
 static IS_UP: HealthSpec = HealthSpec {
     check: Check::Notify,
     interval: DEFAULT_HEALTH_INTERVAL,
@@ -23,15 +23,15 @@ static IS_UP: HealthSpec = HealthSpec {
     failures: DEFAULT_HEALTH_FAILURES,
     start_timeout: Some(MAX_DURATION),
 };
-/// Its task does then what `ExecReload` says.
+/// On this signal, the task runs `ExecReload`.
 static RELOAD: LazyLock<Reload> = LazyLock::new(|| Reload::Signal("HUP".to_owned()));
 
 /// The remedy for a unit whose work outlives its task.
 pub const OUTLIVES_REMEDY: &str = "use a server that runs in user space, or an exec task with a clean_up command; or, if you \
                                    fence the host yourself, set fenced_by_operator = true";
 
-/// Who does the work of a distribution's unit that does not do it in its own processes. Only the name is known here: the unit's
-/// file is on the hosts.
+/// The receiver of the work of a distribution's unit that does not run it in its own processes. Only the name is available here,
+/// because the unit file is on the hosts.
 fn delegate_of(name: &str) -> Option<&'static str> {
     let name = delegate::base_name(name).strip_suffix(ENDING)?;
     Some(match name.split_once('@').map_or(name, |(template, _)| template) {
@@ -59,11 +59,11 @@ fn delegate_of(name: &str) -> Option<&'static str> {
     })
 }
 
-/// A unit that is on each host where it may run.
+/// A unit that is installed on every eligible host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitSpec {
     name: String,
-    /// It is there, and systemd leaves it alone.
+    /// The unit must exist, and systemd must not run it.
     needs: [HostPath; 2],
     /// Whether the sandbox settings of the unit apply.
     pub sandbox: bool,
@@ -80,7 +80,7 @@ table!(
 );
 
 impl UnitEntry {
-    /// What it declares; `path`: where it stands.
+    /// Converts the entry to a spec. `path` is its key path, for errors.
     pub(in crate::spec) fn read(self, path: &str) -> Result<UnitSpec, SpecError> {
         let name = self.name.ok_or_else(|| {
             missing(format!("{path}.name"), "add the name of a unit: name = \"redis-server.service\"")
@@ -104,7 +104,7 @@ impl UnitSpec {
         Self { sandbox, ..self }
     }
 
-    /// Its name with its ending, or the path of its file.
+    /// The unit's name with its suffix, or the path of its file.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -10,13 +10,13 @@ use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Enforcement, HealthSpec, HostPath, Mode, Restart, TaskSpec};
 use crate::state::features;
 
-/// How long the name of an interface may be.
+/// The maximum length of an interface name.
 const MAX_INTERFACE_BYTES: usize = 15;
-/// With this status its task ends when another machine has the address.
+/// Exit status: another machine has the address.
 pub const TAKEN: i32 = 98;
-/// With this one when the host is in no network with the address, or has not the interface that was named.
+/// Exit status: the host is on no network that contains the address, or lacks the specified interface.
 pub const NO_NETWORK: i32 = 99;
-/// With this one when the host itself has the address, by other means or for another task.
+/// Exit status: the host already has the address, configured by other means or for another task.
 pub const OWN: i32 = 100;
 /// Exit status: the interface is administratively down. (101 is the status of a panic.)
 pub const DOWN: i32 = 110;
@@ -33,12 +33,11 @@ pub const NO_TUN: i32 = 115;
 /// Exit status: the task lacks a capability.
 pub const NOT_PERMITTED: i32 = 116;
 
-/// An address of the network that its host is in.
+/// A virtual IP in the network of its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VipSpec {
-    /// The address.
     pub address: IpAddr,
-    /// The interface of its network; none: the one that has an address of the same network.
+    /// The network interface; `None` selects the one with an address in the same subnet.
     pub interface: Option<String>,
     /// The prefix length of its subnet, for which the holder adds a route; none: the host has its own route.
     pub prefix_length: Option<u32>,
@@ -69,7 +68,7 @@ table!(
 );
 
 impl VipEntry {
-    /// What it declares; `path`: where it stands.
+    /// Converts the entry to a spec. `path` is its key path, for errors.
     pub(in crate::spec) fn read(self, path: &str) -> Result<VipSpec, SpecError> {
         let at = format!("{path}.address");
         let text = self.address.ok_or_else(|| missing(&*at, "add address = \"10.0.0.50\""))?;
@@ -111,7 +110,7 @@ impl VipSpec {
         }
     }
 
-    /// The need that a host reports as missing when it cannot serve the address.
+    /// The requirement that a host reports as missing when it cannot serve the address.
     #[must_use]
     pub fn need(&self) -> HostPath {
         HostPath::Vip(self.address.to_string())
@@ -148,7 +147,7 @@ impl VipSpec {
         Err(wrong(format!("{at}.gateway"), format!("{gateway} {problem}"), remedy))
     }
 
-    /// Whether neighbours can reach somebody at it.
+    /// Whether other machines can reach a host at this address.
     fn is_usable(&self) -> bool {
         let is_special = match self.address {
             IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
@@ -235,7 +234,7 @@ impl DriverTable for VipSpec {
         Ok(())
     }
 
-    /// A server that comes after it may listen on the address.
+    /// A server that starts after this task may listen on the address.
     fn own_check(&self) -> Option<&'static HealthSpec> {
         Some(&super::IS_READY)
     }

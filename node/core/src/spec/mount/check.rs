@@ -6,11 +6,11 @@ use super::{BIND, Device, GUARDED_TYPE, HOLDER, Mount, READ_ONLY, SYNC, TMPFS};
 use crate::spec::validate::{MAX_PATH_BYTES, SpecError, wrong};
 use crate::spec::{Enforcement, ServiceSpec, TaskSpec};
 
-/// How many file systems a service may have: each is held by a process of its own.
+/// The maximum number of file systems in a service. Each is held by a separate process.
 pub const MAX_MOUNTS: usize = 8;
-/// Without these no program runs.
+/// Paths that must not be mounted over, because programs cannot run without them.
 const NOT_COVERED: [&str; 4] = ["/", "/proc", "/sys", "/dev"];
-/// What only `mount` and `/etc/fstab` take for a device.
+/// Device tags that only `mount` and `/etc/fstab` understand.
 const TAGS: [&str; 5] = ["UUID=", "LABEL=", "PARTUUID=", "PARTLABEL=", "ID="];
 
 pub(in crate::spec) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
@@ -102,7 +102,7 @@ fn check_one(mount: &Mount, at: &str) -> Result<(), SpecError> {
     }
 }
 
-/// What other hosts could write to at the same time.
+/// Rejects mounts to which other hosts could write at the same time.
 fn check_protection(mount: &Mount, at: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
     let device = mount.device.as_str();
     if mount.is_shared() && !spec.mode.is_exclusive() {
@@ -142,7 +142,7 @@ fn check_protection(mount: &Mount, at: &str, spec: &ServiceSpec) -> Result<(), S
     Ok(())
 }
 
-/// What would clash with the tasks that hold the file systems.
+/// Rejects task settings that conflict with the holder tasks.
 fn check_task(task: &TaskSpec, mounts: &[Mount]) -> Result<(), SpecError> {
     let number = task.name.as_str().strip_prefix(HOLDER);
     if number.is_some_and(|number| number.parse::<usize>().is_ok()) {
@@ -177,8 +177,8 @@ fn check_task(task: &TaskSpec, mounts: &[Mount]) -> Result<(), SpecError> {
     }
 }
 
-/// Volumes that would have a container write to its host what is meant for a mount. Older versions took some of them, so this is
-/// no rule of `apply`.
+/// Rejects container volumes that would write to the host's disk instead of a mount. Older versions accepted some of them, so
+/// `apply` does not enforce this rule.
 pub(in crate::spec) fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecError> {
     for task in &spec.tasks {
         for volume in task.driver.as_container().into_iter().flat_map(|container| &container.volumes) {
@@ -197,7 +197,7 @@ pub(in crate::spec) fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecError
     Ok(())
 }
 
-/// The remedy, if a volume misses that mount.
+/// The remedy, if a volume bypasses this mount.
 fn misses(spec: &ServiceSpec, task: &TaskSpec, volume: &str, mount: &Mount) -> Option<&'static str> {
     let mut parts = volume.split(':');
     let (source, target, path) = (parts.next()?, Path::new(parts.next()?), Path::new(&mount.path));

@@ -28,7 +28,7 @@ table!(
 );
 
 impl MountEntry {
-    /// What it declares; `at`: where it stands.
+    /// Converts the entry to a mount. `at` is its key path, for errors.
     pub(in crate::spec) fn read(self, at: &str) -> Result<Mount, SpecError> {
         let missing = |key: &str, remedy| missing(format!("{at}.{key}"), remedy);
         let managed = match (self.volume, self.snapshot, &self.device) {

@@ -8,15 +8,14 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{GRAMMAR, KEYWORDS, Requirement, Test, is_bare};
 
-/// Why a text is no requirement.
+/// A syntax error in a requirement.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{text}', column {column}: {problem}; the grammar is: {GRAMMAR}")]
 pub struct SelectorError {
-    /// The whole text.
     pub text: String,
-    /// Where, in characters, from 1.
+    /// The position in characters, starting at 1.
     pub column: usize,
-    /// What is wrong there.
+    /// A description of the error.
     pub problem: String,
 }
 
@@ -65,7 +64,7 @@ type Placed = (usize, Token);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
-    /// A label or value; in quotes also what would be a keyword.
+    /// A label or value. A quoted keyword is also a word.
     Word(String),
     Keyword(&'static str),
     Equal,
@@ -123,7 +122,7 @@ fn tokens(text: &str, accepts_single_equals: bool) -> Result<Vec<Placed>, Select
     Ok(tokens)
 }
 
-/// The rest of a quoted word; a backslash takes the next character as it is.
+/// Reads the rest of a quoted word. A backslash escapes the next character.
 fn quoted(chars: &mut Peekable<CharIndices<'_>>, quote: char) -> Option<String> {
     let mut word = String::new();
     loop {

@@ -3,9 +3,9 @@
 use super::{SpecError, wrong};
 use crate::spec::{OnTaskFailure, Restart, TaskSpec};
 
-/// How many paths a task may need: agents look at all of them again and again.
+/// The maximum number of paths that a task requires. Agents probe all of them repeatedly.
 pub const MAX_TASK_PATHS: usize = 8;
-/// How many bytes such a path may have.
+/// The maximum length of such a path.
 pub const MAX_PATH_BYTES: usize = 1024;
 
 pub(super) fn check(task: &TaskSpec) -> Result<(), SpecError> {

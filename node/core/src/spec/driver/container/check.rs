@@ -4,15 +4,15 @@ use super::{ContainerSpec, PublishedPort};
 use crate::spec::driver::exec::{MAX_EXEC_BYTES, STOP_SIGNALS};
 use crate::spec::validate::{SpecError, wrong};
 
-/// How long the name of an image, a network or a user may be.
+/// The maximum length of an image, network or user name.
 const MAX_NAME_BYTES: usize = 512;
-/// How many volumes, ports and secrets one may have of each.
+/// The limit on each of the numbers of volumes, ports and secrets.
 const MAX_PARTS: usize = 32;
-/// By one of them Docker is told where the container is to run.
+/// The reserved prefix of variables. One of them tells Docker where to run the container.
 const OWN_VARIABLES: &str = "MUSTER_";
-/// Engines refuse less.
+/// Engines reject a lower limit.
 const MIN_MEMORY_MAX: u64 = 6 << 20;
-/// What a volume may have behind its second colon.
+/// The options that may follow a volume's second colon.
 const VOLUME_OPTIONS: [&str; 4] = ["ro", "rw", "z", "Z"];
 
 pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
@@ -127,7 +127,7 @@ fn check_parts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
     }
 }
 
-/// Whether an engine takes it for what it is meant to be.
+/// Whether the text is a volume that an engine interprets as intended.
 fn is_volume(text: &str) -> bool {
     let mut parts = text.split(':');
     let (Some(source), Some(target), options, None) =

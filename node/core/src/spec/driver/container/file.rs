@@ -187,7 +187,7 @@ impl Named for Pull {
 }
 
 impl ContainerEntry {
-    /// What it declares; `path`: where it stands.
+    /// Converts the entry to a spec. `path` is its key path, for errors.
     pub(in crate::spec) fn read(self, path: &str) -> Result<ContainerSpec, SpecError> {
         let image = self
             .image
@@ -216,7 +216,7 @@ impl ContainerEntry {
             network: self.network,
             user: self.user,
             directory: self.directory,
-            // People write it in either case.
+            // Signal names are case-insensitive.
             stop_signal: self.stop_signal.map(|name| name.to_ascii_uppercase()),
             memory_max_bytes: self.memory_max.map(|size| size.0),
             cpu_max_percent: self.cpu_max.map(|share| share.0),
@@ -245,7 +245,7 @@ impl ContainerEntry {
     }
 }
 
-/// A secret as a variable would lie on the engine's disk.
+/// Rejects a secret as a variable, because the engine would store it on disk.
 fn text(path: &str, name: String, value: EnvEntry) -> Result<(String, String), SpecError> {
     match value {
         EnvEntry::Text(text) => Ok((name, text)),

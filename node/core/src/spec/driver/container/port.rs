@@ -4,26 +4,23 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// `[ADDRESS:]PORT:PORT[/udp]`: outside first.
+/// `[ADDRESS:]PORT:PORT[/udp]`, with the host port first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublishedPort {
-    /// The host's address that it is open at; none: all.
+    /// The host address to listen on; `None` means all addresses.
     pub address: Option<IpAddr>,
     /// The port of the host.
     pub outside: u16,
     /// The port of the container.
     pub inside: u16,
-    /// What goes through it.
     pub protocol: Protocol,
 }
 
-/// What goes through a port.
+/// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// Connections.
     #[default]
     Tcp,
-    /// Datagrams.
     Udp,
 }
 
@@ -38,7 +35,7 @@ impl Protocol {
     }
 }
 
-/// A text is no published port.
+/// The text is not a valid port mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a valid port mapping")]
 pub struct PortError;

@@ -7,19 +7,19 @@ use super::ExecSpec;
 use crate::id::SecretName;
 use crate::spec::validate::{SpecError, wrong};
 
-/// How many bytes a command line and environment of a task may have.
+/// The maximum size of a task's command line and environment.
 pub const MAX_EXEC_BYTES: usize = 64 * 1024;
-/// How many secrets a task may name: with the largest values, half of what a system takes as an environment.
+/// The maximum number of secrets in a task. With the largest values, they fill half of the system's limit for an environment.
 const MAX_TASK_SECRETS: usize = 16;
-/// What `stop_signal` may name, with or without `SIG`: the signals by which programs are asked to stop.
+/// The valid values of `stop_signal`, with or without `SIG`.
 pub const STOP_SIGNALS: [&str; 8] = ["TERM", "INT", "QUIT", "HUP", "KILL", "USR1", "USR2", "WINCH"];
-/// How long the name of a `runtime_directory` or `state_directory` may be.
+/// The maximum length of a `runtime_directory` or `state_directory` name.
 const MAX_DIRECTORY_BYTES: usize = 255;
-/// No program runs with less memory: somebody forgot the unit.
+/// No program runs with less memory, so a lower value means that the unit was omitted.
 const MIN_MEMORY_MAX: u64 = 1 << 20;
-/// How many `env_file`s a task may name.
+/// The maximum number of `env_file` entries in a task.
 const MAX_ENV_FILES: usize = 8;
-/// The longest time that a clean-up may take: its service is down meanwhile.
+/// The maximum timeout of a clean-up command. The service is down while it runs.
 const MAX_CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
@@ -55,7 +55,7 @@ pub(super) fn check(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     })
 }
 
-/// What a task finds on its host, and what it may use of it.
+/// Validates the task's directories, resource limits and umask.
 fn check_environment(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     let own = [("runtime_directory", &exec.runtime_directory), ("state_directory", &exec.state_directory)];
     for (key, name) in own.iter().filter_map(|(key, name)| Some((key, name.as_ref()?))) {
@@ -87,7 +87,7 @@ fn check_environment(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
 
 fn check_clean_up(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     let Some(clean_up) = &exec.clean_up else { return Ok(()) };
-    // It runs when the task is gone, from the guard: there is no PATH of the task's to find it in.
+    // The guard runs it after the task has exited, so the task's PATH is not available.
     if !clean_up.command.first().is_some_and(|program| program.starts_with('/')) {
         let remedy = "write it as command = [\"/path/program\", \"argument\"]";
         return Err(wrong(

@@ -13,7 +13,7 @@ use crate::spec::file::{Choice, CommandEntry, EnvEntry, Named, Paths, Percent, S
 use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Reload, SandboxSpec};
 
-/// The longest time of a clean-up, where none is declared.
+/// The default timeout of a clean-up command.
 pub const DEFAULT_CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 table!(
@@ -91,7 +91,7 @@ impl Named for KillMode {
 }
 
 impl ExecEntry {
-    /// What it declares; `path`: where it stands.
+    /// Converts the entry to a spec. `path` is its key path, for errors.
     pub(in crate::spec) fn read(self, path: &str) -> Result<ExecSpec, SpecError> {
         let (env, secrets) = split_env(self.env, path)?;
         Ok(ExecSpec {
@@ -107,7 +107,7 @@ impl ExecEntry {
             limits: limits(&self.limits),
             low_ports: self.low_ports,
             umask: self.umask.map(|text| umask(path, &text)).transpose()?,
-            // People write it in either case.
+            // Signal names are case-insensitive.
             stop_signal: self.stop_signal.map(|name| name.to_ascii_uppercase()),
             kill_mode: self.kill_mode.map_or_else(KillMode::default, |c| c.0),
             clean_up: self.clean_up.map(clean_up),
@@ -117,7 +117,7 @@ impl ExecEntry {
     }
 }
 
-/// The variables with a text, and those with a secret.
+/// The variables with literal values, and those with secrets.
 type Variables = (BTreeMap<String, String>, BTreeMap<String, SecretName>);
 
 /// Splits the `env` of the driver table at `path`.

@@ -5,13 +5,13 @@ use crate::spec::delegate::{SHELLS, base_name};
 use crate::spec::lint::check_program;
 use crate::spec::validate::{SpecError, wrong};
 
-/// What a task's environment has without being told.
+/// The variables that every task has by default.
 const GIVEN: &[&str] = &["PATH", "LANG", "HOME", "USER", "LOGNAME", "SHELL"];
-/// What the variables of Muster's own begin with.
+/// The prefix of Muster's own variables.
 const OWN: &str = "MUSTER_";
 /// The agent expands this reference.
 const FILES: &str = "${MUSTER_FILES}";
-/// Programs that replace variables themselves, beside the shells.
+/// Programs other than shells that expand variables themselves.
 const REPLACING: &[&str] = &["envsubst"];
 
 pub(super) fn errors(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
@@ -44,7 +44,7 @@ pub(super) fn errors(exec: &ExecSpec, at: &str) -> Result<(), SpecError> {
     }
 }
 
-/// Words in which a shell would replace a variable.
+/// Warns about an argument with a variable that only a shell would expand.
 pub(super) fn warning(exec: &ExecSpec, at: &str) -> Option<String> {
     let (word, name) = unreplaced(exec)?;
     Some(format!(
@@ -53,7 +53,7 @@ pub(super) fn warning(exec: &ExecSpec, at: &str) -> Option<String> {
     ))
 }
 
-/// The first word that names a variable of the task's, where neither a shell nor the program itself replaces it.
+/// The first argument that references a variable of the task, if neither a shell nor the program expands it.
 fn unreplaced(exec: &ExecSpec) -> Option<(&str, &str)> {
     let replaces = |word: &String| SHELLS.contains(&base_name(word)) || REPLACING.contains(&base_name(word));
     if exec.command.iter().any(replaces) {
@@ -71,7 +71,7 @@ fn unreplaced(exec: &ExecSpec) -> Option<(&str, &str)> {
     })
 }
 
-/// The names behind each `$`, also in braces.
+/// The name after each `$`, with or without braces.
 fn variables(word: &str) -> impl Iterator<Item = &str> {
     word.split('$').skip(1).filter_map(|rest| {
         let name = rest.strip_prefix('{').unwrap_or(rest);

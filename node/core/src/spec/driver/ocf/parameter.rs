@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::spec::file::schema::KeyValue;
 
-/// Its text. `port = 6379` is as good as `port = "6379"`.
+/// A parameter's value as text. `port = 6379` is equivalent to `port = "6379"`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Parameter(pub String);
 

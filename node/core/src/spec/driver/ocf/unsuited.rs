@@ -14,7 +14,7 @@ const TELLS: (&str, &str) = (
 const ROLES: (&str, &str) =
     ("it needs Pacemaker to assign roles to its instances", "run its program with another driver");
 
-/// Why an agent would be run in vain, and what to do.
+/// The reason why an agent is of no use with Muster, and the remedy.
 pub(super) fn in_vain(kind: &str) -> Option<(&'static str, &'static str)> {
     Some(match kind {
         "IPaddr" | "IPaddr2" | "IPv6addr" | "SendArp" | "VIPArip" => ADDRESS,
@@ -28,7 +28,7 @@ pub(super) fn in_vain(kind: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Who does the work of an agent that does not run it below itself.
+/// The receiver of an agent's work, if the agent does not run it in its own child processes.
 pub(super) fn delegate(kind: &str) -> Option<&'static str> {
     const ELSEWHERE: [&str; 11] = [
         "aliyun-",
